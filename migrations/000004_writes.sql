@@ -239,30 +239,31 @@ revoke execute on function pgquorum.claim_requests(uuid[], text[], bigint[]) fro
 -- Waiting for writes of other nodes
 -- ---------------------------------------------------------------------------------------------------------------------
 
--- The function is volatile, so each of its statements sees the commits before it. It runs the test only after a commit.
+-- The function is volatile, so each of its statements sees the commits before it. It repeats the test only after some
+-- transaction has ended.
 create function pgquorum.wait_for_writes(
-  lacks text, ids text[], origins smallint[], counters bigint[], tested pg_snapshot, until timestamptz
+  lacks text, ids text[], origins smallint[], counters bigint[], until timestamptz
 ) returns void language plpgsql volatile set search_path = pg_catalog, pg_temp as $$
 declare
+  test text := format('execute %I(%L, %L, %L)', lacks, ids, origins, counters);
   began timestamptz := clock_timestamp();
-  before text := tested;
+  tested text;
   present text;
-  is_lacking boolean := true;
+  is_lacking boolean;
 begin
-  -- The first condition ends the wait if the clock is set back.
-  while clock_timestamp() >= began and clock_timestamp() < until and is_lacking loop
-    perform pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 16, 0.01));
+  loop
     present := pg_current_snapshot();
-    continue when present = before;
-    before := present;
-    execute lacks into is_lacking using ids, origins, counters;
+    if present is distinct from tested then execute test into is_lacking; end if;
+    tested := present;
+    -- The wait also ends if the clock is set back.
+    exit when not is_lacking or clock_timestamp() not between began and until;
+    perform pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 8, 0.01));
   end loop;
 end
 $$;
-comment on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], pg_snapshot, timestamptz) is
-  'Waits while the query says that this node lacks one of these writes, as it did in the given snapshot.';
-revoke execute on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], pg_snapshot, timestamptz)
-  from public;
+comment on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], timestamptz) is
+  'Waits while the prepared statement with this name says that this node lacks one of these writes.';
+revoke execute on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], timestamptz) from public;
 
 -- Patches
 -- ---------------------------------------------------------------------------------------------------------------------

@@ -1,6 +1,8 @@
 /** Writes beyond ONE that the change log brings to the other replicas, while the gateway waits for them. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { ArrivalWatcher, type AwaitedWrites } from '#core/data/writes/arrivals.pg.ts';
+import { LogPace } from '#core/data/writes/log-pace.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { Node } from '#core/cluster/nodes/node.pg.ts';
@@ -12,6 +14,7 @@ import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
 const collections = ['docs', 'other'];
+const logger = createLogger({ app: 'test', level: 'silent' });
 
 let cluster: TestCluster;
 let nodes: Nodes;
@@ -30,7 +33,6 @@ afterAll(async () => {
 
 /** Each test begins with a log that counts as fast. */
 async function withStates(work: () => Promise<void>): Promise<void> {
-  const logger = createLogger({ app: 'test', level: 'silent' });
   states = new ReplicaStates({ nodes, sessionsMax: 1, logger });
   try {
     await work();
@@ -41,20 +43,23 @@ async function withStates(work: () => Promise<void>): Promise<void> {
 
 const pair = (): [Node, Node] => nodes.all as unknown as [Node, Node];
 
-/** Writes a row on the first node, and waits until the log has brought it to the second one. */
-async function arrives(id: string, collection = 'docs'): Promise<boolean> {
+async function insert(id: string, collection: string): Promise<AwaitedWrites> {
   await cluster.query(0, `insert into ${collection} (id, embedding) values ($1, '[1,2,3]')`, [id]);
   const [version] = await cluster.query<VersionColumns & { shard: ShardNumber }>(
     0,
     `select origin, counter::text as counter, shard from pgquorum.version_${collection} where id = $1`,
     [id],
   );
-  const [source, target] = pair();
-  const arrived = await states.arrived(target, source, {
+  return {
     collection: await directory.get(collection, deadlineIn(5000)),
     keys: [{ id, shard: version!.shard, dots: [dotOf(version!)] }],
-  });
-  return arrived.size > 0;
+  };
+}
+
+/** Writes a row on the first node, and waits until the log has brought it to the second one. */
+async function arrives(id: string, collection = 'docs'): Promise<boolean> {
+  const [source, target] = pair();
+  return (await states.arrived(target, source, await insert(id, collection))).size > 0;
 }
 
 const isThere = async (id: string): Promise<boolean> =>
@@ -72,6 +77,24 @@ test('a write counts when the log has brought it, and one that the log does not 
     expect(await arrives('alone')).toBe(false);
     expect(await isThere('alone')).toBe(false);
   }));
+
+test('the question waits on the node, and is answered when the write arrives', async () => {
+  const watcher = new ArrivalWatcher({ node: pair()[1], nodes, logger });
+  const sleeping = `select from pg_stat_activity
+    where datname = current_database() and wait_event = 'PgSleep' and query like '%wait_for_writes%'`;
+  await eventually('a write arrives while its question waits', async () => {
+    const writes = await insert(`awaited ${performance.now()}`, 'docs');
+    let isOver = false;
+    // This is the pace of a node that is very far away, so the question may wait for four seconds.
+    const waiting = watcher.wait(writes, new LogPace(() => 2000)).finally(() => (isOver = true));
+    await eventually(
+      'the question waits',
+      async () => isOver || (await cluster.query(1, sleeping)).length > 0,
+    );
+    const edge = cluster.edge(0, 1);
+    return (await waiting.finally(() => edge.stop())).size > 0;
+  });
+});
 
 test('while the log stands still, writes do not wait for it, and they do again soon after it goes on', () =>
   withStates(async () => {

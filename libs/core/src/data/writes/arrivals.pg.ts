@@ -21,7 +21,6 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { int2Array, int8Array, textArray } from '../../postgres/binary-array.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
-import { quoteText } from '../../postgres/identifier.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { isConnectionError, isStalePlan } from '../../postgres/sqlstate.ts';
@@ -301,19 +300,32 @@ interface WaitLimits {
   readonly untilMs: number | null;
 }
 
-/** The function plans its test each time. So it is called only if the prepared statement finds that a write lacks. */
-function waitForWrites(
+/** The names of the tests that each connection has prepared. */
+const preparedTests = new WeakMap<Querying, Set<string>>();
+
+/**
+ * The server runs a prepared statement until it finds the writes, because planning would cost more than the test. Only
+ * the first wait on a connection runs it from here: the function has another search path, and each change needs a plan.
+ */
+async function waitForWrites(
   client: Querying,
   table: CollectionTable,
   keys: readonly AwaitedKey[],
   { withinMs, untilMs }: WaitLimits,
-): Promise<unknown> {
-  const lacksSql = `exists (select from ${writesSql(table)} where not ${hasSeenSql})`;
-  const waitSql = `select pgquorum.wait_for_writes(${quoteText(`select ${lacksSql}`)}, $1::text[], $2::smallint[],
-    $3::bigint[], pg_current_snapshot(),
-    least(clock_timestamp() + $4::float8 * interval '1 ms', to_timestamp($5::float8 / 1000))) where ${lacksSql}`;
-  return runPrepared(client, { ...statement(waitSql), values: [...valuesOf(keys), withinMs, untilMs] });
+): Promise<void> {
+  const test = statement(`select exists (select from ${writesSql(table)} where not ${hasSeenSql})`);
+  const prepared = preparedTests.get(client) ?? new Set();
+  await settled([
+    prepared.has(test.name) ? undefined : runPrepared(client, { ...test, values: valuesOf([]) }),
+    runPrepared(client, { ...waitStatement, values: [test.name, ...valuesOf(keys), withinMs, untilMs] }),
+  ]);
+  preparedTests.set(client, prepared.add(test.name));
 }
+
+const waitStatement = statement(
+  `select pgquorum.wait_for_writes($1, $2, $3, $4,
+    least(clock_timestamp() + $5::float8 * interval '1 ms', to_timestamp($6::float8 / 1000)))`,
+);
 
 type WinnerColumns = Pick<Version, 'clock' | 'deleted' | 'request'> & {
   readonly fields: VersionFields;
