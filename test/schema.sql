@@ -2828,35 +2828,36 @@ $$;
 COMMENT ON FUNCTION pgquorum.unwritable() IS 'Why this node cannot write: read_only, disk_full or commits_hang. Null if it can. Call it as the role of pgquorum.';
 
 --
--- Name: wait_for_writes(text, text[], smallint[], bigint[], pg_snapshot, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: wait_for_writes(text, text[], smallint[], bigint[], timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], tested pg_snapshot, until timestamp with time zone) RETURNS void
+CREATE FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], until timestamp with time zone) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
+  test text := format('execute %I(%L, %L, %L)', lacks, ids, origins, counters);
   began timestamptz := clock_timestamp();
-  before text := tested;
+  tested text;
   present text;
-  is_lacking boolean := true;
+  is_lacking boolean;
 begin
-  -- The first condition ends the wait if the clock is set back.
-  while clock_timestamp() >= began and clock_timestamp() < until and is_lacking loop
-    perform pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 16, 0.01));
+  loop
     present := pg_current_snapshot();
-    continue when present = before;
-    before := present;
-    execute lacks into is_lacking using ids, origins, counters;
+    if present is distinct from tested then execute test into is_lacking; end if;
+    tested := present;
+    -- The wait also ends if the clock is set back.
+    exit when not is_lacking or clock_timestamp() not between began and until;
+    perform pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 8, 0.01));
   end loop;
 end
 $$;
 
 --
--- Name: FUNCTION wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], tested pg_snapshot, until timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], until timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], tested pg_snapshot, until timestamp with time zone) IS 'Waits while the query says that this node lacks one of these writes, as it did in the given snapshot.';
+COMMENT ON FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], until timestamp with time zone) IS 'Waits while the prepared statement with this name says that this node lacks one of these writes.';
 
 --
 -- Name: write_shards(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
