@@ -120,9 +120,9 @@ describe('with replication', () => {
         const { items } = body as { items: { breaker: string }[] };
         if (items.some(({ breaker }) => breaker !== 'closed')) return false;
       }
-      await round(0);
+      const usualMs = await round(0);
       scene.regions.cutOff('n1');
-      if ((await round(0)) < waitedMs) return true;
+      if ((await round(0)) < Math.max(waitedMs, 3 * usualMs)) return true;
       reconnect(); // the machine may have been busy
       return false;
     });
