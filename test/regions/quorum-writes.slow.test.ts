@@ -135,7 +135,11 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
         `update pgquorum.node set floors = '${floors}'; select setval('pgquorum.floor', ${floor})`,
       );
     await set(`{"docs": ${hlc}, "siblings": ${hlc}, "fields": ${hlc}}`, hlc);
-    return work().finally(() => set('{}', 1n));
+    try {
+      return await work();
+    } finally {
+      await set('{}', 1n);
+    }
   }
 
   /** The row and the open conflicts that all nodes have in the end. */

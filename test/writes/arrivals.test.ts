@@ -92,7 +92,9 @@ test('the question waits on the node, and is answered when the write arrives', a
       async () => isOver || (await cluster.query(1, sleeping)).length > 0,
     );
     const edge = cluster.edge(0, 1);
-    return (await waiting.finally(() => edge.stop())).size > 0;
+    const arrived = await waiting;
+    await edge.stop();
+    return arrived.size > 0;
   });
 });
 
