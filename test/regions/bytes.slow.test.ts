@@ -99,6 +99,18 @@ async function expectOncePerLink(scene: Scene, prefix: string): Promise<void> {
   expect(bytes).toBeLessThanOrEqual(bytesMax);
 }
 
+async function expectGatewayWritesOncePerLink(scene: Scene): Promise<void> {
+  const env = { PGQUORUM_ZONE: scene.cluster.servers[0]!.zone };
+  await using gateway = await startGateway({ nodes: scene.nodesFrom('n1'), cluster: 'bytes', env });
+  const embedding = Array.from({ length: 768 }, () => Math.random());
+  const upsert = (id: string) =>
+    gateway.send('POST', '/v1/collections/docs/vectors', { body: { vectors: [{ id, embedding }] } });
+  await upsert('warm');
+  const bytes = await scene.bytesPerLink('by gateway', 100, upsert);
+  expect(bytes).toBeGreaterThan(2000);
+  expect(bytes).toBeLessThanOrEqual(bytesMax);
+}
+
 /** While no log is read, a write at ALL reaches the other nodes only through the gateway. */
 async function expectDeliveriesNotSentOn(scene: Scene): Promise<void> {
   const rows = 50;
@@ -163,6 +175,7 @@ test('a row crosses each link once with three nodes and with four, and a new nod
   await using scene = new Scene(cluster, regions);
   await expectDeliveriesNotSentOn(scene);
   await expectOncePerLink(scene, 'of three');
+  await expectGatewayWritesOncePerLink(scene);
   await expectJoinSendsEachRowOnce(scene);
   await expectOncePerLink(scene, 'of four');
 });
