@@ -5,10 +5,11 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { settled } from '#core/postgres/settled.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { distances, startScene, type Scene } from '../regions/scene.ts';
+import { distances, startScene, type Place, type Scene } from '../regions/scene.ts';
 import { Prng } from '../simulation/prng.ts';
 import { anomaliesOf, type Step } from './history/order.ts';
 import { counterKey, RegionalClient, rowKeys } from './history/regional-client.ts';
@@ -23,7 +24,7 @@ const clientsPerRegion = 3;
 /** The steps between two partitions. A busy machine needs more time for them. */
 const stepsPerRound = 100;
 /** How far the clocks of n1, n2 and n3 are behind, in seconds. That is longer than any partition. */
-const behind = [0, 10, 20];
+const behind = [20, 10, 0];
 
 ('missing' in found ? describe.skip : describe)('three regions with slow clocks', () => {
   const stack = new AsyncDisposableStack();
@@ -71,6 +72,32 @@ const behind = [0, 10, 20];
       expect(rows).toEqual([rows[0], rows[0], rows[0]]);
       return true;
     });
+
+  test('no try of a repeated request undoes a later write when a partition ends', async () => {
+    const [slow, , apart] = scene.places;
+    const vectors = '/v1/collections/docs/vectors';
+    const upsert = (through: Place, id: string, isRetry: boolean, timeoutMs = 60_000) =>
+      through.gateway.send('POST', `${vectors}?consistency=quorum&timeoutMs=${timeoutMs}`, {
+        body: { vectors: [{ id, embedding: null }] },
+        headers: { 'idempotency-key': id, 'idempotency-retry': String(isRetry) },
+      });
+    const remove = (id: string) => slow.client.vectors.delete('docs', id, { consistency: 'quorum' });
+    // The first try stays in the region that is cut off, with a later time than the retry would get.
+    const firstTryApart = async (): Promise<void> => {
+      expect((await upsert(apart, 'first', false, 1500)).status).toBeGreaterThan(500);
+      await eventually('the retry succeeds', async () => (await upsert(slow, 'first', true)).status === 200);
+      await remove('first');
+    };
+    // The retry comes to that region before its gateway knows that it is cut off.
+    const retryApart = async (): Promise<void> => {
+      expect((await upsert(slow, 'second', false)).status).toBe(200);
+      await remove('second');
+      expect((await upsert(apart, 'second', true, 8000)).status).toBeGreaterThan(500);
+    };
+    await parted(around(apart.name), () => settled([firstTryApart(), retryApart()]));
+    await untilAlike();
+    expect(await scene.cluster.query(0, `select id from docs where id in ('first', 'second')`)).toEqual([]);
+  });
 
   test(
     'no write loses to an earlier one, a deleted row stays deleted, and no request is done twice',
