@@ -8,6 +8,7 @@
  * transaction.pg.ts.
  */
 import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import {
   castSql,
   embeddingColumn,
@@ -70,6 +71,8 @@ interface WrittenPatch {
   readonly version: VersionColumns;
   readonly operation: DotColumns | null;
   readonly unchanged: Unchanged | undefined;
+  /** The number of the node, if the transaction has found that its identity is confirmed. */
+  readonly confirmed: number | null;
 }
 
 type FirstOutcome =
@@ -221,6 +224,7 @@ async function recall({ client, table }: PatchOptions, repeated: readonly Patch[
 /** The version of the key before the patch. Its columns are null if the key has none. */
 type Verdict = (VersionColumns | { readonly origin: null }) & {
   readonly rank: number;
+  readonly confirmed: WrittenPatch['confirmed'];
   readonly verdict: 'allowed' | 'behind' | 'missing' | 'mismatch' | 'outdated';
 };
 
@@ -285,6 +289,7 @@ const lockStatement = (table: CollectionTable): NamedStatement =>
 const verdictStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `select v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock, coalesce(v.rank, 0) as rank,
+       (select n.number from pgquorum.node n where ${confirmedSql}) as confirmed,
        set_config('pgquorum.patch', case
          when exists (select from jsonb_each_text($2::jsonb) n
            where n.value::bigint > coalesce((coalesce(v.seen, v.clock) ->> n.key)::bigint, 0)) then 'behind'
@@ -350,7 +355,7 @@ function outcomeOf({ table, models }: PatchOptions, item: PatchItem, answers: An
     case 'allowed': {
       if (version === undefined) throw new PgquorumError('version_missing', 'the row has no version');
       const unchanged = unchangedBy(table, item, { base, version, isPlain: row?.plain === true });
-      return { kind: 'written', version, operation, unchanged };
+      return { kind: 'written', version, operation, unchanged, confirmed: before.confirmed };
     }
   }
 }

@@ -24,7 +24,7 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { foundInstead } from './if-match.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { withAcks, type Acknowledgement } from './acknowledgement.ts';
+import { withAcks, type Acknowledgement, type CommittedWrite } from './acknowledgement.ts';
 import { askAboutRequest } from './idempotency.pg.ts';
 import { earlierOutcomes } from './lost-writes.pg.ts';
 import { baseReplicas, seenByOthers } from './patch-base.pg.ts';
@@ -171,6 +171,7 @@ export class Patcher {
     ];
     const acknowledged = await this.#replicate(context, result, dots, {
       fresh: true,
+      isConfirmed: dots.every(({ origin }) => origin === outcome.confirmed),
       unchanged: outcome.unchanged,
     });
     return answerOf(context, item, { result, dots, acknowledged });
@@ -180,10 +181,13 @@ export class Patcher {
     context: WriteContext,
     { id, shard, coordinator }: Patched,
     dots: readonly DotColumns[],
-    { fresh, unchanged }: { readonly fresh: boolean; readonly unchanged?: Unchanged | undefined },
+    {
+      unchanged,
+      ...how
+    }: Pick<CommittedWrite, 'fresh' | 'isConfirmed'> & { readonly unchanged?: Unchanged | undefined },
   ): Promise<Acknowledgement> {
-    const line = fresh ? lineOf(context.collection, { shard }) : undefined;
-    const write = { id, shard, dots: dots.map(dotOf), coordinator, fresh, line };
+    const line = how.fresh ? lineOf(context.collection, { shard }) : undefined;
+    const write = { id, shard, dots: dots.map(dotOf), coordinator, line, ...how };
     return (await this.#replicator.replicate(context, [write], { unchanged })).get(id)!;
   }
 
