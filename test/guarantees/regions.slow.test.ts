@@ -74,29 +74,49 @@ const behind = [20, 10, 0];
     });
 
   test('no try of a repeated request undoes a later write when a partition ends', async () => {
-    const [slow, , apart] = scene.places;
+    const [slow, other, apart] = scene.places;
     const vectors = '/v1/collections/docs/vectors';
     const upsert = (through: Place, id: string, isRetry: boolean, timeoutMs = 60_000) =>
       through.gateway.send('POST', `${vectors}?consistency=quorum&timeoutMs=${timeoutMs}`, {
         body: { vectors: [{ id, embedding: null }] },
         headers: { 'idempotency-key': id, 'idempotency-retry': String(isRetry) },
       });
-    const remove = (id: string) => slow.client.vectors.delete('docs', id, { consistency: 'quorum' });
+    const remove = (id: string) =>
+      slow.client.vectors.deleteAll('docs', [id], {
+        consistency: 'quorum',
+        retries: 100,
+        deadlineMs: 300_000,
+      });
     // The first try stays in the region that is cut off, with a later time than the retry would get.
     const firstTryApart = async (): Promise<void> => {
-      expect((await upsert(apart, 'first', false, 1500)).status).toBeGreaterThan(500);
-      await eventually('the retry succeeds', async () => (await upsert(slow, 'first', true)).status === 200);
-      await remove('first');
+      expect((await upsert(apart, 'begun-apart', false, 1500)).status).toBeGreaterThan(500);
+      await eventually(
+        'the retry succeeds',
+        async () => (await upsert(slow, 'begun-apart', true)).status === 200,
+      );
+      await remove('begun-apart');
     };
-    // The retry comes to that region before its gateway knows that it is cut off.
+    // The retry comes to that region before the first try does, and before its gateway knows that it is cut off.
     const retryApart = async (): Promise<void> => {
-      expect((await upsert(slow, 'second', false)).status).toBe(200);
-      await remove('second');
-      expect((await upsert(apart, 'second', true, 8000)).status).toBeGreaterThan(500);
+      expect((await upsert(apart, 'retried-apart', true, 8000)).status).toBeGreaterThan(500);
     };
+    const inbound = [slow, other].flatMap(({ name }) => [
+      scene.regions.link(apart.name, name).toClient,
+      scene.regions.link(name, apart.name).toServer,
+    ]);
+    try {
+      for (const faults of inbound) faults.swallowFrom = (piece) => piece.includes('retried-apart');
+      await eventually(
+        'it is written',
+        async () => (await upsert(slow, 'retried-apart', false)).status === 200,
+      );
+      await remove('retried-apart');
+    } finally {
+      for (const faults of inbound) faults.swallowFrom = null;
+    }
     await parted(around(apart.name), () => settled([firstTryApart(), retryApart()]));
     await untilAlike();
-    expect(await scene.cluster.query(0, `select id from docs where id in ('first', 'second')`)).toEqual([]);
+    expect(await scene.cluster.query(0, `select id from docs where id like '%-apart'`)).toEqual([]);
   });
 
   test(

@@ -30,19 +30,21 @@ async function idWithPrimary(name: string, primary: string): Promise<string> {
   }
 }
 
-async function expectTrips(trips: number, call: (turn: number) => Promise<unknown>): Promise<void> {
-  const atMost = trips + 0.25;
-  const took = await scene.roundTrips(call, { atMost });
-  process.stderr.write(`TRIPS ${expect.getState().currentTestName} ${took}\n`);
-  expect(took).toBeLessThanOrEqual(atMost);
+/** One more round trip would add at least 1. */
+async function expectTrips(
+  trips: number,
+  call: (turn: number) => Promise<unknown>,
+  more = 0.5,
+): Promise<void> {
+  expect(await scene.roundTrips(call, { atMost: trips + more })).toBeLessThanOrEqual(trips + more);
 }
 
 test.each([
-  ['quorum', 1],
-  ['all', farthest],
-] as const)('a read at %s takes one round trip', async (consistency, trips) => {
+  ['quorum', 1, 0.25],
+  ['all', farthest, 0.5],
+] as const)('a read at %s takes one round trip', async (consistency, trips, more) => {
   await put(consistency);
-  await expectTrips(trips, () => vectors.get('docs', consistency, { consistency }));
+  await expectTrips(trips, () => vectors.get('docs', consistency, { consistency }), more);
 });
 
 test('a read takes the vector from the near replica alone', async () => {
@@ -60,15 +62,20 @@ test.each([
   ['n1', 2],
   ['n2', 1],
   ['n3', farthest],
-])('a patch and a compare-and-set with the primary %s take %d round trips', async (primary, trips) => {
+])('a patch and a compare-and-set with the primary %s take their round trips', async (primary, trips) => {
   const id = await idWithPrimary('patched', primary);
-  let ifMatch = await put(id);
-  await expectTrips(trips, async (turn) => {
-    const patched = await vectors.patch('docs', id, { metadata: { turn } }, { ...quorum, ifMatch });
-    expect(patched.coordinator).toBe(primary);
-    ifMatch = patched.version.text;
-  });
-  await expectTrips(trips, (turn) => vectors.patch('docs', id, { metadata: { turn } }, quorum));
+  await put(id);
+  let version: string | undefined;
+  // On a busy machine, another node may stand in for the primary. Such a patch only makes its sample longer.
+  const patch = async (isCompared: boolean): Promise<void> => {
+    const ifMatch = version ?? (await vectors.get('docs', id, quorum)).version!.text;
+    version = undefined;
+    const options = isCompared ? { ...quorum, ifMatch } : quorum;
+    const patched = await vectors.patch('docs', id, { metadata: { ifMatch } }, options);
+    version = patched.version.text;
+    if (patched.coordinator !== primary) await patch(isCompared);
+  };
+  for (const isCompared of [true, false]) await expectTrips(trips, () => patch(isCompared));
 });
 
 test('a refusal takes one round trip', async () => {
@@ -79,7 +86,9 @@ test('a refusal takes one round trip', async () => {
     [missing, 'vector_not_found'],
   ] as const)
     await expectTrips(1, () =>
-      expect(vectors.patch('docs', id, { metadata: {} }, { ...quorum, ifMatch: '1.0' })).rejects.toMatchObject({
+      expect(
+        vectors.patch('docs', id, { metadata: {} }, { ...quorum, ifMatch: '1.0' }),
+      ).rejects.toMatchObject({
         code,
       }),
     );

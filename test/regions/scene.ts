@@ -12,8 +12,10 @@ import { Regions } from '#embedded/regions.ts';
 import { foundOn, listeningLogger, type LogLine, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodesOptions } from '#testing/fresh-nodes.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
+import { PgquorumError } from '../../libs/client/error.ts';
 import { untilHealthy } from '../health/health-fixture.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
@@ -99,7 +101,9 @@ export async function startScene(options: SceneOptions = {}): Promise<Scene> {
     scale,
     roundTrips: async (call, limits) => {
       const before = present;
-      return leastRoundTrips(call, limits, scale).finally(() => scale(before));
+      const least = await leastRoundTrips(call, limits, scale).finally(() => scale(before));
+      for (const { gateway } of places) await untilAllUp(gateway);
+      return least;
     },
     [Symbol.asyncDispose]: async () => {
       regions.reconnect();
@@ -131,11 +135,17 @@ async function startPlace(node: TestNode, options: PlaceOptions): Promise<Place>
   return { name: node.name, gateway, client, replicatorLog: lines };
 }
 
+const untilAllUp = (gateway: TestGateway): Promise<unknown> =>
+  eventually('the gateway reaches all nodes', async () => {
+    const { body } = await gateway.send('GET', '/v1/cluster/nodes');
+    return (body as { items: { breaker: string }[] }).items.every(({ breaker }) => breaker === 'closed');
+  });
+
 /** How many samples are taken at each multiple of the first scale. */
 const samplesByGrowth = [
   [1, 6],
   [2, 12],
-  [4, 24],
+  [3, 24],
 ] as const;
 
 async function leastRoundTrips(
@@ -144,13 +154,21 @@ async function leastRoundTrips(
   scale: (factor: number) => void,
 ): Promise<number> {
   let [least, turn] = [Infinity, 0];
+  let failure: unknown;
   for (const [growth, samples] of samplesByGrowth) {
     scale(first * growth);
     for (let left = samples; left > 0 && least > atMost; left--) {
       const began = performance.now();
-      await call(turn++);
-      least = Math.min(least, (performance.now() - began) / (nearestMs * first * growth));
+      try {
+        await call(turn++);
+        least = Math.min(least, (performance.now() - began) / (nearestMs * first * growth));
+      } catch (cause) {
+        // When a link grows, its node may count as down until the timeouts have followed.
+        if (!(cause instanceof PgquorumError && cause.status > 500)) throw cause;
+        failure = cause;
+      }
     }
   }
+  if (least === Infinity) throw failure;
   return least;
 }

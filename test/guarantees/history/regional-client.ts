@@ -120,7 +120,12 @@ export class RegionalClient {
 
   async count(): Promise<void> {
     const { row, times } = await this.#get('counted', counterKey);
-    this.#options.history.push({ kind: 'count', key: counterKey, ...times, value: Number(row!.crdt!['n']) });
+    this.#options.history.push({
+      kind: 'count',
+      key: counterKey,
+      ...times,
+      value: (row!.crdt as { n: number }).n,
+    });
   }
 
   async #get(collection: string, key: string) {

@@ -11,6 +11,7 @@
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { isMet, type ReplicaSets } from '../../model/consistency.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { uuidArray } from '../../postgres/binary-array.ts';
@@ -26,6 +27,8 @@ import { keyIdOf, run, type RecordedKey, type RequestIdentity } from './transact
 
 export interface AskOptions<R> {
   readonly nodes: readonly Node[];
+  /** A majority of each set must answer, unless everything is found. */
+  readonly sets?: ReplicaSets;
   readonly table: CollectionTable;
   readonly request: RequestIdentity;
   readonly deadline: Deadline;
@@ -66,21 +69,24 @@ export async function recallRequest({ keys, ...options }: RecallOptions): Promis
 export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
   const recorded: R[] = [];
   const hashes = new Set<string | null>();
-  const take = (answer: Answer<R> | null): void => {
+  const answered = new Set<string>();
+  const take = async (node: Node): Promise<void> => {
+    const answer = await ask(options, node);
     if (answer === null) return;
+    answered.add(node.name);
     hashes.add(answer.bodyHash);
     recorded.push(...answer.recorded);
   };
   const up = options.nodes.filter((node) => node.isUp);
-  const asked = (up.length > 0 ? up : options.nodes).map((node) => ask(options, node).then(take));
+  const asked = (up.length > 0 ? up : options.nodes).map(take);
   await new Promise<void>((resolve, reject) => {
     for (const one of asked) one.then(() => options.isAll(recorded) && resolve(), reject);
     Promise.all(asked).then(() => resolve(), reject);
   });
-  if (hashes.size === 0)
+  if (answered.size === 0 || !(isMet('quorum', options.sets ?? [], answered) || options.isAll(recorded)))
     throw new PgquorumError(
       'replicas_unavailable',
-      'no node could look up the idempotency key of the request',
+      'too few nodes could look up the idempotency key of the request',
     );
   hashes.delete(null);
   // Two bodies may both have been written, on different nodes. The repeat of each gets its own answer.

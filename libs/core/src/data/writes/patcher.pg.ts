@@ -25,6 +25,7 @@ import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { foundInstead } from './if-match.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type Acknowledgement, type CommittedWrite } from './acknowledgement.ts';
+import { afterEarlierTries, replicasToAsk } from './earlier-tries.ts';
 import { askAboutRequest } from './idempotency.pg.ts';
 import { earlierOutcomes } from './lost-writes.pg.ts';
 import { baseReplicas, seenByOthers } from './patch-base.pg.ts';
@@ -113,6 +114,7 @@ export class Patcher {
     const { collection, deadline } = context;
     return askAboutRequest({
       nodes: this.#router.nodes.serving,
+      sets: replicasToAsk(context, this.#router.nodes, [item]),
       table: collection.table,
       request,
       deadline,
@@ -285,7 +287,8 @@ export class Patcher {
     const { item, request, progress } = attempt;
     const { expected } = this.#replicator.committingOn(node, context, [item]);
     const send = async (based: BasedPatch): Promise<DonePatch | null> => {
-      const part = { request, items: [based] };
+      const timed = afterEarlierTries(context, this.#router.nodes, request, request.mayBeCommitted === true);
+      const part = { request: timed, items: [based] };
       const write = { verb: patching, collection, part, expected, deadline, progress };
       const outcome = (await this.#shared.write(node, write)).get(item.id)!;
       if (outcome.kind !== 'refused' && outcome.kind !== 'behind') return outcome;

@@ -181,6 +181,7 @@ async function runOn(
         timeoutMs: Math.min(remainingMs(deadline), isGroup ? groupStatementMs : Infinity),
         progress,
         lockTimeoutMs,
+        notBeforeMs: Math.max(...group.map(({ part }) => part.request.notBeforeMs ?? 0)),
         ...(isGroup ? beginsSoon(node) : {}),
       }),
     );

@@ -24,6 +24,7 @@ import {
 } from '../../postgres/transaction.pg.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
 import { dotText, type Dot } from '../../model/clocks/dot.ts';
+import { hlcFromMs } from '../../model/clocks/hlc.ts';
 import type { KeyItem, WriteItem } from './item.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { modelOutdated, type Models, type NamedModel } from './model.ts';
@@ -52,6 +53,8 @@ export interface RequestIdentity {
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
   readonly mayBeCommitted?: boolean;
+  /** The earliest time that its versions may get, in ms since 1970 (earlier-tries.ts). */
+  readonly notBeforeMs?: number;
   /** Writes of earlier tries that have lost (lost-writes.pg.ts), by `writeName`. They do not count as done. */
   readonly lost?: ReadonlySet<string>;
 }
@@ -102,6 +105,8 @@ export interface TransactionOptions {
    * everything that was written on other nodes meanwhile.
    */
   readonly beginsBeforeMs?: number;
+  /** The earliest time that versions may get. 0: that of the node's clock. */
+  readonly notBeforeMs?: number;
   readonly progress: CommitProgress;
   /** The topology that the node must agree with. */
   readonly expected: readonly ExpectedTopology[];
@@ -143,7 +148,7 @@ export const run = <R extends pg.QueryResultRow>(
  * request, or that of each key as JSON. Plans are generic: for arrays the server would otherwise plan every time.
  */
 export function beginWrite(
-  { client, timeoutMs, lockTimeoutMs, expected }: TransactionOptions,
+  { client, timeoutMs, lockTimeoutMs, expected, notBeforeMs = 0 }: TransactionOptions,
   request: string,
 ): Promise<unknown> {
   const statementMs = Math.max(1, Math.ceil(timeoutMs));
@@ -154,6 +159,7 @@ export function beginWrite(
       idle_in_transaction_session_timeout: String(statementMs + 1000),
       plan_cache_mode: 'force_generic_plan',
       ...(lockTimeoutMs === undefined ? {} : { lock_timeout: String(lockTimeoutMs) }),
+      ...(notBeforeMs === 0 ? {} : { 'pgquorum.least_hlc': String(hlcFromMs(notBeforeMs)) }),
     }),
     ...expected.map((one) => assertTopology(client, one)),
   ]);

@@ -42,6 +42,7 @@ import {
   type Contested,
   type SecondWrite,
 } from './beaten-writes.pg.ts';
+import { afterEarlierTries, replicasToAsk } from './earlier-tries.ts';
 import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
 import { earlierOutcomes, type EarlierWrite } from './lost-writes.pg.ts';
@@ -237,7 +238,7 @@ export class Writer {
 
   /** Finds what an earlier request with the same idempotency key wrote. */
   async #recall(
-    { collection, deadline }: WriteContext,
+    context: WriteContext,
     request: RequestIdentity,
     { items, outcomes }: { readonly items: readonly KeyItem[]; readonly outcomes: Outcomes },
   ): Promise<void> {
@@ -246,7 +247,9 @@ export class Writer {
     if (open.length === 0 || request.bodyHash === null || (request.lost?.size ?? 0) > 0) return;
     const nodes = this.#router.nodes.serving;
     const keys = open.map(({ id }) => id);
-    const recorded = await recallRequest({ nodes, table: collection.table, request, keys, deadline });
+    const { collection, deadline } = context;
+    const sets = replicasToAsk(context, this.#router.nodes, open);
+    const recorded = await recallRequest({ nodes, sets, table: collection.table, request, keys, deadline });
     for (const item of open)
       if (recorded.has(item.id)) this.#recordEarlier(outcomes, item, recorded.get(item.id)!);
   }
@@ -280,11 +283,12 @@ export class Writer {
           const { expected, readBack } = this.#replicator.committingOn(node, current, items, states);
           const reading = items.filter((item) => parts.verb.readsRows?.(item));
           if (reading.length > 0) await this.#replicator.catchUpAll(current, node, reading);
+          const timed = afterEarlierTries(current, this.#router.nodes, request, doubtful.length > 0);
           try {
             const outcome = await this.#shared.write(node, {
               verb: parts.verb,
               collection,
-              part: { request, items, readBack },
+              part: { request: timed, items, readBack },
               expected,
               deadline,
               progress,
