@@ -135,7 +135,6 @@ export class Node implements StatusSession {
   #leaving = false;
   #unwritable: Unwritable | null = null;
   #changed: readonly ChangedTable[] = [];
-  #parked: readonly string[] = [];
   #closed = false;
   #lateUntilMs = 0;
   /** When the node was last found to be down, or unable to write. */
@@ -201,11 +200,6 @@ export class Node implements StatusSession {
   /** Collections whose table was dropped, renamed or replaced on this node, from the last successful probe. */
   get changedTables(): readonly ChangedTable[] {
     return this.#changed;
-  }
-
-  /** Whether writes of other nodes may be waiting for this node's table, or were a moment ago. */
-  holdsBack(collection: string): boolean {
-    return this.#parked.includes(collection) || this.locks.stoppedWrites(collection);
   }
 
   /** The error of the last probe. Null if it succeeded. */
@@ -496,7 +490,6 @@ export class Node implements StatusSession {
       this.#joining = answer.joining;
       this.#leaving = answer.leaving;
       this.#changed = answer.changedTables;
-      this.#parked = answer.parked;
       const was = this.#unwritable;
       this.#unwritable = answer.unwritable;
       if (was === null && this.unwritable !== null) this.#lostAtMs = performance.now();

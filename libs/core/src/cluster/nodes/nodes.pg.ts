@@ -259,11 +259,6 @@ export class Nodes {
     return false;
   }
 
-  /** The node is not behind, and did not catch up only a moment ago. */
-  isSteady(node: Node): boolean {
-    return this.#catchingUp.isSteady(node.name, this.#isUp);
-  }
-
   readonly #isUp = (name: string): boolean => this.byName(name)?.isUp === true;
 
   /**

@@ -57,8 +57,6 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly reconciled: number;
   /** Collection -> the revision that the node has. */
   readonly revisions: Readonly<Record<string, number>>;
-  /** Collections that have changes which the node could not apply yet. */
-  readonly parked: readonly string[];
   /** The node has a decision about a transaction, or something that looks like a prepared part. */
   readonly hasTransactions: boolean;
 }
@@ -68,8 +66,6 @@ const steady = `${nodeStateSql},
   'highestNumber', (select coalesce(max(m.number), 0) from pgquorum.member m),
   'reconciled', (select coalesce(max(t.reconciled), 0) from pgquorum.topology t),
   'revisions', (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.reconciled o),
-  'parked', array(select c.name from pgquorum.collection c,
-    lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin limit 1) p),
   'hasTransactions', exists (select from pgquorum.transaction_decision)
     or exists (select from pg_prepared_xact() x where x.gid ^@ 'pgquorum:'),
   'whole', ${confirmedSql} and not exists (select from pgquorum.source s where s.state = 'resync')
