@@ -15,7 +15,8 @@ import { anomaliesOf, type Step } from './history/order.ts';
 import { counterKey, RegionalClient, rowKeys } from './history/regional-client.ts';
 
 const found = findFakeClock();
-if ('missing' in found) process.stderr.write(`skipped: histories in regions (${found.missing})\n`);
+const missing = 'missing' in found ? found.missing : undefined;
+if (missing !== undefined) process.stderr.write(`skipped: histories in regions (${missing})\n`);
 
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';
 const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
@@ -26,7 +27,7 @@ const stepsPerRound = 100;
 /** How far the clocks of n1, n2 and n3 are behind, in seconds. That is longer than any partition. */
 const behind = [20, 10, 0];
 
-('missing' in found ? describe.skip : describe)('three regions with slow clocks', () => {
+(missing === undefined ? describe : describe.skip)('three regions with slow clocks', () => {
   const stack = new AsyncDisposableStack();
   let scene: Scene;
 
