@@ -221,7 +221,7 @@ declare
   at bigint;
   off bigint;
 begin
-  -- This runs all the time. "offset 0" makes the server look up the dependencies of each column by their index.
+  -- This runs all the time, and the query below reads all dependencies of the database.
   if not exists (select from pg_sequence s where s.seqincrement > 1 and not s.seqcycle) then
     return;
   end if;
@@ -229,15 +229,11 @@ begin
     select distinct on (s.seqrelid) c.name, s.seqrelid::regclass::text as sequence, s.seqstart, s.seqincrement
     from pgquorum.collection c
     join pg_attribute a on a.attrelid = c.relation and a.attname = any (c.key_columns)
-    cross join lateral (
-      select d.objid as sequence from pg_depend d where d.classid = 'pg_class'::regclass
-        and d.refclassid = 'pg_class'::regclass and d.refobjid = a.attrelid and d.refobjsubid = a.attnum
-      union all
-      select d.refobjid from pg_attrdef f join pg_depend d on d.classid = 'pg_attrdef'::regclass and d.objid = f.oid
-        where f.adrelid = a.attrelid and f.adnum = a.attnum and d.refclassid = 'pg_class'::regclass
-      offset 0
-    ) d
-    join pg_sequence s on s.seqrelid = d.sequence
+    left join pg_attrdef f on f.adrelid = a.attrelid and f.adnum = a.attnum
+    join pg_depend d on d.classid = 'pg_class'::regclass and d.refclassid = 'pg_class'::regclass
+        and d.refobjid = a.attrelid and d.refobjsubid = a.attnum
+      or d.classid = 'pg_attrdef'::regclass and d.objid = f.oid and d.refclassid = 'pg_class'::regclass
+    join pg_sequence s on s.seqrelid = case when d.classid = 'pg_class'::regclass then d.objid else d.refobjid end
     where s.seqincrement > 1 and not s.seqcycle
   loop
     execute format('select last_value from %s', one.sequence) into at;
