@@ -10,7 +10,7 @@ import { eventually } from '#testing/wait.ts';
 import { startScene, type Scene } from './scene.ts';
 
 /** For each second. The bytes are those of all links, and the statements those of all processes. */
-const idleMax = { bytes: 15_000, statements: 80 };
+const idleMax = { bytes: 8000, statements: 80 };
 const connectionsMax = 18;
 /** All regular work happens at least once in this time. */
 const windowMs = 4000;
@@ -77,23 +77,39 @@ test('it sends no more with many collections', async () => {
   await expectIdle();
 });
 
-test('the first request and the first change after a pause open no connection that they wait for', async () => {
-  const { regions, cluster, places } = scene;
-  const links = [regions.link('n1', 'n2'), regions.link('n1', 'n3')];
-  // The answers can only come on the connections that are open.
-  for (const link of links)
-    link.toServer.swallowFrom = (piece) => piece.includes('application_name\0pgquorum');
-  try {
-    await cluster.query(1, `insert into many_0 (id) values ('first')`);
+/** Collects what the processes of the first region send to n2. */
+function listen(): Disposable & { readonly pieces: Buffer[] } {
+  const { toServer } = scene.regions.link('n1', 'n2');
+  const pieces: Buffer[] = [];
+  toServer.swallowFrom = (piece) => pieces.push(piece) < 0;
+  return { pieces, [Symbol.dispose]: () => void (toServer.swallowFrom = null) };
+}
+
+test('the first change after a pause does not wait for a new connection to its origin', async () => {
+  const { cluster } = scene;
+  await eventually('the readers rest', async () => (await sessionsOn(1, 're-read')).length === 0);
+  using sent = listen();
+  await cluster.query(1, `insert into many_0 (id) values ('first')`);
+  await eventually('n1 has the row', async () => (await cluster.query(0, 'select from many_0')).length === 1);
+  const placeOf = (text: string): number => sent.pieces.findIndex((piece) => piece.includes(text));
+  await eventually('the session is opened for later changes', () => placeOf('re-read') >= 0);
+  expect(sent.pieces.slice(0, placeOf('re-read')).join()).toContain('columns_mark');
+});
+
+test('the first request after a pause finds a connection to a far node', async () => {
+  const link = scene.regions.link('n1', 'n2');
+  // On a busy machine a probe may fail, and its connection is closed then.
+  await eventually('a request opens no connection', async () => {
+    link.clearTraffic();
     await eventually(
-      'n1 has the row',
-      async () => (await cluster.query(0, 'select from many_0')).length === 1,
+      'a probe keeps it open',
+      () => link.traffic.get('pgquorum gateway')?.roundTrips !== undefined,
     );
-    const read = await places[0].gateway.send('GET', '/v1/collections/many_0/vectors/first?consistency=all');
-    expect(read).toMatchObject({ status: 200 });
-  } finally {
-    for (const link of links) link.toServer.swallowFrom = null;
-  }
+    using sent = listen();
+    const path = '/v1/collections/many_0/vectors/first?consistency=all';
+    expect(await scene.places[0].gateway.send('GET', path)).toMatchObject({ status: 200 });
+    return !sent.pieces.some((piece) => piece.includes('application_name\0pgquorum gateway\0'));
+  });
 });
 
 test('a peer that has the token of another database is noticed, although the rounds are short', async () => {
@@ -110,4 +126,21 @@ test('a peer that has the token of another database is noticed, although the rou
     );
     return problem.test(JSON.stringify(places[0].replicatorLog));
   });
+});
+
+test('a far node that falls silent is noticed without a request', async () => {
+  const link = scene.regions.link('n2', 'n3');
+  link.clearTraffic();
+  await eventually('a probe uses the connection for requests', () => link.traffic.has('pgquorum gateway'));
+  link.blackHole();
+  try {
+    await eventually('its breaker is open', async () => {
+      const { body } = await scene.places[1].gateway.send('GET', '/v1/cluster/nodes');
+      const { items } = body as { items: { id: string; breaker: string }[] };
+      return items.find(({ id }) => id === 'n3')!.breaker === 'open';
+    });
+  } finally {
+    link.heal();
+    link.reset();
+  }
 });

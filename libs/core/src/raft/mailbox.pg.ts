@@ -50,6 +50,9 @@ const deleteEveryMs = 10_000;
 const lastSql = 'select coalesce(max(m.number), 0) as last from pgquorum.raft_message m where m.sender = $1';
 const insertSql = `insert into pgquorum.raft_message (sender, number, body)
   select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)`;
+/** An idle group sends the same message again and again. The receiver keeps the last one, so it need not travel. */
+const repeatSql = `insert into pgquorum.raft_message (sender, number, body)
+  select m.sender, m.number + 1, m.body from pgquorum.raft_message m where m.sender = $1 and m.number = $2`;
 const hintSql = `select pg_notify('${channel}', '')`;
 const readSql = `select m.sender, m.number, m.body
   from unnest($1::integer[], $2::bigint[]) as k (sender, after)
@@ -80,6 +83,8 @@ class Outbox {
   #waiting: Envelope[] = [];
   #client: pg.Client | undefined;
   #last = 0;
+  /** The body of the message with the number `#last`, if it is a heartbeat or the answer to one. */
+  #repeatable: string | undefined;
   #restsUntil = 0;
   /** The time that the last batch took. */
   #tookMs = 0;
@@ -147,23 +152,30 @@ class Outbox {
     const client = await this.#connections.on(this.#receiver);
     if (client !== undefined && client !== this.#client) {
       const { rows } = await client.query<{ last: string }>(lastSql, [this.#sender]);
-      [this.#client, this.#last] = [client, Number(rows[0]!.last)];
+      [this.#client, this.#last, this.#repeatable] = [client, Number(rows[0]!.last), undefined];
     }
     return client;
   }
 
   /** The server runs the batches of a connection in their order, so the receiver sees the numbers in order. */
   async #write(client: pg.Client, batch: readonly Envelope[]): Promise<void> {
-    const values = [this.#sender, this.#last, batch.map(encode)];
+    const bodies = batch.map(encode);
+    const values = [this.#sender, this.#last];
+    const isRepeat = bodies.length === 1 && bodies[0] === this.#repeatable;
     this.#last += batch.length;
+    this.#repeatable = isUrgent(batch.at(-1)!) ? undefined : bodies.at(-1);
     const beganMs = performance.now();
     // Two transactions, but one round trip.
-    await settled([
-      runPrepared(client, { name: 'raft send', text: insertSql, values }),
+    const [{ rowCount }] = await settled([
+      isRepeat
+        ? runPrepared(client, { name: 'again', text: repeatSql, values })
+        : runPrepared(client, { name: 'raft send', text: insertSql, values: [...values, bodies] }),
       batch.some(isUrgent)
         ? runPrepared(client, { name: 'raft hint', text: hintSql, values: [] })
         : undefined,
     ]);
+    // Somebody has deleted the last message. This one is lost, and the next one travels whole.
+    if (rowCount === 0) this.#repeatable = undefined;
     this.#tookMs = performance.now() - beganMs;
   }
 }

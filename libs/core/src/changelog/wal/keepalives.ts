@@ -1,7 +1,8 @@
 /**
  * Limits the keepalives of a slot. A server sends one after each commit that has nothing for the slot: writes to other
  * tables and databases, and the changes that replication has applied. While they come fast, the reader mutes them and
- * asks for the position at an interval instead. So their cost does not grow with the number of such commits.
+ * asks for the position at an interval instead. So their cost does not grow with the number of such commits. A reader
+ * that rests mutes them too, and does not ask: the heartbeats of the origin bring positions.
  */
 
 export interface KeepaliveControl {
@@ -26,9 +27,22 @@ export class KeepaliveLimit {
   /** Null while keepalives are not muted. */
   #asking: NodeJS.Timeout | null = null;
   #quietAsks = 0;
+  #isResting = false;
 
   constructor(control: KeepaliveControl) {
     this.#control = control;
+  }
+
+  get isResting(): boolean {
+    return this.#isResting;
+  }
+
+  rest(isResting: boolean): void {
+    if (isResting === this.#isResting) return;
+    this.stop();
+    this.#isResting = isResting;
+    if (isResting) this.afterStatus();
+    else this.#control.unmute();
   }
 
   onData(): void {
@@ -39,9 +53,10 @@ export class KeepaliveLimit {
     if (lsn <= this.#lsn) return;
     this.#lsn = lsn;
     this.#quietAsks = 0;
-    if (this.#asking !== null) return;
+    if (this.#asking !== null || this.#isResting) return;
     const nowMs = performance.now();
-    if (this.#count === 0 || nowMs - this.#sinceMs > burst.withinMs) [this.#count, this.#sinceMs] = [0, nowMs];
+    if (this.#count === 0 || nowMs - this.#sinceMs > burst.withinMs)
+      [this.#count, this.#sinceMs] = [0, nowMs];
     if (++this.#count < burst.keepalives) return;
     this.#asking = setInterval(() => this.#ask(), askEveryMs);
     this.afterStatus();
@@ -49,7 +64,7 @@ export class KeepaliveLimit {
 
   /** Each status that confirms a position also ends the muting, so call this after it. */
   afterStatus(): void {
-    if (this.#asking !== null) this.#control.mute(this.#lsn + mutedBytes, false);
+    if (this.#asking !== null || this.#isResting) this.#control.mute(this.#lsn + mutedBytes, false);
   }
 
   #ask(): void {
@@ -61,6 +76,7 @@ export class KeepaliveLimit {
   stop(): void {
     if (this.#asking !== null) clearInterval(this.#asking);
     this.#asking = null;
+    this.#isResting = false;
     this.#count = 0;
   }
 }

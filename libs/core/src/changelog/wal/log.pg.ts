@@ -118,6 +118,10 @@ export class WalChangeLog implements ChangeLogReader {
     this.stream?.confirm(position);
   }
 
+  expedite(): void {
+    this.stream?.expedite();
+  }
+
   async positions(): Promise<HeldPositions> {
     const client = await connect(this.options.node, {
       application: `pgquorum ${this.options.slot} positions`,
@@ -203,6 +207,7 @@ class Reading {
       if (message === null) {
         if (this.passed !== null) yield this.passedBatch();
         this.options.session.closeIfResting();
+        stream.rest(this.options.session.isResting);
         message = await stream.next(ended);
       }
       failed.throwIfAborted();
@@ -277,8 +282,10 @@ class Reading {
 
   private finish(joined: Joined, position: Position | null): LogBatch | null {
     const { commitLsn, commitTimeMs } = this.current();
-    if (joined.changes.length + joined.reread.length + joined.rereadConflicts.length > 0)
+    if (joined.changes.length + joined.reread.length + joined.rereadConflicts.length > 0) {
       this.options.session.expectUse();
+      this.options.stream.rest(false);
+    }
     this.passed = null; // an older position must not come between the parts of a transaction
     return this.rereader.add({ joined, position, commitLsn, commitTimeMs });
   }

@@ -73,6 +73,9 @@ const leftReaderWithinMs = 10_000;
  */
 const beginsWithinMsDefault = 30_000;
 
+/** How long a stream does not rest after somebody has needed its position. */
+const awakeMs = 30_000;
+
 /** How soon a raised speed limit takes effect. */
 const paceCheckMs = 250;
 
@@ -120,6 +123,7 @@ export class SlotStream {
   /** Process id of the walsender. */
   private pid = 0;
   private askedForWork = false;
+  private awakeUntilMs = 0;
   private readonly arena = new Arena();
   private readonly keepalives = new KeepaliveLimit({
     mute: (lsn, wantsReply) => muteKeepalives(this.client, lsn, wantsReply),
@@ -207,6 +211,7 @@ export class SlotStream {
           this.enqueue({ kind: 'keepalive', lsn }, 0);
           if (!wantsReply) return this.ended ? undefined : this.keepalives.onKeepalive(lsn);
           // A server that shuts down waits for the true position.
+          this.awakeUntilMs = performance.now() + awakeMs;
           this.keepalives.stop();
           this.sendStatus();
         },
@@ -383,7 +388,18 @@ export class SlotStream {
   confirm(lsn: bigint): void {
     if (lsn <= this.confirmed) return;
     this.confirmed = lsn;
-    this.sendStatus();
+    if (!this.keepalives.isResting) this.sendStatus();
+  }
+
+  /** While a stream rests, it gets no keepalives, and confirms only with its regular status. Changes come as always. */
+  rest(mayRest: boolean): void {
+    if (!this.ended) this.keepalives.rest(mayRest && performance.now() >= this.awakeUntilMs);
+  }
+
+  /** Somebody waits for a position. */
+  expedite(): void {
+    this.awakeUntilMs = performance.now() + awakeMs;
+    this.rest(false);
   }
 
   /**
@@ -394,7 +410,8 @@ export class SlotStream {
     const silentMs = performance.now() - this.lastMessageMs;
     const isSilent = silentMs > 4 * (this.options.statusIntervalMs ?? 5000);
     if (!isSilent || this.paused || this.held !== null) {
-      this.sendStatus(true);
+      // Heartbeats show that the server is there.
+      this.sendStatus(!this.keepalives.isResting || silentMs > (this.options.statusIntervalMs ?? 5000));
       return;
     }
     if (this.askedForWork) return;

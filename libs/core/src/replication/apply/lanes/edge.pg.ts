@@ -184,7 +184,9 @@ class RunningEdge {
     const release = () => this.lanes.wakeReader();
     signal.addEventListener('abort', release, { once: true });
     control.on('notification', ({ payload }) => {
-      if (payload === this.options.origin.name) this.lanes.expedite();
+      if (payload !== this.options.origin.name) return;
+      this.reader.expedite?.();
+      this.lanes.expedite();
     });
     try {
       // Before `drain` is called, the lanes end only if they fail.
