@@ -54,6 +54,8 @@ export const sessionTimeoutMs = (server: Located | undefined, workMs: number): n
 
 /** The round trips that work on several nodes may need, each to the farthest of them. */
 const roundTripsOf = {
+  /** The question whether the others would vote, and the vote. */
+  election: 2,
   /** To the leader, to a majority and back, and to all nodes. */
   decision: 3,
   /** The changes of a node are marked, sent, applied, and found to be there. */

@@ -68,7 +68,7 @@ export class StandIns {
     members[this.#campaigns % members.length]!.raft.campaign();
     this.#campaigns += 1;
     // A campaign that begins before the last one has its answers would undo it.
-    const electionMs = spreadTimeoutMs(this.#nodes, 'decision', firstElectionMs);
+    const electionMs = spreadTimeoutMs(this.#nodes, 'election', firstElectionMs);
     this.#campaignAtMs = performance.now() + electionMs * this.#campaigns;
   }
 
