@@ -4,7 +4,8 @@
  * - Joining: a new node copies the rows of its peer.
  * - Catching up: its replicator was stopped while as many rows were written, and now reads them from the change log.
  *
- * The time runs from the first row on the far node to the last. So it leaves out the start of the replicator.
+ * The time runs from the first megabyte on the link until the far node has stored the last row. So it leaves out the
+ * start of the replicator.
  *
  * Sizes: BENCH_ROWS (20,000), BENCH_ROUND_TRIP_MS (150), BENCH_MBIT (100).
  *
@@ -40,19 +41,15 @@ async function measure(name: string, servers: Servers, regions: Regions, total: 
   regions.clearTraffic();
   await using replicator = await ReplicatorProcess.start({ pair: { servers }, serves: [far.name], settings });
   await withClient(far.url, async (client) => {
-    const sample = async () => ({
-      rows: (await client.query<{ n: number }>('select count(*)::int as n from docs')).rows[0]!.n,
-      ms: performance.now(),
-      cpuMs: processCpuMs(replicator.pid),
-    });
-    const first = await eventually('the first rows have arrived', async () => {
-      const found = await sample();
-      return found.rows > total - rows && found;
-    });
-    let last = first;
-    while (last.rows < total) last = await delay(100).then(sample);
-    const bytes = regions.traffic({ from: far.name }).bytesToClient / rows;
-    const perSecond = rate(last.rows - first.rows, last.ms - first.ms);
+    const received = (): number => regions.traffic({ from: far.name }).bytesToClient;
+    const sample = () => ({ bytes: received(), ms: performance.now(), cpuMs: processCpuMs(replicator.pid) });
+    await eventually('the first rows are under way', () => received() > 1e6, { everyMs: 10 });
+    const first = sample();
+    const isFilled = `select from docs having count(*) = ${total}`;
+    while ((await client.query(isFilled)).rows.length === 0) await delay(100);
+    const last = sample();
+    const bytes = last.bytes / rows;
+    const perSecond = rate((last.bytes - first.bytes) / bytes, last.ms - first.ms);
     const [ofLink, ofCore] = [
       (perSecond * bytes) / bytesPerSecond,
       (last.cpuMs - first.cpuMs) / (last.ms - first.ms),
