@@ -6,11 +6,14 @@
  * session takes the first that is free. There are never more of them than sessions that were marked at the same time.
  */
 import type pg from 'pg';
+import type { NodeAddress } from '../../../platform/config/settings.ts';
 import { destroySocket } from '../../../postgres/driver/fields.pg.ts';
 import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../../postgres/identifier.ts';
+import { answerTimeoutMs } from '../../../postgres/timeouts.ts';
 
 const originsMax = 1000;
+const resetMs = 2000;
 
 /**
  * The WAL gives a marked commit the time that this function has set, and not its own. The archive of backups needs that
@@ -40,13 +43,15 @@ function takeSql(prefix: string): string {
 /** The role of the connection must be permitted to use replication origins. */
 export class OriginMark {
   readonly #client: pg.Client;
+  readonly #node: NodeAddress;
   /** Null while the session is not meant to be marked. */
   #prefix: string | null = null;
   #isSet = false;
   #lifted: Promise<void> | null = null;
 
-  constructor(client: pg.Client) {
+  constructor(client: pg.Client, node: NodeAddress) {
     this.#client = client;
+    this.#node = node;
   }
 
   get isSet(): boolean {
@@ -60,7 +65,10 @@ export class OriginMark {
     this.#isSet = (results as pg.QueryResult<{ marked: boolean | null }>[])[1]!.rows[0]!.marked === true;
   }
 
-  /** Marks the transactions of `work`, and frees the origin afterwards. It adds no round trip. */
+  /**
+   * Marks the transactions of `work`, and frees the origin afterwards. It adds no round trip, because nobody waits for
+   * the answer to that. If it does not come in time, the connection is cut, so that no later work hangs on it.
+   */
   async during<T>(prefix: string, work: () => Promise<T>): Promise<T> {
     // After a failure nobody knows whether the session is marked, so it must not be used again.
     const giveUp = (): void => destroySocket(this.#client);
@@ -69,7 +77,13 @@ export class OriginMark {
       return await work();
     } finally {
       await taken;
-      if (this.#isSet) this.#client.query(resetSql).catch(giveUp);
+      if (this.#isSet) {
+        const timer = setTimeout(giveUp, answerTimeoutMs(this.#node, resetMs)).unref();
+        void this.#client
+          .query(resetSql)
+          .catch(giveUp)
+          .finally(() => clearTimeout(timer));
+      }
       [this.#prefix, this.#isSet] = [null, false];
     }
   }

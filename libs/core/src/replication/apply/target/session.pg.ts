@@ -137,7 +137,7 @@ export class ApplySession {
         becomeReplica(client, 'session'),
         mayRun(client, ...Object.values(originTrials)),
       ]);
-      const mark = mayMark ? new OriginMark(client) : null;
+      const mark = mayMark ? new OriginMark(client, options.node) : null;
       if (options.originName !== null) await mark?.take(options.originName);
       return new ApplySession(client, {
         replicaRole,
