@@ -219,7 +219,7 @@ create function pgquorum.claim_requests(requests uuid[], body_hashes text[], loc
 declare
   fresh bigint;
 begin
-  perform pg_advisory_xact_lock(l.one) from unnest(locks) l(one);
+  perform pg_advisory_xact_lock(lock_key) from unnest(locks) lock_key;
   insert into pgquorum.gateway_request (request, body_hash)
     select u.request, u.body_hash from unnest(requests, body_hashes) u(request, body_hash) order by 1
     on conflict do nothing;
