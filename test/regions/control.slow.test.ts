@@ -157,25 +157,26 @@ test('attach and detach need few round trips, and the wait for other changes gro
   expect(commit!.after - lock.after).toBe(2);
 });
 
-test.each(['n1', 'n3'])(
-  'acquiring a lease takes four round trips to the nearest region if %s leads',
-  async (to) => {
-    await eventually(`${to} leads`, () =>
-      client.cluster.transferLeader({ to }).then(
-        () => true,
-        () => false,
-      ),
-    );
-    const acquire = async (turn: number): Promise<void> => {
-      const headers = { 'idempotency-key': `the key of request ${to} ${turn}` };
-      const options = { body: { holder: 'one', ttlMs: 60_000 }, headers };
-      expect(
-        (await scene.places[0].gateway.send('POST', `/v1/leases/${to}-${turn}`, options)).body,
-      ).toMatchObject({
-        holder: 'one',
-      });
-    };
-    await acquire(1000);
-    expect(await scene.roundTrips(acquire, { atMost: 4 })).toBeLessThanOrEqual(4);
-  },
-);
+// With the farthest leader the links alone take about four, so the limit leaves room for the work of the servers.
+test.each([
+  [4, 'n1'],
+  [4.5, 'n3'],
+])('acquiring a lease takes at most %d round trips to the nearest region if %s leads', async (atMost, to) => {
+  await eventually(`${to} leads`, () =>
+    client.cluster.transferLeader({ to }).then(
+      () => true,
+      () => false,
+    ),
+  );
+  const acquire = async (turn: number): Promise<void> => {
+    const headers = { 'idempotency-key': `the key of request ${to} ${turn}` };
+    const options = { body: { holder: 'one', ttlMs: 60_000 }, headers };
+    expect(
+      (await scene.places[0].gateway.send('POST', `/v1/leases/${to}-${turn}`, options)).body,
+    ).toMatchObject({
+      holder: 'one',
+    });
+  };
+  await acquire(1000);
+  expect(await scene.roundTrips(acquire, { atMost })).toBeLessThanOrEqual(atMost);
+});
