@@ -111,7 +111,6 @@ export class Round {
       const command = { kind: 'abort-transaction', id, reason } as const;
       // Without a majority the other transactions would wait in vain too.
       if ((await decideTransaction(nodes, command, deadlineIn(limitMs, signal))) === null) return;
-      failpoint('recovery-decided');
       await this.#carryOut([id], 0);
     }
   }
@@ -132,6 +131,7 @@ export class Round {
   }
 
   async #end(id: string, how: 'commit' | 'rollback'): Promise<void> {
+    failpoint('recovery-decided');
     for (const [node, { prepared }] of this.overviews)
       for (const part of prepared.filter((one) => one.id === id))
         await this.#settle(node, id, async () => {

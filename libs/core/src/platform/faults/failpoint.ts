@@ -51,7 +51,7 @@ export const failpoints = [
   'transaction-decided', // the log has decided, all parts are still prepared
   'transaction-part-committed', // one part is committed
   'transaction-finished', // all parts are committed, the caller does not know
-  'recovery-decided', // a replicator has had a transaction aborted, its parts are still prepared
+  'recovery-decided', // a replicator knows how a transaction ends, its parts are still prepared
   'recovery-part-ended', // a replicator has committed or rolled back one part
   'recovery-part-redone', // a lost part is redone on one replica
   'job-checkpointed', // a job's checkpoint is stored
