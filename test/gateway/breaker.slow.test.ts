@@ -134,6 +134,10 @@ test('a node that answers too late is as good as none, until it is quick again',
   expect(await slowest(0.9)).toBeLessThan(3 * usual + 100);
   // The breaker may be testing the node at this moment.
   expect(await breaker()).not.toBe('closed');
+  // Other gateways may still run their transactions on it, so this one must not take the locks elsewhere.
+  const operations = [{ op: 'get', collection: 'docs', ids: ['k0'], forUpdate: true }];
+  const locking = await gateway.send('POST', '/v1/transactions/run?timeoutMs=500', { body: { operations } });
+  expect(locking.body).toMatchObject({ code: 'transaction_aborted', reason: 'node' });
   proxy.heal();
   await isUsed();
 });

@@ -3,7 +3,7 @@
  * same: the writer of a leased shard, and otherwise the oldest replica that the leader of the cluster counts as up.
  *
  * The order is the same for all collections and shards. So transactions on collections that every node holds run on one
- * node. A gateway does not pass over a node just because it has lost it for a moment: other gateways may still use it.
+ * node. A gateway does not pass over a node just because it cannot use it for a moment: other gateways may still do so.
  */
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { livenessNamed, nodeNamed } from '../../cluster/topology/topology.ts';
@@ -23,6 +23,8 @@ const lostTimes = 3;
 export class NodeChooser {
   readonly #router: ReplicaRouter;
   readonly #lostMs: number;
+  /** By node and collection: since when transactions find that they cannot use it, and when they last did. */
+  readonly #unusable = new Map<string, { readonly sinceMs: number; readonly lastMs: number }>();
 
   constructor(router: ReplicaRouter, failureTimeoutMs: number) {
     this.#router = router;
@@ -40,8 +42,8 @@ export class NodeChooser {
   nodeOf(of: ShardOf): Node {
     const replicas = this.#replicasOf(of);
     const node =
-      replicas.find((one) => this.#countsAsUp(one)) ?? replicas.find(({ takesWrites }) => takesWrites);
-    if (node?.takesWrites === true) return node;
+      replicas.find((one) => this.#countsAsUp(one, of)) ?? replicas.find((one) => this.#isUsable(one, of));
+    if (node !== undefined && this.#isUsable(node, of)) return node;
     const what = `shard ${of.shard} of ${of.collection.name}`;
     throw aborted(
       'node',
@@ -56,9 +58,9 @@ export class NodeChooser {
     let common: Node[] | undefined;
     for (const of of all) {
       const replicas = this.#replicasOf(of);
-      common = (common ?? replicas).filter((node) => node.takesWrites && replicas.includes(node));
+      common = (common ?? replicas).filter((node) => this.#isUsable(node, of) && replicas.includes(node));
     }
-    return common?.find((node) => this.#countsAsUp(node)) ?? common?.[0];
+    return common?.find((node) => this.#isUpForLeader(node)) ?? common?.[0];
   }
 
   /** The replicas that may have run the transactions on the shard before this node took their place. */
@@ -72,15 +74,31 @@ export class NodeChooser {
 
   #replicasOf({ collection, shard }: ShardOf): Node[] {
     const { nodes, placement } = this.#router;
-    const { writers, name } = collection;
+    const { writers } = collection;
     const names =
       writers === undefined ? placement.replicasOf(collection, shard) : [writers.byShard[shard]?.node ?? ''];
-    return this.inOrder(nodes.inOrder(names).filter((node) => !nodes.lacks(node, name)));
+    return this.inOrder(nodes.inOrder(names));
   }
 
-  #countsAsUp(node: Node): boolean {
-    const state = livenessNamed(this.#router.nodes.topology, node.name)?.state ?? 'up';
-    const isLost = !node.isUp && Date.now() - (node.lostAtMs ?? 0) > this.#lostMs;
-    return state === 'up' && !isLost && node.unwritable === null;
+  #isUsable(node: Node, { collection }: ShardOf): boolean {
+    return node.takesWrites && !this.#router.nodes.lacks(node, collection.name);
+  }
+
+  #isUpForLeader({ name }: Node): boolean {
+    return (livenessNamed(this.#router.nodes.topology, name)?.state ?? 'up') === 'up';
+  }
+
+  #countsAsUp(node: Node, of: ShardOf): boolean {
+    const key = `${node.name} ${of.collection.name}`;
+    if (this.#isUsable(node, of)) {
+      this.#unusable.delete(key);
+      return this.#isUpForLeader(node);
+    }
+    const lastMs = performance.now();
+    const known = this.#unusable.get(key);
+    // After a long pause nobody knows whether the node was usable in between.
+    const sinceMs = known !== undefined && lastMs - known.lastMs < this.#lostMs ? known.sinceMs : lastMs;
+    this.#unusable.set(key, { sinceMs, lastMs });
+    return this.#isUpForLeader(node) && lastMs - sinceMs < this.#lostMs;
   }
 }
