@@ -25,6 +25,17 @@ describe('a folder', () => {
     expect(['a', 'a/file'].map((name) => statSync(join(target.place, name)).mode & 0o077)).toEqual([0, 0]);
   });
 
+  test('a read that is cancelled while its file is opened leaves no error behind that ends the process', async () => {
+    const target = await openTarget({ backupTarget: newPlace() });
+    await target.write('a/file', 'rows');
+    const cancel = new AbortController();
+    const reading = target.readWhole('a/file', { signal: cancel.signal });
+    cancel.abort();
+    await expect(reading).rejects.toMatchObject({ name: 'AbortError' });
+    // An error of the cancelled read would come while this one runs.
+    expect(String(await target.readWhole('a/file'))).toBe('rows');
+  });
+
   test('a place that cannot be a folder is refused with the cause and the remedy', async () => {
     const place = newPlace();
     writeFileSync(place, '');

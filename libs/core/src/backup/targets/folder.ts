@@ -53,7 +53,11 @@ export class FolderStorage implements Storage {
   async *read(name: string, signal?: AbortSignal): AsyncGenerator<Uint8Array, void> {
     try {
       await using file = await open(await this.#pathOf(name), constants.O_RDONLY | constants.O_NONBLOCK);
-      yield* file.createReadStream({ highWaterMark: chunkBytes, autoClose: false, signal });
+      // The stream does not get the signal. If that has aborted already, its error would come late and end the process.
+      for await (const chunk of file.createReadStream({ highWaterMark: chunkBytes, autoClose: false })) {
+        signal?.throwIfAborted();
+        yield chunk as Buffer;
+      }
     } catch (cause) {
       signal?.throwIfAborted();
       if (!isAbsent(cause)) throw this.#translated('read', name, cause);
