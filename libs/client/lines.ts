@@ -54,8 +54,6 @@ export interface ImportRequest {
   readonly path: string;
   readonly query: Readonly<Record<string, string | number | undefined>>;
   readonly key: string;
-  /** The value of the header `Idempotency-Retry`. */
-  readonly retry: string | undefined;
   readonly from: number;
   /** The value of the header `Lease`. */
   readonly lease: string | undefined;
@@ -64,7 +62,7 @@ export interface ImportRequest {
 export async function* importItems(
   transport: Transport,
   items: Iterable<ImportItem> | AsyncIterable<ImportItem>,
-  { path, query, key, retry, from, lease }: ImportRequest,
+  { path, query, key, from, lease }: ImportRequest,
   options: CallOptions,
 ): AsyncGenerator<ImportReport, void> {
   const startedAt = performance.now();
@@ -88,7 +86,7 @@ export async function* importItems(
         path,
         query,
         lines,
-        headers: { 'idempotency-key': `${key}/${before}`, 'idempotency-retry': retry, lease },
+        headers: { 'idempotency-key': `${key}/${before}`, lease },
         repeatable: true,
         failure: failureOf,
       },

@@ -4,7 +4,6 @@
  */
 import { expect, test } from '@jest/globals';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
-import { originPrefix } from '#core/model/names.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
@@ -175,7 +174,7 @@ test.each([
     const session = await ApplySession.open({
       node: cluster.nodes[0]!.address,
       application: 'probe',
-      originName: `pgquorum_${cluster.cluster}_probe`,
+      originName: `probe_${cluster.cluster}`,
     });
     try {
       expect([session.marked, session.replicaRole]).toEqual([originPrivileges, originPrivileges]);
@@ -184,7 +183,7 @@ test.each([
     }
     const origins = await cluster.asSuper(
       0,
-      `select from pg_replication_origin where roname like 'pgquorum\\_${cluster.cluster}/%'`,
+      `select from pg_replication_origin where roname like 'pgquorum\\_${cluster.cluster}\\_wal%'`,
     );
     if (originPrivileges) expect(origins.length).toBeGreaterThanOrEqual(4);
   },
@@ -219,12 +218,12 @@ test('records are the same on every node, whatever time zone a database has', as
   });
 });
 
-test('a replication origin in use by another session is no obstacle: a session takes the next one', async () => {
+test('a replication origin in use by another session is no obstacle: versions name their writers', async () => {
   await using cluster = await foundTestCluster({ count: 2, originPrivileges: true, collections: ['docs'] });
-  const originName = originPrefix(cluster.cluster, 'n2');
+  const name = (lane: number) => `pgquorum_${cluster.cluster}_wal_1_2_${lane}`;
   const holders = await Promise.all(
-    [0, 1].map(() =>
-      ApplySession.open({ node: cluster.nodes[1]!.address, application: 'holder', originName }),
+    [0, 1].map((lane) =>
+      ApplySession.open({ node: cluster.nodes[1]!.address, application: 'holder', originName: name(lane) }),
     ),
   );
   expect(holders.map((holder) => holder.marked)).toEqual([true, true]);

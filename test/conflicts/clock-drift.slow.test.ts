@@ -114,12 +114,8 @@ interface NodeItem {
   }
 
   async function agree(): Promise<void> {
-    // A loser may still be on its way when all nodes have the winner.
-    await eventually('all nodes have the same states', async () => {
-      const [one, ...others] = await cluster.states('docs');
-      for (const other of others) expect(other).toEqual(one);
-      return true;
-    });
+    const [one, ...others] = await cluster.states('docs');
+    for (const other of others) expect(other).toEqual(one);
   }
   const records = async (id: string) =>
     cluster.query(0, 'select from pgquorum.conflict where key = $1', [id]);

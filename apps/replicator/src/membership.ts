@@ -85,13 +85,12 @@ export const reconcileTopology: NodeLoop =
     );
 
 export const checkIdentity: NodeLoop =
-  ({ nodes, view, settings, logger, nodesChanged }) =>
+  ({ nodes, settings, logger, nodesChanged }) =>
   (schedule, node) =>
     watchIdentity(
       {
         node,
         peers: othersOf(nodes, node),
-        statusOf: (peer) => view.nodes.byName(peer),
         aliveMs: settings.failureTimeoutMs,
         logger: logger.child({ node: node.name }),
         onRenumbered: nodesChanged,

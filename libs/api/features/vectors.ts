@@ -65,16 +65,6 @@ export const writeHeaders = leaseHeader.extend({
     ),
 });
 
-/** Transactions and writes by filter need no mark: they always ask all nodes for their key. */
-export const markedHeaders = writeHeaders.extend({
-  'Idempotency-Retry': z
-    .enum(['true', 'false'])
-    .optional()
-    .describe(
-      'True if the request may have been sent before: all nodes are then asked for its key. False on a first try.',
-    ),
-});
-
 export const reached = consistencySchema
   .optional()
   .describe('The consistency level that was reached in time. Only with `onTimeout=degrade`.');
@@ -265,7 +255,7 @@ export const vectorOperations = operations('vectors', {
     on: 'collection',
     query: writeQuery,
     params: inCollection,
-    headers: markedHeaders,
+    headers: writeHeaders,
     body: upsertRequest,
     answers: answer('One result for each item, in the order of the items.', writeAnswer),
   },
@@ -280,7 +270,7 @@ export const vectorOperations = operations('vectors', {
     on: 'collection',
     query: writeQuery,
     params: inCollection,
-    headers: markedHeaders,
+    headers: writeHeaders,
     fenced: true,
     writesByFilter: true,
     audit: {
@@ -341,7 +331,7 @@ export const vectorOperations = operations('vectors', {
     on: 'collection',
     query: writeQuery,
     params: one,
-    headers: markedHeaders.extend(ifMatch.shape),
+    headers: writeHeaders.extend(ifMatch.shape),
     body: patchRequest,
     answers: answer('The changed vector.', writtenOne),
   },
@@ -353,7 +343,7 @@ export const vectorOperations = operations('vectors', {
     on: 'collection',
     query: writeQuery,
     params: one,
-    headers: markedHeaders,
+    headers: writeHeaders,
     answers: answer('The version of the deletion.', writtenOne),
   },
 });

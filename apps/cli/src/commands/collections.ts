@@ -43,13 +43,12 @@ const changeable = {
   conflicts: strategy,
   consistency: { ...consistency, about: 'The default level of writes' },
   writes: choice('leased: one node writes each shard', ['any', 'leased']),
-  coordinator: choice('Where a gateway with a zone writes and reads', ['nearest', 'primary']),
   definition: json<Partial<CollectionRequest>>('Any other fields of the definition, or @file'),
 };
 
 /** The options are added to `--definition`, and win. */
 function changeOf(given: Given<typeof changeable>): Partial<CollectionRequest> {
-  const { definition, index, textSearch, metadataIndex, conflicts, writes, coordinator } = given;
+  const { definition, index, textSearch, metadataIndex, conflicts, writes } = given;
   return {
     ...definition,
     ...(index && { index: { ...definition?.index, type: index } }),
@@ -58,7 +57,6 @@ function changeOf(given: Given<typeof changeable>): Partial<CollectionRequest> {
     ...(metadataIndex && { metadataIndex }),
     ...(given.consistency && { consistency: given.consistency }),
     ...(writes && { writes }),
-    ...(coordinator && { coordinator }),
   };
 }
 
@@ -112,7 +110,6 @@ const show = command({
       shards: `${found.shards}, each on ${one.replicationFactor ?? 'all'} nodes`,
       partitioning: one.partitioning && partsText(one.partitioning),
       writes: one.writes,
-      coordinator: one.coordinator,
       consistency: one.consistency,
       conflicts: partsText(one.conflicts),
       attached: one.attached && partsText(one.attached),

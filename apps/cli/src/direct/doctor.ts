@@ -11,7 +11,6 @@ export const needsOf = (settings: Settings): PreflightNeeds => ({
   clockDriftMaxMs: settings.clockDriftMaxMs,
   connectionsPerNode: settings.connectionsPerNode,
   openTransactionsMax: settings.openTransactionsMax,
-  applyLanes: settings.applyLanes,
 });
 
 export const serverText = ({ version, pgvector }: PreflightNode): string =>

@@ -14,7 +14,6 @@ export interface WriteOptionsMessage {
   readonly consistency?: string;
   readonly coordinator?: string;
   readonly idempotencyKey?: string;
-  readonly idempotencyRetry?: boolean;
   readonly onTimeout?: string;
   readonly lease?: FenceMessage | null;
 }

@@ -12,10 +12,8 @@ import { lockCollections } from '../../collections/catalog.pg.ts';
 import { publishedTablesSql } from '../../collections/install.ts';
 import { publicationName } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { foreignMarksSql } from './marks.pg.ts';
-import type { OriginSession } from './origin-session.pg.ts';
 
 const checkSql = `select c.name, array_agg(t.relation::text) filter (where t.member is null) as missing
   from pgquorum.collection c cross join lateral (${publishedTablesSql('c')}) t
@@ -27,7 +25,7 @@ const checkSql = `select c.name, array_agg(t.relation::text) filter (where t.mem
  * published any more.
  */
 export async function reconcilePublication(client: pg.Client): Promise<readonly string[]> {
-  if ((await client.query({ name: 'unpublished', text: checkSql })).rows.length === 0) return [];
+  if ((await client.query(checkSql)).rows.length === 0) return [];
   return transaction(client, async () => {
     await client.query(`set local lock_timeout = '2s'`);
     await lockCollections(client);
@@ -64,7 +62,7 @@ export async function publishMissing(
   return names;
 }
 
-/** How often a running stream checks. An idle stream of a far origin checks half as often. */
+/** How often a running stream checks. */
 export const publicationCheckMs = 2000;
 
 /** Reads only the catalog tables, in one MVCC snapshot. */
@@ -81,7 +79,7 @@ const publishedSql = `select p.oid::text as publication, p.pubinsert and p.pubup
  * tables of collections.
  */
 export class PublicationCheck {
-  private readonly session: OriginSession;
+  private readonly client: pg.Client;
   private readonly slot: string;
   private readonly publication: number | null;
   private readonly skipsMarked: boolean;
@@ -95,14 +93,14 @@ export class PublicationCheck {
   private readonly failure = new AbortController();
 
   constructor(
-    session: OriginSession,
+    client: pg.Client,
     options: {
       readonly slot: string;
       readonly publication: number | null;
       readonly stream: { readonly skipsMarked: boolean };
     },
   ) {
-    this.session = session;
+    this.client = client;
     this.slot = options.slot;
     this.publication = options.publication;
     this.skipsMarked = options.stream.skipsMarked;
@@ -119,7 +117,6 @@ export class PublicationCheck {
    */
   startIfDue(nowMs: number): void {
     if (nowMs - this.atMs < publicationCheckMs) return;
-    if (nowMs - this.atMs < 2 * publicationCheckMs && this.session.isResting) return;
     this.atMs = Infinity;
     this.run(nowMs).catch((cause: unknown) => this.failure.abort(cause));
   }
@@ -137,15 +134,13 @@ export class PublicationCheck {
         'position_lost',
         `slot ${this.slot} ${why}: it skipped the changes that were written in the meantime`,
       );
-    const { rows } = await this.session.short((client) =>
-      runPrepared<{
-        publication: string | null;
-        whole: boolean | null;
-        relation: string;
-        member: string | null;
-        foreign: boolean;
-      }>(client, { name: 'published', text: publishedSql, values: [] }),
-    );
+    const { rows } = await this.client.query<{
+      publication: string | null;
+      whole: boolean | null;
+      relation: string;
+      member: string | null;
+      foreign: boolean;
+    }>({ name: 'published', text: publishedSql });
     this.atMs = nowMs;
     const members = new Map<string, string>();
     for (const { publication, whole, relation, member } of rows) {

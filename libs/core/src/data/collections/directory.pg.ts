@@ -92,11 +92,7 @@ export class CollectionDirectory {
       deadline,
       lateAfterMs,
       first: readFrom(nodes),
-      second: () => {
-        if (nodes.length < 2) return null;
-        const near = this.#nodes.lateNear(nodes[0]!, name);
-        return readFrom([...(near === undefined ? [] : [near]), ...nodes.slice(1), nodes[0]!]);
-      },
+      second: () => (nodes.length > 1 ? readFrom([...nodes.slice(1), nodes[0]!]) : null),
     });
     if (from === 'second') nodes[0]!.noticeLate();
     return answer;

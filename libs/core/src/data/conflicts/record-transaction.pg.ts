@@ -134,7 +134,8 @@ export class RecordTransactions {
       order: (_, { collection }) => router.nodes.inOrder(router.placement.replicasOf(collection, shard)),
       work: async (node, items, { collection }) => {
         const current = { ...context, collection };
-        await replicator.catchUpAll(current, node, [{ id: key, shard }]);
+        const isFirst = router.placement.replicasOf(collection, shard)[0] === node.name;
+        await replicator.catchUp(current, node, { id: key, shard, isFirst });
         const { expected } = replicator.committingOn(node, current, items);
         const progress: CommitProgress = { commitSent: false };
         const onLock = () => node.locks.check({ collection: collection.name, access: 'write' }, deadline);

@@ -18,8 +18,7 @@ export interface LevelCallOptions {
 }
 
 export interface WriteOptions extends LevelCallOptions {
-  /** Undefined if the request names none. */
-  readonly coordinator: 'primary' | 'nearest' | undefined;
+  readonly coordinator: 'primary' | 'nearest';
 }
 
 export interface ReadOptions {
@@ -65,7 +64,7 @@ export const parseWriteOptions = (query: QueryParameters): WriteOptions => ({
   ...parseLevelOptions(query, ['coordinator']),
   coordinator:
     query['coordinator'] === undefined
-      ? undefined
+      ? 'primary'
       : oneOf('coordinator', query['coordinator'], ['primary', 'nearest']),
 });
 

@@ -11,8 +11,9 @@ import type { BackupRuns, BackupSchedule } from '../../cluster/topology/backup-s
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
 import type { InDoubtFacts } from './in-doubt.ts';
 
-/** The sections besides the facts. A witness has only `member`. */
+/** A witness has only `member`. */
 export interface Report {
+  readonly facts: NodeFacts;
   /** Null if the database has no topology yet. */
   readonly member: MemberStatus | null;
   readonly details: NodeDetails;

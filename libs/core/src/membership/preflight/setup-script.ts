@@ -35,7 +35,6 @@ const alsoFixed = new Set([
   'create_temporary',
   'session_replication_role',
   'replication_origins',
-  'max_replication_origins',
   'table_owner',
 ]);
 
