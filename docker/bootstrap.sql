@@ -11,3 +11,7 @@ create database pgquorum owner pgquorum;
 
 \connect pgquorum
 create extension vector with schema public;
+-- Replication origins: without them, a node sends every row that it has received to all other nodes again.
+grant execute on function pg_replication_origin_create(text), pg_replication_origin_oid(text),
+  pg_replication_origin_session_reset(), pg_replication_origin_session_setup(text),
+  pg_replication_origin_xact_setup(pg_lsn, timestamptz) to pgquorum;

@@ -133,6 +133,7 @@ create table pgquorum.request (
   counter bigint not null,
   hlc bigint not null,
   clock jsonb,
+  came_beaten boolean not null default false,
   at timestamptz not null default clock_timestamp(),
   constraint request_pkey primary key (collection, key, request, origin, counter)
 );
@@ -147,6 +148,8 @@ comment on table pgquorum.request is
 comment on column pgquorum.request.hlc is 'The time of the write; 0 for operations on CRDT fields.';
 comment on column pgquorum.request.clock is
   'What the write had seen, in collections with CRDT fields. Null for operations on such fields.';
+comment on column pgquorum.request.came_beaten is
+  'When the write came to this node, a write that had not seen it was the winner here. Not replicated.';
 
 create sequence pgquorum.request_horizon as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.request_horizon is
@@ -210,6 +213,60 @@ comment on table pgquorum.gateway_request is
   'Idempotency keys that this node has seen, with the hash of the body: the same key with another body is refused.';
 comment on column pgquorum.gateway_request.plan is
   'For a delete or patch by filter: the keys that it has found, or its job. A repeat uses the same.';
+
+create function pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  fresh bigint;
+begin
+  perform pg_advisory_xact_lock(lock_key) from unnest(locks) lock_key;
+  insert into pgquorum.gateway_request (request, body_hash)
+    select u.request, u.body_hash from unnest(requests, body_hashes) u(request, body_hash) order by 1
+    on conflict do nothing;
+  get diagnostics fresh = row_count;
+  if fresh = cardinality(requests) then return; end if;
+  if exists (select from unnest(requests, body_hashes) u(request, body_hash), lateral (
+      select r.body_hash from pgquorum.gateway_request r where r.request = u.request limit 1) r
+      where r.body_hash <> u.body_hash collate "C") then
+    raise exception 'an idempotency key was used with another body' using errcode = 'PQ008';
+  end if;
+end
+$$;
+comment on function pgquorum.claim_requests(uuid[], text[], bigint[]) is
+  'Locks and records idempotency keys. Raises an error if this node knows one of them with another body.';
+revoke execute on function pgquorum.claim_requests(uuid[], text[], bigint[]) from public;
+
+-- Waiting for writes of other nodes
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- The function is volatile, so each of its statements sees the commits before it. It repeats the test only after some
+-- transaction has ended.
+create function pgquorum.wait_for_writes(
+  lacks text, ids text[], origins smallint[], counters bigint[], until timestamptz
+) returns void language plpgsql volatile set search_path = pg_catalog, pg_temp as $$
+declare
+  test text := format('execute %I(%L, %L, %L)', lacks, ids, origins, counters);
+  began timestamptz := clock_timestamp();
+  tested text;
+  present text;
+  is_lacking boolean;
+begin
+  loop
+    present := pg_current_snapshot();
+    if present is distinct from tested then execute test into is_lacking; end if;
+    tested := present;
+    -- The wait also ends if the clock is set back.
+    exit when not is_lacking or clock_timestamp() not between began and until;
+    perform pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 8, 0.01));
+  end loop;
+end
+$$;
+comment on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], timestamptz) is
+  'Waits while the prepared statement with this name says that this node lacks one of these writes.';
+revoke execute on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], timestamptz) from public;
+
+-- Patches
+-- ---------------------------------------------------------------------------------------------------------------------
 
 -- In SQL, so that the row is locked while the patch is merged: of two patches at once neither is lost.
 create function pgquorum.merge_patch(target jsonb, patch jsonb) returns jsonb

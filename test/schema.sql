@@ -372,6 +372,37 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_writer(of_collection text, wanted integer[], lines bigint[]) IS 'For the gateway, before it reads or writes a row of a leased collection.';
 
 --
+-- Name: claim_requests(uuid[], text[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  fresh bigint;
+begin
+  perform pg_advisory_xact_lock(lock_key) from unnest(locks) lock_key;
+  insert into pgquorum.gateway_request (request, body_hash)
+    select u.request, u.body_hash from unnest(requests, body_hashes) u(request, body_hash) order by 1
+    on conflict do nothing;
+  get diagnostics fresh = row_count;
+  if fresh = cardinality(requests) then return; end if;
+  if exists (select from unnest(requests, body_hashes) u(request, body_hash), lateral (
+      select r.body_hash from pgquorum.gateway_request r where r.request = u.request limit 1) r
+      where r.body_hash <> u.body_hash collate "C") then
+    raise exception 'an idempotency key was used with another body' using errcode = 'PQ008';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION claim_requests(requests uuid[], body_hashes text[], locks bigint[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) IS 'Locks and records idempotency keys. Raises an error if this node knows one of them with another body.';
+
+--
 -- Name: clock_includes(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2793,6 +2824,38 @@ $$;
 COMMENT ON FUNCTION pgquorum.unwritable() IS 'Why this node cannot write: read_only, disk_full or commits_hang. Null if it can. Call it as the role of pgquorum.';
 
 --
+-- Name: wait_for_writes(text, text[], smallint[], bigint[], timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], until timestamp with time zone) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  test text := format('execute %I(%L, %L, %L)', lacks, ids, origins, counters);
+  began timestamptz := clock_timestamp();
+  tested text;
+  present text;
+  is_lacking boolean;
+begin
+  loop
+    present := pg_current_snapshot();
+    if present is distinct from tested then execute test into is_lacking; end if;
+    tested := present;
+    -- The wait also ends if the clock is set back.
+    exit when not is_lacking or clock_timestamp() not between began and until;
+    perform pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 8, 0.01));
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], until timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], until timestamp with time zone) IS 'Waits while the prepared statement with this name says that this node lacks one of these writes.';
+
+--
 -- Name: write_shards(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4374,6 +4437,7 @@ CREATE TABLE pgquorum.request (
     counter bigint NOT NULL,
     hlc bigint NOT NULL,
     clock jsonb,
+    came_beaten boolean DEFAULT false NOT NULL,
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
 );
 
@@ -4394,6 +4458,12 @@ COMMENT ON COLUMN pgquorum.request.hlc IS 'The time of the write; 0 for operatio
 --
 
 COMMENT ON COLUMN pgquorum.request.clock IS 'What the write had seen, in collections with CRDT fields. Null for operations on such fields.';
+
+--
+-- Name: COLUMN request.came_beaten; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.request.came_beaten IS 'When the write came to this node, a write that had not seen it was the winner here. Not replicated.';
 
 --
 -- Name: request_horizon; Type: SEQUENCE; Schema: pgquorum; Owner: -

@@ -54,6 +54,8 @@ export interface ImportRequest {
   readonly path: string;
   readonly query: Readonly<Record<string, string | number | undefined>>;
   readonly key: string;
+  /** The value of the header `Idempotency-Retry`. */
+  readonly retry: string | undefined;
   readonly from: number;
   /** The value of the header `Lease`. */
   readonly lease: string | undefined;
@@ -62,7 +64,7 @@ export interface ImportRequest {
 export async function* importItems(
   transport: Transport,
   items: Iterable<ImportItem> | AsyncIterable<ImportItem>,
-  { path, query, key, from, lease }: ImportRequest,
+  { path, query, key, retry, from, lease }: ImportRequest,
   options: CallOptions,
 ): AsyncGenerator<ImportReport, void> {
   const startedAt = performance.now();
@@ -86,7 +88,7 @@ export async function* importItems(
         path,
         query,
         lines,
-        headers: { 'idempotency-key': `${key}/${before}`, lease },
+        headers: { 'idempotency-key': `${key}/${before}`, 'idempotency-retry': retry, lease },
         repeatable: true,
         failure: failureOf,
       },

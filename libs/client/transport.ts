@@ -162,7 +162,7 @@ export class Transport {
     const signal = AbortSignal.any(signals);
     let last: PgquorumError | undefined;
     for (let attempt = 0; ; attempt++) {
-      const outcome = await this.#once(request, signal);
+      const outcome = await this.#once(attempt === 0 ? request : markedAsRetry(request), signal);
       if ('text' in outcome) return outcome.text;
       // Keeps the last error of the gateway. It says more than a later retry that ended because the deadline passed.
       if (last === undefined || outcome.error.status !== 0) last = outcome.error;
@@ -215,6 +215,12 @@ export class Transport {
     });
   }
 }
+
+/** The gateway then asks all nodes for the idempotency key, and not only the one that would write. */
+const markedAsRetry = (request: Request): Request =>
+  request.headers?.['idempotency-key'] === undefined
+    ? request
+    : { ...request, headers: { ...request.headers, 'idempotency-retry': 'true' } };
 
 type Outcome = { readonly text: string } | { readonly error: PgquorumError; readonly retryAfterMs: number };
 

@@ -26,6 +26,7 @@ export interface CollectionDefinition {
   readonly replicationFactor?: number;
   readonly nonHostWrites?: 'refuse';
   readonly consistency?: Consistency;
+  readonly coordinator?: 'primary';
   readonly writes: 'any' | 'leased';
   readonly conflicts: {
     readonly strategy: 'lww' | 'vector-clock' | 'crdt' | 'custom';
@@ -98,6 +99,8 @@ export interface CollectionRequest {
   readonly partitioning?: { readonly type: 'hash' | 'range'; readonly splitPoints?: readonly string[] };
   readonly nonHostWrites?: 'accept' | 'refuse';
   readonly consistency?: Consistency;
+  /** Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`. */
+  readonly coordinator?: 'nearest' | 'primary';
   /** `leased`: each shard has one node that writes it. */
   readonly writes?: 'any' | 'leased';
   readonly conflicts?: ConflictRules;
@@ -145,6 +148,8 @@ export interface CollectionChange {
   readonly textSearch?: TextSearchRequest | null;
   /** `leased`: each shard has one node that writes it. */
   readonly writes?: 'any' | 'leased';
+  /** Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`. */
+  readonly coordinator?: 'nearest' | 'primary';
 }
 
 export interface ChangedCollection {

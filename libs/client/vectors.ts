@@ -61,7 +61,16 @@ export interface WriteOptions extends CallOptions, WriteQuery, Fenceable {
    * restart of your program too, store a key of your own and pass it here.
    */
   readonly idempotencyKey?: string;
+  /**
+   * Pass true if your own key may have been sent before. The gateway then asks all nodes for it, which takes a round
+   * trip to the farthest one. The client marks its own retries by itself.
+   */
+  readonly isRetry?: boolean;
 }
+
+/** Only a key that the client has generated is known to be new. */
+const retryHeader = ({ idempotencyKey, isRetry }: WriteOptions): string | undefined =>
+  idempotencyKey === undefined ? 'false' : isRetry?.toString();
 
 export interface ImportOptions extends WriteOptions {
   /** Skips this number of items. To continue an interrupted import, pass the `line` of its last report. */
@@ -304,6 +313,7 @@ export class Vectors extends Calls {
         path: requestTo(routes.importVectors, { collection }).path,
         query,
         key,
+        retry: from > 0 ? 'true' : retryHeader(options),
         from,
         lease: leaseHeader(options.lease),
       },
@@ -343,7 +353,12 @@ export class Vectors extends Calls {
       {
         ...request,
         query: { consistency, timeoutMs, coordinator, onTimeout },
-        headers: { ...request.headers, 'idempotency-key': key, lease: leaseHeader(options.lease) },
+        headers: {
+          ...request.headers,
+          'idempotency-key': key,
+          'idempotency-retry': retryHeader(options),
+          lease: leaseHeader(options.lease),
+        },
         repeatable: true,
       },
       options,

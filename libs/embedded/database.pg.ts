@@ -15,7 +15,7 @@ export interface PrepareOptions {
   readonly database?: string;
   /**
    * Allows the role to use replication origins and session_replication_role. Replication also works correctly without
-   * them, but is faster with them.
+   * them, but then sends each row several times.
    */
   readonly originPrivileges: boolean;
 }
@@ -57,7 +57,7 @@ export async function prepareDatabase(options: PrepareOptions): Promise<void> {
  * Privileges on functions are only valid in one database. The privilege to set the parameter is valid in the whole
  * server.
  */
-async function grantOrigins(client: pg.Client, role: string): Promise<void> {
+export async function grantOrigins(client: pg.Client, role: string): Promise<void> {
   const { rows } = await client.query<{ signature: string }>(
     `select p.oid::regprocedure::text as signature from pg_catalog.pg_proc p
       where p.pronamespace = 'pg_catalog'::regnamespace and p.proname like 'pg\\_replication\\_origin\\_%' order by 1`,

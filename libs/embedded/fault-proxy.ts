@@ -64,6 +64,9 @@ export function totalTraffic(parts: Iterable<Traffic>): Traffic {
   return total;
 }
 
+/** The headers of IPv4 and TCP with timestamps, and the data that a packet of 1,500 bytes has room for. */
+const packet = { headerBytes: 52, dataBytes: 1448 };
+
 interface Connection {
   readonly client: net.Socket;
   readonly server: net.Socket;
@@ -84,6 +87,7 @@ export class FaultProxy implements AsyncDisposable {
   readonly #connections = new Set<Connection>();
   readonly #server: net.Server;
   readonly #traffic = new Map<string, Counts>();
+  readonly #wireBytes = new Map<string, number>();
   readonly #busyUntil = { toServer: 0, toClient: 0 };
 
   static async before(
@@ -122,8 +126,14 @@ export class FaultProxy implements AsyncDisposable {
     return new Map([...this.#traffic].map(([application, counts]) => [application, { ...counts }]));
   }
 
+  /** Like `traffic`: the bytes of both directions, with the headers and acknowledgements that a network would add. */
+  get wireBytes(): ReadonlyMap<string, number> {
+    return new Map(this.#wireBytes);
+  }
+
   clearTraffic(): void {
     this.#traffic.clear();
+    this.#wireBytes.clear();
   }
 
   /** The address with the host and port of this proxy. */
@@ -161,7 +171,8 @@ export class FaultProxy implements AsyncDisposable {
     this.opened += 1;
     const server = net.connect({ ...this.#target, noDelay: true });
     client.setNoDelay(true);
-    const connection: Connection = { client, server, meter: new Meter(this.#traffic), silent: false };
+    const meter = new Meter(this.#traffic, this.#wireBytes);
+    const connection: Connection = { client, server, meter, silent: false };
     this.#connections.add(connection);
     server.on('error', () => undefined); // a close event follows
     this.#pipe(connection, 'toServer');
@@ -243,19 +254,23 @@ const protocolMajor = 3;
 /** Counts the traffic of one connection under its `application_name`. */
 class Meter {
   readonly #all: Map<string, Counts>;
+  readonly #wireBytes: Map<string, number>;
   #application: string | undefined;
   #pieces = 0;
   #awaitsAnswer = false;
   #streams = false;
 
-  constructor(all: Map<string, Counts>) {
+  constructor(all: Map<string, Counts>, wireBytes: Map<string, number>) {
     this.#all = all;
+    this.#wireBytes = wireBytes;
   }
 
   sent(piece: Buffer): void {
     // A request for TLS that the server refuses may come before the first message.
     if (this.#pieces++ < 2) this.#application ??= applicationOf(piece);
     this.#counts.bytesToServer += piece.length;
+    // The answer to a statement also acknowledges it.
+    this.#countWire(piece, this.#streams ? 1 : 0);
     if (!this.#streams) this.#awaitsAnswer = true;
     this.#streams ||= piece.toString('latin1', 5, 22).toUpperCase() === 'START_REPLICATION';
   }
@@ -264,6 +279,13 @@ class Meter {
     this.#counts.bytesToClient += piece.length;
     if (this.#awaitsAnswer) this.#counts.roundTrips += 1;
     this.#awaitsAnswer = false;
+    this.#countWire(piece, 1);
+  }
+
+  #countWire({ length }: Buffer, acknowledgements: number): void {
+    const application = this.#application ?? '';
+    const bytes = length + (Math.ceil(length / packet.dataBytes) + acknowledgements) * packet.headerBytes;
+    this.#wireBytes.set(application, (this.#wireBytes.get(application) ?? 0) + bytes);
   }
 
   get #counts(): Counts {

@@ -110,6 +110,14 @@ export class Regions<Node extends Located = Located> implements AsyncDisposable 
     );
   }
 
+  /** Returns the bytes on all links since `clearTraffic`, with the headers of TCP and IP, by `application_name`. */
+  wireBytes(): Map<string, number> {
+    const sums = new Map<string, number>();
+    for (const [name, bytes] of this.#links.flatMap(({ proxy }) => [...proxy.wireBytes]))
+      sums.set(name, (sums.get(name) ?? 0) + bytes);
+    return sums;
+  }
+
   clearTraffic(): void {
     for (const { proxy } of this.#links) proxy.clearTraffic();
   }

@@ -37,6 +37,8 @@ export interface WriteOptions {
   readonly coordinator?: 'primary' | 'nearest';
   /** Repeated writes with the same key count as one write, also through another process. */
   readonly idempotencyKey?: string;
+  /** Pass true if the key may have been used before. All nodes are then asked for it, not only the one that writes. */
+  readonly isRetry?: boolean;
   /** The write fails with `fenced` unless this lease is still held. */
   readonly lease?: Pick<LeaseInfo, 'resource' | 'epoch'>;
 }
@@ -164,7 +166,7 @@ export class Replicator {
   /** An invalid entry gets an error of its own. The others are written atomically on each node. */
   async writeBatch(
     entries: readonly VectorEntry[],
-    { collection, idempotencyKey, lease, ...options }: WriteOptions,
+    { collection, idempotencyKey, isRetry, lease, ...options }: WriteOptions,
   ): Promise<readonly WriteResult[]> {
     const { operations } = await this.running();
     const body = { vectors: entries };
@@ -172,6 +174,7 @@ export class Replicator {
       caller: { principal: 'anonymous' },
       options,
       idempotencyKey: idempotencyKey ?? null,
+      isRetry,
       lease: lease === undefined ? undefined : fenceText(lease),
       body: idempotencyKey === undefined ? '' : JSON.stringify(body),
     });

@@ -9,6 +9,7 @@ import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
 import { chownTo, makeTraversableFolder } from '#embedded/account.ts';
 import {
+  grantOrigins,
   prepareDatabase,
   runtimeDatabase,
   runtimeRole,
@@ -27,6 +28,10 @@ import { sharedInTestRun, testRunPid } from './test-run.ts';
 export interface FreshNodesOptions {
   readonly count?: number;
   readonly major?: TestMajor | readonly TestMajor[];
+  /**
+   * True: the role may use replication origins, and set session_replication_role. False: neither. By default it may use
+   * origins, unless the databases are `bare`.
+   */
   readonly originPrivileges?: boolean;
   /**
    * Creates the databases without pgquorum's schema, like those of a new user. Creating the cluster then creates the
@@ -66,6 +71,10 @@ export async function freshNodes(options: FreshNodesOptions = {}): Promise<Fresh
           `create database ${database} template ${runtimeDatabase} owner ${runtimeRole} strategy file_copy`,
         ),
       );
+      if (options.originPrivileges === undefined && options.bare !== true)
+        await withClient(url('postgres', server.superPassword, database), (client) =>
+          grantOrigins(client, runtimeRole),
+        );
       if (options.bare === true)
         await withClient(url(runtimeRole, server.rolePassword, database), (client) =>
           client.query('drop publication pgquorum; drop schema pgquorum cascade'),
@@ -104,6 +113,12 @@ async function dropDatabase(superUrl: string): Promise<void> {
       [database],
     );
     await client.query(`drop database ${client.escapeIdentifier(database)} with (force)`);
+    // The server has room for only so many origins. Those of nodes that still run are in use.
+    await client.query(`do $$ declare origin text; begin
+      for origin in select roname from pg_catalog.pg_replication_origin where starts_with(roname, 'pgquorum_') loop
+        begin perform pg_replication_origin_drop(origin); exception when others then null; end;
+      end loop;
+    end $$`);
   });
 }
 

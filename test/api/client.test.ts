@@ -47,6 +47,7 @@ test('writes whose answers are lost are repeated under one key, and written once
     expect(keys).toHaveLength(2);
     expect(keys[0]).toMatch(/^[0-9a-f]{32}$/);
     expect(new Set(keys).size).toBe(1);
+    expect(proxy.seen.map(({ headers }) => headers['idempotency-retry'])).toEqual(['false', 'true']);
   }
   // Each write of a node gets the next counter.
   expect(counters).toEqual([counters[0], counters[0]! + 1, counters[0]! + 2]);

@@ -13,7 +13,7 @@ const openSession = (cluster: TestCluster): Promise<ApplySession> =>
   ApplySession.open({
     node: cluster.nodes[1]!.address,
     application: 'commit test',
-    originName: `commit_${cluster.cluster}`,
+    originName: `pgquorum_${cluster.cluster}_commit`,
   });
 
 /** Writes rows on the first node, and tries to apply their changes to the second one. */

@@ -2,9 +2,8 @@
 import { expect, test } from '@jest/globals';
 import { listCollections } from '#core/collections/catalog.pg.ts';
 import { isReached } from '#core/data/reads/token-reached.pg.ts';
+import { findWrites } from '#core/data/writes/arrivals.pg.ts';
 import type { Token } from '#core/data/writes/token.ts';
-import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
-import { arrivedSql } from '#core/replication/apply/transaction/statements.ts';
 import { markNow, waitForCatchUp } from '#core/replication/verify/catch-up.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { expectAlike, parked, unpaused } from './set-aside.ts';
@@ -26,14 +25,8 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
     0,
     'select origin, counter::int from pgquorum.version_docs',
   );
-  const session = await ApplySession.open({
-    node: cluster.nodes[1]!.address,
-    application: 'test',
-    originName: null,
-  });
-  const arrived = arrivedSql(await session.catalog.table('docs'));
-  await session.close();
   const [collection] = await listCollections(target);
+  const awaited = { id: 'k', shard: 0, dots: [dot!] };
   const token = (positions: Token['positions']): Token => ({ collection: 'docs', writes: [], positions });
   const counted = async () => ({
     tokenOfWrite: await isReached(target, collection!, token([]), [{ id: 'k', dot: dot! }]),
@@ -43,9 +36,7 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
       token([{ origin: dot!.origin, position: marks[0]!.position }]),
       [],
     ),
-    quorum:
-      (await target.query<{ places: unknown }>(arrived, [['k'], [dot!.origin], [dot!.counter]])).rows[0]!
-        .places !== null,
+    quorum: (await findWrites(target, collection!.table, [awaited], { flushes: false })).has(awaited),
     // Purging, verification and all hand-overs wait for this.
     caughtUp:
       (

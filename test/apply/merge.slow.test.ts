@@ -4,6 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
+import { originPrefix } from '#core/model/names.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
@@ -174,7 +175,7 @@ test.each([
     const session = await ApplySession.open({
       node: cluster.nodes[0]!.address,
       application: 'probe',
-      originName: `probe_${cluster.cluster}`,
+      originName: `pgquorum_${cluster.cluster}_probe`,
     });
     try {
       expect([session.marked, session.replicaRole]).toEqual([originPrivileges, originPrivileges]);
@@ -183,7 +184,7 @@ test.each([
     }
     const origins = await cluster.asSuper(
       0,
-      `select from pg_replication_origin where roname like 'pgquorum\\_${cluster.cluster}\\_wal%'`,
+      `select from pg_replication_origin where roname like 'pgquorum\\_${cluster.cluster}/%'`,
     );
     if (originPrivileges) expect(origins.length).toBeGreaterThanOrEqual(4);
   },
@@ -218,12 +219,12 @@ test('records are the same on every node, whatever time zone a database has', as
   });
 });
 
-test('a replication origin in use by another session is no obstacle: versions name their writers', async () => {
+test('a replication origin in use by another session is no obstacle: a session takes the next one', async () => {
   await using cluster = await foundTestCluster({ count: 2, originPrivileges: true, collections: ['docs'] });
-  const name = (lane: number) => `pgquorum_${cluster.cluster}_wal_1_2_${lane}`;
+  const originName = originPrefix(cluster.cluster, 'n2');
   const holders = await Promise.all(
-    [0, 1].map((lane) =>
-      ApplySession.open({ node: cluster.nodes[1]!.address, application: 'holder', originName: name(lane) }),
+    [0, 1].map(() =>
+      ApplySession.open({ node: cluster.nodes[1]!.address, application: 'holder', originName }),
     ),
   );
   expect(holders.map((holder) => holder.marked)).toEqual([true, true]);

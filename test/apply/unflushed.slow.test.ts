@@ -130,8 +130,8 @@ test.each([
         const collection = await directory.get('docs', deadlineIn(5000));
         const [source, target] = [nodes.byName('n1')!, nodes.byName('n2')!];
         if (waits) {
-          const write = { collection, key: [id], shard: key.shard, dots: key.dots };
-          if (!(await states.arrived(target, source, write))) continue; // it looked too late
+          const arrived = await states.arrived(target, source, { collection, keys: [key] });
+          if (!arrived.has(key)) continue; // it looked too late
         } else {
           await replicator.replicateFrom(target, [key], {
             collection,

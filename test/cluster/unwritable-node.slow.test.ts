@@ -2,7 +2,7 @@
  * n1 leads the cluster and writes a leased collection. Then it goes on answering, but cannot write. The other nodes
  * must take over, and n1 must come back when the advice of health is followed.
  */
-import { existsSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { existsSync, rmSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
@@ -146,10 +146,11 @@ test('so does a database that is read-only for new sessions, and these sessions 
 test('a node whose commits hang counts as down, and its sessions do not pile up', async () => {
   await alterSystem(`set synchronous_standby_names = 'gone'`);
   await othersTakeOver('hanging', { code: 'node_commits_hang', cause: 'commits_hang' });
-  // Loops give up and try again. Each attempt of one of them is a line in the log.
-  await eventually('many attempts have ended', () => {
-    const log = readFileSync(servers.nodes[0]!.logFile, 'utf8');
-    return log.split('canceling statement due to lock timeout').length > (long ? 30 : 8);
+  // Loops give up after some seconds, and may try again. The heartbeats of n2 measure the time.
+  const [{ since }] = (await gateway.sql(1, 'select now()::text as since')) as [{ since: string }];
+  await eventually('many attempts could have ended', async () => {
+    const beats = await gateway.sql(1, 'select from pgquorum.pulse where at > $1', [since]);
+    return beats.length > (long ? 90 : 40);
   });
   // The loops of three nodes use n1. Each may have one session that it has given up, and one new one.
   const piled = await asSuper(`select application_name, wait_event, count(*) from pg_stat_activity

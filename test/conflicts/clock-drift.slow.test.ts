@@ -114,8 +114,12 @@ interface NodeItem {
   }
 
   async function agree(): Promise<void> {
-    const [one, ...others] = await cluster.states('docs');
-    for (const other of others) expect(other).toEqual(one);
+    // A loser may still be on its way when all nodes have the winner.
+    await eventually('all nodes have the same states', async () => {
+      const [one, ...others] = await cluster.states('docs');
+      for (const other of others) expect(other).toEqual(one);
+      return true;
+    });
   }
   const records = async (id: string) =>
     cluster.query(0, 'select from pgquorum.conflict where key = $1', [id]);

@@ -5,6 +5,7 @@ import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
+import { originTrials } from '#core/postgres/rights.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { loadSettings, settingsTable } from '#core/platform/config/settings.ts';
 import { transactionsAtOnce } from '#core/postgres/connection-shares.ts';
@@ -142,6 +143,7 @@ describe('docker-compose.yml', () => {
     expect(sql).toMatch(
       /create role pgquorum login replication password[^]*create database pgquorum owner pgquorum[^]*\\connect pgquorum[^]*create extension vector with schema public/,
     );
+    for (const signature of Object.keys(originTrials)) expect(sql).toContain(signature);
     expect(sql).not.toMatch(/create role pgquorum[^;]*\b(superuser|createrole|createdb|bypassrls)\b/);
   });
 

@@ -6,7 +6,6 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { Node } from '#core/cluster/nodes/node.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { AppProcess } from '../guarantees/convergence/processes.ts';
@@ -27,12 +26,6 @@ test('changes of other collections are applied, and those of the locked one when
     'the other collection goes on',
     async () => (await cluster.query(1, 'select from others')).length === 1,
   );
-  // A gateway that has never met the lock must know that the node lacks writes.
-  const options = { poolMax: 1, application: 'test', onAnswer: () => undefined };
-  const node = new Node({ ...cluster.nodes[1]!, joining: false }, options);
-  await node.probeNow();
-  await node.close();
-  expect(['docs', 'others'].filter((name) => node.holdsBack(name))).toEqual(['docs']);
   await user.query('commit');
   await eventually(
     'the locked one follows',
@@ -97,7 +90,7 @@ describe('a gateway, while a table is locked', () => {
   /** A new collection, with the row `own` whose primary is n1, and the row `other` whose primary is not. */
   async function create(name: string, more: object = {}) {
     const path = `/v1/collections/${name}`;
-    const body = { dimension: 2, shards: 16, index: { type: 'none' }, ...more };
+    const body = { dimension: 2, shards: 16, index: { type: 'none' }, coordinator: 'primary', ...more };
     expect(await gateway.send('PUT', path, { body })).toMatchObject({ status: 201 });
     const upsert = (ids: readonly string[], how: string, metadata = {}, headers = {}) =>
       gateway.send('POST', `${path}/vectors?${how}`, {

@@ -225,7 +225,7 @@ async function loseWhileJoining(): Promise<void> {
     await scene.converged([0, 1], 'docs');
     const { name, url, zone } = scene.fresh.nodes[2]!;
     const joining = (await scene.call<Asked>('POST', '/v1/replication/replicas', { name, url, zone })).job.id;
-    const copied = 'select from pgquorum.resync where origin = 2 and copied > 0';
+    const copied = `select from pgquorum.resync having sum(copied) > 0 and bool_and(phase = 'copying')`;
     await eventually('it copies', async () => (await scene.query(2, copied).catch(() => [])).length > 0, {
       everyMs: 20,
     });

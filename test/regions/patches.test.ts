@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { Regions } from '#embedded/regions.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 
 const dimension = 4000;
@@ -29,9 +30,13 @@ afterAll(async () => {
 
 /** Returns the places of the node that writes the key, and of the other node. */
 async function put(id: string, seed: number, level = 'all'): Promise<[home: number, other: number]> {
-  const { status, body } = await gateway.send('POST', `/v1/collections/docs/vectors?consistency=${level}`, {
-    body: { vectors: [{ id, embedding: vector(seed) }] },
-  });
+  const { status, body } = await gateway.send(
+    'POST',
+    `/v1/collections/docs/vectors?consistency=${level}&coordinator=primary`,
+    {
+      body: { vectors: [{ id, embedding: vector(seed) }] },
+    },
+  );
   expect(status).toBe(200);
   return (body as { results: { coordinator: string }[] }).results[0]!.coordinator === 'n1' ? [0, 1] : [1, 0];
 }
@@ -122,13 +127,20 @@ test('a vector that a trigger has changed along with the metadata is sent', asyn
   await expectAlike();
 });
 
-/** Writes a vector on the other node, and then patches the metadata. Returns where that vector is afterwards. */
-async function patchBesideVector(id: string): Promise<string[]> {
+test('a replica with a concurrent vector keeps both rows whole', async () => {
+  const id = 'both-sides';
   const [home, other] = await put(id, 1);
+  // The patch builds on what the replicas have when it asks them. So the other node writes while it waits for a lock.
+  const user = await cluster.client(home);
+  await user.query(`begin; select from docs where id = '${id}' for update`);
+  const patched = patch(id, ofMetadata(1));
+  const waiting = `select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`;
+  await eventually('the patch waits', async () => (await cluster.query(home, waiting)).length > 0);
   await cluster.query(other, `update docs set embedding = array_fill(7, array[${dimension}]) where id = $1`, [
     id,
   ]);
-  await patch(id, ofMetadata(1));
+  await user.query('rollback');
+  await patched;
   const sql = 'select md5(t::text) from docs t where id = $1';
   expect(await cluster.query(other, sql, [id])).toEqual(await cluster.query(home, sql, [id]));
   const found = await cluster.query<{ place: string }>(
@@ -138,14 +150,5 @@ async function patchBesideVector(id: string): Promise<string[]> {
      where key = $1 and state = 'open' and loser_row ->> 'embedding' like '[7,7,%'`,
     [id],
   );
-  return found.map(({ place }) => place);
-}
-
-test('a replica with a concurrent vector keeps both rows whole', async () => {
-  // Shortly after the gateway has found a node, a patch catches up first. It builds on the vector, without a conflict.
-  for (let turn = 0; ; turn++) {
-    const places = await patchBesideVector(`both-sides-${turn}`);
-    expect(places).toHaveLength(1);
-    if (places[0] === 'loser') return;
-  }
+  expect(found).toEqual([{ place: 'loser' }]);
 });

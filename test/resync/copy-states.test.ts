@@ -41,7 +41,7 @@ async function copyAll(options: NodeCopyOptions): Promise<CopyStep[]> {
   return steps;
 }
 
-const sum = (steps: readonly CopyStep[], of: 'read' | 'written' | 'conflicts'): number =>
+const sum = (steps: readonly CopyStep[], of: 'read' | 'skipped' | 'written' | 'conflicts'): number =>
   steps.reduce((total, step) => total + step[of], 0);
 
 test('an empty node gets rows, tombstones, CRDT fields, open losers and closed records, on any major', async () => {
@@ -260,7 +260,7 @@ test('reading all shards returns every key once, by shard and key, however small
         if (next !== null) expect(next).toEqual({ shard: found.at(-1)!.shard, after: found.at(-1)!.key });
       }
       expect(found).toEqual(expected);
-      expect(sizes).toEqual([...Array<number>(Math.floor(50 / rows)).fill(rows), 50 % rows]);
+      expect(sizes).toEqual([...Array<number>(Math.floor(50 / rows)).fill(rows), 50 % rows].filter(Boolean));
     }
   } finally {
     await closeClient(client);
@@ -284,4 +284,47 @@ test('siblings that stay open under a later write are copied to who has that wri
   await cluster.query(1, 'delete from pgquorum.conflict');
   for await (const step of copyKeys(between(cluster, 0, 1), [['k']])) expect(step.refused).toEqual([]);
   expect(await cluster.state(1, 'docs')).toEqual(whole);
+});
+
+test('a copy of what the target lacks leaves out equal states and shards that it does not hold', async () => {
+  await using cluster = await foundTestCluster({ count: 3, major: [18, 18, 16], collections: ['docs'] });
+  await cluster.query(0, `insert into docs select 'k''\\' || i, '[1,2,3]' from generate_series(1, 40) i`);
+  for (const place of [0, 1])
+    await cluster.query(place, `insert into docs values ('both', '[1,2,${place}]')`);
+  await copyAll(between(cluster, 1, 0));
+  const target = await cluster.client(2);
+  const copied = async (): Promise<number[]> => {
+    const steps: CopyStep[] = [];
+    const from = { shard: 0, after: null };
+    for await (const step of copying(between(cluster, 0, 2), (copy) => copy.lacking('docs', from, target)))
+      steps.push(step);
+    return [sum(steps, 'read'), sum(steps, 'skipped')];
+  };
+  expect([await copied(), await copied()]).toEqual([
+    [41, 0],
+    [0, 41],
+  ]);
+  expect(await cluster.state(2, 'docs')).toEqual(await cluster.state(0, 'docs'));
+  // The version of this key is equal, but its state is not.
+  await cluster.query(2, 'delete from pgquorum.conflict');
+  expect(await copied()).toEqual([1, 40]);
+  await cluster.query(0, `update docs set metadata = '{"new": true}'`);
+  await cluster.query(2, `update pgquorum.shard_role set role = 'none'`);
+  expect(await copied()).toEqual([0, 41]);
+});
+
+test('a row that is too long to be sent becomes a dead letter, and the others are copied', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  // The real limit is hundreds of megabytes.
+  await cluster.query(
+    0,
+    `create or replace function pgquorum.sendable(value bytea) returns bytea language plpgsql strict as $$ begin
+       if octet_length(value) > 10000 then raise 'too long' using errcode = '54000'; end if; return value;
+     end $$;
+     insert into docs select 'k' || i, '[1,2,3]',
+       jsonb_build_object('t', repeat('x', case i when 7 then 20000 else 1 end)) from generate_series(1, 20) i`,
+  );
+  const steps = await copyAll(between(cluster, 0, 1, { keeps: { kind: 'all', log: 'wal' } }));
+  expect(sum(steps, 'written')).toBe(19);
+  expect(await cluster.query(1, 'select key from pgquorum.dead_letter')).toEqual([{ key: 'k7' }]);
 });

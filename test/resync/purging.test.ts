@@ -50,7 +50,7 @@ async function applyAgain(cluster: TestCluster, place: number, changes: readonly
   const session = await ApplySession.open({
     node: cluster.nodes[place]!.address,
     application: 'late',
-    originName: `late_${cluster.cluster}`,
+    originName: `pgquorum_${cluster.cluster}_late`,
   });
   try {
     return await applyTransaction(session, { changes, progress: null, lockTimeoutMs: 5000 });

@@ -158,9 +158,9 @@ const banned: readonly Banned[] = [
     instead: 'nothing: what we acknowledge or read on must not vanish',
     where: product,
     // A change that an edge applies stays in its log until it is on disk. See replication/apply/lanes/early-commits.ts.
-    // The same holds for the decisions about transactions and the Raft log.
+    // The same holds for the decisions about transactions and the Raft log. Clocks and traffic are only measurements.
     except:
-      /^libs\/testing\/|\/(apply\/transaction\/statements|control\/transaction-tables\.pg)\.ts$|\.test\.ts$/,
+      /^libs\/testing\/|\/(transaction\/statements|(transaction-tables|clock-drift|samples)\.pg)\.ts$|\.test\.ts$/,
     broken: inProduct(`set synchronous_commit = off`),
   },
   {

@@ -13,7 +13,7 @@ import { explain } from '#core/health/problems/causes.ts';
 import { readLockHolders } from '#core/health/problems/lock-holders.pg.ts';
 import { explainLock } from '#core/health/problems/lock-holders.ts';
 import type { Finding } from '#core/health/problems/problem.ts';
-import { readReport } from '#core/health/status/report.pg.ts';
+import { FactsReader } from '#core/health/status/report.pg.ts';
 import { positionNow, readEvents } from '#core/jobs/events/log.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
@@ -131,7 +131,9 @@ test('an open transaction is listed with its caller, and is not in doubt', async
   expect(await client.transactions.list()).toMatchObject({ inDoubt: [], open, unreachable: [] });
   await client.transactions.rollback(id);
   expect((await client.transactions.list()).open).toEqual([]);
-  expect((await readReport(pool, 'facts')).facts.inDoubt).toBeNull();
+  const session = await pool.connect();
+  const facts = await new FactsReader().read(session).finally(() => session.release());
+  expect(facts.inDoubt).toBeNull();
   expect(await healthOf(gateway)).not.toHaveProperty('transactionsInDoubt');
 });
 

@@ -113,6 +113,8 @@ test('the nodes share the shards, compare each once per interval, and merge and 
   // After a replicator has checked all nodes, it does not connect to them again while no shard of its own is due.
   const looks = since.length;
   expect(await compare(0, { openedMs: new Map([['docs', performance.now()]]) })).toBe(0);
+  const openedMs = new Map([['docs', performance.now() - 61_000]]);
+  expect(await compare(0, { openedMs, areAllUp: true })).toBe(0);
   expect(since).toHaveLength(looks);
   expect(await compare(0, { openedMs: new Map([['docs', performance.now() - 61_000]]) })).toBe(0);
   expect(since).toHaveLength(looks + 1);

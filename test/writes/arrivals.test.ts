@@ -1,6 +1,8 @@
 /** Writes beyond ONE that the change log brings to the other replicas, while the gateway waits for them. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { ArrivalWatcher, type AwaitedWrites } from '#core/data/writes/arrivals.pg.ts';
+import { LogPace } from '#core/data/writes/log-pace.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { Node } from '#core/cluster/nodes/node.pg.ts';
@@ -10,9 +12,9 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
 
 const collections = ['docs', 'other'];
+const logger = createLogger({ app: 'test', level: 'silent' });
 
 let cluster: TestCluster;
 let nodes: Nodes;
@@ -31,7 +33,6 @@ afterAll(async () => {
 
 /** Each test begins with a log that counts as fast. */
 async function withStates(work: () => Promise<void>): Promise<void> {
-  const logger = createLogger({ app: 'test', level: 'silent' });
   states = new ReplicaStates({ nodes, sessionsMax: 1, logger });
   try {
     await work();
@@ -42,21 +43,23 @@ async function withStates(work: () => Promise<void>): Promise<void> {
 
 const pair = (): [Node, Node] => nodes.all as unknown as [Node, Node];
 
-/** Writes a row on the first node, and waits until the log has brought it to the second one. */
-async function arrives(id: string, collection = 'docs'): Promise<boolean> {
+async function insert(id: string, collection: string): Promise<AwaitedWrites> {
   await cluster.query(0, `insert into ${collection} (id, embedding) values ($1, '[1,2,3]')`, [id]);
   const [version] = await cluster.query<VersionColumns & { shard: ShardNumber }>(
     0,
     `select origin, counter::text as counter, shard from pgquorum.version_${collection} where id = $1`,
     [id],
   );
-  const [source, target] = pair();
-  return states.arrived(target, source, {
+  return {
     collection: await directory.get(collection, deadlineIn(5000)),
-    key: [id],
-    shard: version!.shard,
-    dots: [dotOf(version!)],
-  });
+    keys: [{ id, shard: version!.shard, dots: [dotOf(version!)] }],
+  };
+}
+
+/** Writes a row on the first node, and waits until the log has brought it to the second one. */
+async function arrives(id: string, collection = 'docs'): Promise<boolean> {
+  const [source, target] = pair();
+  return (await states.arrived(target, source, await insert(id, collection))).size > 0;
 }
 
 const isThere = async (id: string): Promise<boolean> =>
@@ -74,6 +77,26 @@ test('a write counts when the log has brought it, and one that the log does not 
     expect(await arrives('alone')).toBe(false);
     expect(await isThere('alone')).toBe(false);
   }));
+
+test('the question waits on the node, and is answered when the write arrives', async () => {
+  const watcher = new ArrivalWatcher({ node: pair()[1], nodes, logger });
+  const sleeping = `select from pg_stat_activity
+    where datname = current_database() and wait_event = 'PgSleep' and query like '%wait_for_writes%'`;
+  await eventually('a write arrives while its question waits', async () => {
+    const writes = await insert(`awaited ${performance.now()}`, 'docs');
+    let isOver = false;
+    // This is the pace of a node that is very far away, so the question may wait for four seconds.
+    const waiting = watcher.wait(writes, new LogPace(() => 2000)).finally(() => (isOver = true));
+    await eventually(
+      'the question waits',
+      async () => isOver || (await cluster.query(1, sleeping)).length > 0,
+    );
+    const edge = cluster.edge(0, 1);
+    const arrived = await waiting;
+    await edge.stop();
+    return arrived.size > 0;
+  });
+});
 
 test('while the log stands still, writes do not wait for it, and they do again soon after it goes on', () =>
   withStates(async () => {
@@ -123,34 +146,3 @@ test('a collection that a node lacks does not hold up the writes of others', () 
       await edge.stop();
     }
   }));
-
-test('the first replica of a shard soon has the commits of others, also without the log', async () => {
-  await using own = await foundTestCluster({ count: 3, collections: ['docs'] });
-  await using gateway = await startGateway({
-    cluster: own.cluster,
-    nodes: own.servers.map(({ name, url }) => ({ name, url, zone: name })),
-    env: { PGQUORUM_ZONE: 'n2', PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
-  });
-  const write = async (id: string, query: string) => {
-    const body = { vectors: [{ id, embedding: [1, 2, 3] }] };
-    const answer = await gateway.send('POST', `/v1/collections/docs/vectors${query}`, { body });
-    return (answer.body as { results: { coordinator: string }[] }).results[0]!.coordinator;
-  };
-  // Enough for some of them to be brought by the log in time, also on a busy machine.
-  const ids: string[] = [];
-  for (let at = 0; ids.length < 60; at += 1)
-    if ((await write(`k${at}`, '?consistency=one')) === 'n1') ids.push(`k${at}`);
-  own.edge(1, 2);
-  await own.caughtUp();
-  for (const id of ids) expect(await write(id, '?coordinator=nearest')).toBe('n2');
-  const arrived = async () => {
-    const rows = await own.query(
-      0,
-      'select from pgquorum.version_docs v join pgquorum.member m on m.number = v.origin ' +
-        `where v.id = any($1) and m.name = 'n2'`,
-      [ids],
-    );
-    return rows.length === ids.length;
-  };
-  await eventually('the first replica has all of them', arrived, { withinMs: 30_000 });
-});

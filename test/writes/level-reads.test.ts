@@ -153,8 +153,9 @@ test('a delete and a patch beyond ONE find what the primary does not have', asyn
   for (const id of ['f', 'g']) {
     const route = await gateway.send('GET', `/v1/cluster/shards/docs/of/${id}`);
     const primary = at((route.body as { primary: string }).primary);
-    const other = places.find((place) => place !== primary)!;
-    await cluster.query(other, `insert into docs (id, metadata) values ($1, '{"n": 2}')`, [id]);
+    // Each majority must have the row.
+    for (const other of places.filter((place) => place !== primary))
+      await cluster.query(other, `insert into docs (id, metadata) values ($1, '{"n": 2}')`, [id]);
   }
   expect(
     (
@@ -168,6 +169,60 @@ test('a delete and a patch beyond ONE find what the primary does not have', asyn
     (await gateway.send('DELETE', '/v1/collections/docs/vectors/g?consistency=quorum')).body,
   ).toMatchObject({ consistency: 'quorum' });
   expect((await get('g', '?consistency=all')).status).toBe(404);
+});
+
+/** Returns new ids whose shards have n1 as their primary. */
+async function idsOfFirst(name: string, count: number): Promise<string[]> {
+  const ids: string[] = [];
+  for (let turn = 0; ids.length < count; turn++) {
+    const route = await gateway.send('GET', `/v1/cluster/shards/docs/of/${name}${turn}`);
+    if ((route.body as { primary: string }).primary === 'n1') ids.push(`${name}${turn}`);
+  }
+  return ids;
+}
+
+test('a patch builds on the writes that were acknowledged without its primary', async () => {
+  const [merged, stale, current, deleted] = (await idsOfFirst('base', 4)) as [string, string, string, string];
+  const old = await put(stale, 1, '?consistency=all');
+  for (const id of [merged, current, deleted]) await put(id, 1, '?consistency=all');
+  const [first, ...others] = cluster.servers;
+  const closed = Object.assign(new URL(first!.url), { port: '1' }).href;
+  await using apart = await startGateway({
+    nodes: [{ ...first!, url: closed }, ...others],
+    cluster: cluster.cluster,
+    env: { PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
+  });
+  const vectors = '/v1/collections/docs/vectors';
+  const written = await apart.send('POST', vectors, {
+    body: { vectors: [current, merged, stale].map((id) => ({ id, embedding: null, metadata: { n: 2 } })) },
+  });
+  const [newer] = (written.body as { results: { version: { text: string } }[] }).results;
+  expect((await apart.send('DELETE', `${vectors}/${deleted}`)).status).toBe(200);
+
+  const patch = (id: string, headers: Record<string, string> = {}) =>
+    gateway.send('PATCH', `${vectors}/${id}?consistency=quorum`, { body: { metadata: { m: 1 } }, headers });
+  const done = { status: 200, body: { coordinator: 'n1' } };
+  expect(await patch(merged)).toMatchObject(done);
+  expect(await patch(current, { 'if-match': newer!.version.text })).toMatchObject(done);
+  expect(await patch(stale, { 'if-match': old.version.text })).toMatchObject({ status: 412 });
+  expect(await patch(deleted)).toMatchObject({ status: 404 });
+  const onPrimary = await Promise.all(
+    [merged, current, stale, deleted].map(async (id) => (await held(id))[0]),
+  );
+  expect(onPrimary).toEqual([{ n: 2, m: 1 }, { n: 2, m: 1 }, { n: 2 }, 'deleted']);
+});
+
+test('a patch at ONE builds on what the replica beside its gateway has', async () => {
+  const [id] = (await idsOfFirst('beside', 1)) as [string];
+  const env = { PGQUORUM_ZONE: cluster.servers[1]!.zone };
+  await using beside = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env });
+  await cluster.query(1, `insert into docs (id, metadata) values ($1, '{"n": 1}')`, [id]);
+  const send = { body: { metadata: { m: 1 } } };
+  expect(await beside.send('PATCH', `/v1/collections/docs/vectors/${id}`, send)).toMatchObject({
+    status: 200,
+    body: { coordinator: 'n1' },
+  });
+  expect((await held(id))[0]).toEqual({ n: 1, m: 1 });
 });
 
 test('a key is looked up, however small its table was when it was first read', async () => {

@@ -33,7 +33,7 @@ beforeAll(async () => {
     expect(
       (
         await gateway.send('PUT', `/v1/collections/${name}`, {
-          body: { dimension: 3, index: { type: 'none' }, ...extra },
+          body: { dimension: 3, index: { type: 'none' }, coordinator: 'primary', ...extra },
         })
       ).status,
     ).toBe(201);

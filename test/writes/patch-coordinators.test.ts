@@ -220,8 +220,10 @@ test('when the answer to a commit is lost, a patch goes on elsewhere only if it 
       status: 504,
       body: { code: 'write_outcome_unknown' },
     });
-    // A refused request has committed nothing, so its repetition can be refused too.
-    expect(await send('k4', { metadata: { n: 1 } }, k3)).toMatchObject({ status: 412 });
+    // The commit leaves with the comparison. Without the answer, nobody knows that the first node has refused too.
+    expect(await send('k4', { metadata: { n: 1 } }, k3)).toMatchObject({ status: 504 });
+    const answered = { body: { metadata: { n: 1 } }, headers: k3! };
+    expect(await gateway.send('PATCH', `${vectors}/k4`, answered)).toMatchObject({ status: 412 });
     cluster.replicate();
     await settled(cluster);
     for (const place of [0, 1]) {

@@ -21,7 +21,7 @@ beforeAll(async () => {
     ['spread', { replicationFactor: 2, shards: 8 }],
   ] as const)
     await gateways[0]!.send('PUT', `/v1/collections/${name}`, {
-      body: { dimension: 3, index: { type: 'none' }, ...extra },
+      body: { dimension: 3, index: { type: 'none' }, coordinator: 'primary', ...extra },
     });
 });
 

@@ -21,7 +21,13 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
   const { nodes: members, unreachable, waiting, topology } = await openCluster(opening);
   for (const { name, problem } of [...unreachable, ...waiting])
     logger.warn({ node: name, problem }, `started without node ${name}: ${problem}`);
-  const nodes = new Nodes(members, { ...connectionShares(settings), zone: settings.zone, waiting, topology });
+  const nodes = new Nodes(members, {
+    ...connectionShares(settings),
+    zone: settings.zone,
+    staysReady: true,
+    waiting,
+    topology,
+  });
   // Before the first request, it must be known which nodes lack a change of a collection.
   await nodes.probeBriefly();
   const end = new AbortController();

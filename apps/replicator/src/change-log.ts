@@ -32,17 +32,19 @@ import type { Replication } from './tokens.ts';
  * `feeds`: the WAL feeds a topic. The topic also has readers that are not replicas, and may lose its latest changes.
  */
 export function openWal(
-  { settings, logger, nodes }: Replication,
+  r: Replication,
   origin: ClusterNode,
   start: EdgeStart,
   { pace, feeds = false }: { readonly pace?: Pace | undefined; readonly feeds?: boolean } = {},
 ): WalChangeLog {
+  const { settings, logger, nodes } = r;
   if (start.source.slot === null)
     throw new PgquorumError('invariant_broken', `no slot is recorded for origin ${origin.name}`);
   return new WalChangeLog({
     node: origin.address,
     origin: origin.number,
     slot: start.source.slot,
+    status: () => r.view.nodes.byName(origin.name),
     sole: true, // the lock of an edge or a feed ensures this
     confirmed: true,
     publication: start.source.publication,

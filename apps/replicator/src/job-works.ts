@@ -40,8 +40,8 @@ export function shardSettings({ settings, paces, logger }: Replication): ShardJo
 
 export function jobWorks(r: Replication): JobWorks {
   const { settings, log, paces, logger } = r;
-  const { cluster, clockDriftMaxMs, connectionsPerNode, openTransactionsMax } = settings;
-  const needs = { cluster, log, clockDriftMaxMs, connectionsPerNode, openTransactionsMax };
+  const { cluster, clockDriftMaxMs, connectionsPerNode, openTransactionsMax, applyLanes } = settings;
+  const needs = { cluster, log, clockDriftMaxMs, connectionsPerNode, openTransactionsMax, applyLanes };
   const shards = shardSettings(r);
   const rows = changeRowsWork({
     settings,

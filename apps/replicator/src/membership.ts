@@ -85,12 +85,13 @@ export const reconcileTopology: NodeLoop =
     );
 
 export const checkIdentity: NodeLoop =
-  ({ nodes, settings, logger, nodesChanged }) =>
+  ({ nodes, view, settings, logger, nodesChanged }) =>
   (schedule, node) =>
     watchIdentity(
       {
         node,
         peers: othersOf(nodes, node),
+        statusOf: (peer) => view.nodes.byName(peer),
         aliveMs: settings.failureTimeoutMs,
         logger: logger.child({ node: node.name }),
         onRenumbered: nodesChanged,

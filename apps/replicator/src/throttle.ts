@@ -13,7 +13,7 @@ export function applyLimits(r: Replication): (schedule: Schedule) => Promise<voi
   return (schedule) => {
     const watch = new PaceWatch(r.paces);
     return every(schedule, async () => {
-      follow(r, await r.view.board.read());
+      follow(r, await r.view.board.readRarely());
       measure();
       for (const node of servedNow(r)) await onNode(node, (client) => watch.emitEvents(client, node.number));
     });

@@ -21,7 +21,12 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
       await using checks = WorkChecks.on(me.address);
       const openedMs = new Map<string, number>();
       await every(schedule, async () => {
-        if (!(await checks.isAny(anyDueSql(settings.verifyIntervalMs)))) return;
+        // The first round looks at all collections, for the metrics.
+        const areAllUp = openedMs.size > 0 && r.view.nodes.live.length === nodes.length;
+        const share = areAllUp
+          ? { place: nodes.findIndex(({ name }) => name === me.name), of: nodes.length }
+          : { place: 0, of: 1 };
+        if (!(await checks.isAny(anyDueSql(settings.verifyIntervalMs, share)))) return;
         await lock.check();
         await verifyDue(
           {
@@ -32,6 +37,7 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
             intervalMs: settings.verifyIntervalMs,
             graceMs: settings.tombstoneGraceMs,
             openedMs,
+            areAllUp,
             paces,
             logger: logger.child({ verify: me.name }),
             onShard: (collection, { differences, repaired }) => {

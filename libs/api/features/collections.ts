@@ -31,6 +31,7 @@ export const definition = shows<CollectionDefinition>()(
       replicationFactor: z.int().optional(),
       nonHostWrites: z.literal('refuse').optional(),
       consistency: consistencySchema.optional(),
+      coordinator: z.literal('primary').optional(),
       writes: z.enum(['any', 'leased']),
       conflicts: z.object({
         strategy: z.enum(strategies),
@@ -128,8 +129,14 @@ const putResult = z.object({
 // In a change, an empty text search removes it. Elsewhere, an empty value counts as left out.
 const unlessEmpty = (sent: object) => (Object.keys(sent).length === 0 ? undefined : sent);
 wire(changeRequest.shape.textSearch, { read: (sent: object) => unlessEmpty(sent) ?? null });
-const { consistency, writes } = changeRequest.shape;
-for (const field of [definitionRequest.shape.textSearch, consistency, writes, detachRequest.shape.losers])
+const { consistency, writes, coordinator } = changeRequest.shape;
+for (const field of [
+  definitionRequest.shape.textSearch,
+  consistency,
+  writes,
+  coordinator,
+  detachRequest.shape.losers,
+])
   wire(field, { read: unlessEmpty });
 
 export const collectionOperations = operations('collections', {

@@ -65,6 +65,16 @@ export const writeHeaders = leaseHeader.extend({
     ),
 });
 
+/** Transactions and writes by filter need no mark: they always ask all nodes for their key. */
+export const markedHeaders = writeHeaders.extend({
+  'Idempotency-Retry': z
+    .enum(['true', 'false'])
+    .optional()
+    .describe(
+      'True if the request may have been sent before: all nodes are then asked for its key. False on a first try.',
+    ),
+});
+
 export const reached = consistencySchema
   .optional()
   .describe('The consistency level that was reached in time. Only with `onTimeout=degrade`.');
@@ -255,7 +265,7 @@ export const vectorOperations = operations('vectors', {
     on: 'collection',
     query: writeQuery,
     params: inCollection,
-    headers: writeHeaders,
+    headers: markedHeaders,
     body: upsertRequest,
     answers: answer('One result for each item, in the order of the items.', writeAnswer),
   },
@@ -270,7 +280,7 @@ export const vectorOperations = operations('vectors', {
     on: 'collection',
     query: writeQuery,
     params: inCollection,
-    headers: writeHeaders,
+    headers: markedHeaders,
     fenced: true,
     writesByFilter: true,
     audit: {
@@ -331,7 +341,7 @@ export const vectorOperations = operations('vectors', {
     on: 'collection',
     query: writeQuery,
     params: one,
-    headers: writeHeaders.extend(ifMatch.shape),
+    headers: markedHeaders.extend(ifMatch.shape),
     body: patchRequest,
     answers: answer('The changed vector.', writtenOne),
   },
@@ -343,7 +353,7 @@ export const vectorOperations = operations('vectors', {
     on: 'collection',
     query: writeQuery,
     params: one,
-    headers: writeHeaders,
+    headers: markedHeaders,
     answers: answer('The version of the deletion.', writtenOne),
   },
 });

@@ -43,12 +43,13 @@ const changeable = {
   conflicts: strategy,
   consistency: { ...consistency, about: 'The default level of writes' },
   writes: choice('leased: one node writes each shard', ['any', 'leased']),
+  coordinator: choice('Where a gateway with a zone writes and reads', ['nearest', 'primary']),
   definition: json<Partial<CollectionRequest>>('Any other fields of the definition, or @file'),
 };
 
 /** The options are added to `--definition`, and win. */
 function changeOf(given: Given<typeof changeable>): Partial<CollectionRequest> {
-  const { definition, index, textSearch, metadataIndex, conflicts, writes } = given;
+  const { definition, index, textSearch, metadataIndex, conflicts, writes, coordinator } = given;
   return {
     ...definition,
     ...(index && { index: { ...definition?.index, type: index } }),
@@ -57,6 +58,7 @@ function changeOf(given: Given<typeof changeable>): Partial<CollectionRequest> {
     ...(metadataIndex && { metadataIndex }),
     ...(given.consistency && { consistency: given.consistency }),
     ...(writes && { writes }),
+    ...(coordinator && { coordinator }),
   };
 }
 
@@ -110,6 +112,7 @@ const show = command({
       shards: `${found.shards}, each on ${one.replicationFactor ?? 'all'} nodes`,
       partitioning: one.partitioning && partsText(one.partitioning),
       writes: one.writes,
+      coordinator: one.coordinator,
       consistency: one.consistency,
       conflicts: partsText(one.conflicts),
       attached: one.attached && partsText(one.attached),

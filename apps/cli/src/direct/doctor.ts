@@ -11,6 +11,7 @@ export const needsOf = (settings: Settings): PreflightNeeds => ({
   clockDriftMaxMs: settings.clockDriftMaxMs,
   connectionsPerNode: settings.connectionsPerNode,
   openTransactionsMax: settings.openTransactionsMax,
+  applyLanes: settings.applyLanes,
 });
 
 export const serverText = ({ version, pgvector }: PreflightNode): string =>

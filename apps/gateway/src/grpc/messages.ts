@@ -14,6 +14,7 @@ export interface WriteOptionsMessage {
   readonly consistency?: string;
   readonly coordinator?: string;
   readonly idempotencyKey?: string;
+  readonly idempotencyRetry?: boolean;
   readonly onTimeout?: string;
   readonly lease?: FenceMessage | null;
 }

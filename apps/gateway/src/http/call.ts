@@ -1,7 +1,7 @@
 /** Reads from an HTTP request what the hot paths and the streams need. */
 import type { FastifyRequest } from 'fastify';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { notSupported } from '#core/platform/requests/fields.ts';
+import { notSupported, oneOf } from '#core/platform/requests/fields.ts';
 import type { Identity } from '../access/identity.ts';
 import type { PatchCall, ReadCall, WriteCall } from '../serving/caller.ts';
 
@@ -20,6 +20,9 @@ const principalOf = (request: FastifyRequest): string => identityOf(request).pri
 
 const idempotencyKeyOf = ({ headers }: FastifyRequest): string | null =>
   headers['idempotency-key']?.toString() ?? null;
+
+const isRetryOf = ({ headers: { 'idempotency-retry': mark } }: FastifyRequest): boolean | undefined =>
+  mark === undefined ? undefined : oneOf('Idempotency-Retry', mark, ['true', 'false']) === 'true';
 
 export const readCall = (request: FastifyRequest): ReadCall => ({
   caller: { principal: principalOf(request) },
@@ -42,6 +45,7 @@ function unconditionalCall(request: FastifyRequest): WriteCall {
   return {
     ...readCall(request),
     idempotencyKey: idempotencyKeyOf(request),
+    isRetry: isRetryOf(request),
     lease: request.headers['lease']?.toString(),
     body: request.rawBody ?? '',
   };

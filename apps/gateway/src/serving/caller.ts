@@ -26,6 +26,8 @@ export interface WriteCall {
   /** The options consistency, timeoutMs, coordinator and onTimeout. */
   readonly options: Readonly<Record<string, unknown>>;
   readonly idempotencyKey: string | null;
+  /** Whether the request may have been sent before with this key. Undefined if the caller has not said so. */
+  readonly isRetry?: boolean | undefined;
   /** `<resource>;<epoch>` of a lease that the caller holds. */
   readonly lease?: string | undefined;
   /** The bytes of the body. A request that repeats an idempotency key must have the same. */

@@ -38,6 +38,8 @@ export interface ChangeLogReader {
    * often, and late.
    */
   confirm(stream: number, position: Position): void;
+  /** Somebody waits until a position is reached. A reader that rests learns the end of the log without a pause. */
+  expedite?(): void;
   positions(): Promise<HeldPositions>;
   close(): Promise<void>;
 }

@@ -131,6 +131,12 @@ export async function lockCollections(client: pg.Client): Promise<void> {
   await client.query(`select pg_advisory_xact_lock(${locks.collections})`);
 }
 
+/** Like `lockCollections`, but returns false instead of waiting. */
+export async function tryLockCollections(client: pg.Client): Promise<boolean> {
+  const sql = `select pg_try_advisory_xact_lock(${locks.collections}) as held`;
+  return (await client.query<{ held: boolean }>(sql)).rows[0]!.held;
+}
+
 /** A DDL statement on a large table may hold the lock for hours (schema/ddl/alter.pg.ts). */
 const lockWithinMs = 5000;
 

@@ -49,6 +49,8 @@ export interface CollectionDefinition {
   readonly nonHostWrites?: 'refuse';
   /** The consistency level of writes that do not name one. */
   readonly consistency?: Consistency;
+  /** Gateways write and read on the primary of a shard, even if another replica is in their zone. */
+  readonly coordinator?: 'primary';
   /** `leased`: each shard has one node that writes it (cluster/leases/writers/). */
   readonly writes: 'any' | 'leased';
   readonly conflicts: ConflictRules;

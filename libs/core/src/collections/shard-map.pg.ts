@@ -4,6 +4,7 @@ import { locks } from '../postgres/locks.ts';
 import { transactionWith } from '../postgres/transaction.pg.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import { roleAfter, type ShardEntry, type ShardMap, type ShardRole } from '../model/shards/entry.ts';
+import { settled } from '../postgres/settled.ts';
 import { hasCondition } from '../postgres/sqlstate.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
@@ -75,7 +76,7 @@ export async function lockEntry(
  */
 export async function putEntry(client: Client, entry: ShardEntry, role: ShardRole): Promise<void> {
   const { collection, shard, epoch, replicas, next } = entry;
-  await client.query(
+  const put = client.query(
     `with before as (
        select m.replicas from pgquorum.shard_map m where m.collection = $1 and m.shard = $2
      ), put as (
@@ -88,7 +89,7 @@ export async function putEntry(client: Client, entry: ShardEntry, role: ShardRol
        from before b where not (b.replicas @> $4 and b.replicas <@ $4)`,
     [collection, shard, epoch, replicas, next],
   );
-  await client.query(
+  const opened = client.query(
     `with opened as (
        update pgquorum.transaction_gate set closed_until = null, sealed_epoch = null
        where collection = $1 and shard = $2 and sealed_epoch < $4
@@ -96,6 +97,7 @@ export async function putEntry(client: Client, entry: ShardEntry, role: ShardRol
      update pgquorum.shard_role set role = $3, epoch = $4 where collection = $1 and shard = $2`,
     [collection, shard, role, epoch],
   );
+  await settled([put, opened]);
 }
 
 /**
@@ -103,14 +105,9 @@ export async function putEntry(client: Client, entry: ShardEntry, role: ShardRol
  * copy of the whole collection. A node to which a shard is moving gets them by that move.
  */
 export async function putMap(client: Client, me: string, map: ShardMap): Promise<void> {
-  for (const entry of map) {
-    const role = entry.replicas.includes(me)
-      ? 'replica'
-      : entry.next?.includes(me) === true
-        ? 'joining'
-        : 'none';
-    await putEntry(client, entry, role);
-  }
+  const roleIn = ({ replicas, next }: ShardEntry): ShardRole =>
+    replicas.includes(me) ? 'replica' : next?.includes(me) === true ? 'joining' : 'none';
+  await settled(map.map((entry) => putEntry(client, entry, roleIn(entry))));
 }
 
 const briefWait = { settings: { lock_timeout: '2s' } };

@@ -181,8 +181,10 @@ const oneShard = (table: CollectionTable): string => shardSql(oneTable(table), '
 /**
  * `pgquorum.request` is the id of the request that writes, or that of each key as a JSON object, if several requests
  * share the transaction. Rows that a foreign key or a trigger changes along with them then have no request.
+ * `pgquorum.least_hlc` is set for a retry (data/writes/earlier-tries.ts).
  */
 const readRequest = (table: CollectionTable, event: TriggerEvent): string => `
+    __floor := greatest(__floor, nullif(current_setting('pgquorum.least_hlc', true), '')::bigint);
     __named := nullif(current_setting('pgquorum.request', true), '');
     if __named like '{%' then
       __requests := __named;

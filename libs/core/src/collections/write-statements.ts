@@ -129,22 +129,27 @@ const versionsSql = (table: CollectionTable): string =>
 
 /**
  * Like versionsStatement, but fails with `unprovenCondition` if this transaction wrote fewer versions than rows, or
- * began after the time $2, in ms. So the commit can be sent together with it.
+ * began after the time $2, in ms. So the commit can be sent together with it. `confirmedSql` is a condition on
+ * pgquorum.node, as `n`.
  */
-const provenVersions = (table: CollectionTable, rows: string): NamedStatement =>
+const provenVersions = (table: CollectionTable, rows: string, confirmedSql: string): NamedStatement =>
   statement(
     `with v as materialized (${versionsSql(table)})
-     select v.*, p.proven from (
+     select v.*, p.proven, v.origin = (select n.number from pgquorum.node n where ${confirmedSql}) as confirmed from (
        select 1 / (select (count(*) filter (where v.own) >= ${rows}
          and transaction_timestamp() < to_timestamp($2::float8 / 1000))::int from v) as proven) p left join v on true`,
   );
 
 /** $3: how many rows were written. */
-export const writtenVersionsStatement = (table: CollectionTable): NamedStatement =>
-  provenVersions(table, '$3::int');
+export const writtenVersionsStatement = (table: CollectionTable, confirmedSql: string): NamedStatement =>
+  provenVersions(table, '$3::int', confirmedSql);
 
-export const deletedVersionsStatement = (table: CollectionTable): NamedStatement =>
-  provenVersions(table, `coalesce(nullif(current_setting('pgquorum.gone', true), ''), '0')::int`);
+export const deletedVersionsStatement = (table: CollectionTable, confirmedSql: string): NamedStatement =>
+  provenVersions(
+    table,
+    `coalesce(nullif(current_setting('pgquorum.gone', true), ''), '0')::int`,
+    confirmedSql,
+  );
 
 /** Fails with `unprovenCondition` if a request has written its key before. $2 requests, $3 keys. */
 export const newRequestsStatement = (): NamedStatement =>
@@ -180,7 +185,7 @@ export const requestStatement = (
      from pgquorum.request r left join ${versionTable(table)} v on ${hasIdSql(table, 'v', 'r.key')}
      and v.origin = r.origin and v.counter = r.counter
      where r.collection = $1 and r.request = $2 and r.key = ${keys.length === 1 ? '$3' : 'any($3::text[])'}
-     and r.hlc > 0`, // see chosenByIds
+     and r.hlc > 0 order by r.hlc`, // see chosenByIds
   ),
   values: [table.collection, request, keys.length === 1 ? keys[0] : textArray(keys)],
 });

@@ -20,7 +20,7 @@ import {
   type NodeReport,
   type NodeStatus,
 } from './status/status.ts';
-import { readReport } from './status/report.pg.ts';
+import { FactsReader } from './status/report.pg.ts';
 import type { Node } from '../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../cluster/nodes/nodes.pg.ts';
 import { livenessNamed } from '../cluster/topology/topology.ts';
@@ -61,6 +61,9 @@ export class StatusBoard {
   /** The nodes that have answered in the newest reading. */
   #answered: NodeReport[] = [];
   readonly #examiner: Examiner;
+  readonly #readers = new WeakMap<Node, FactsReader>();
+  /** The last reading shows that nobody writes, and that all is well. */
+  #isIdle = false;
   /** `untilMs` is infinite while the answer is being computed. */
   #health: { readonly answer: Promise<Health>; untilMs: number } | null = null;
 
@@ -75,6 +78,14 @@ export class StatusBoard {
     if (this.#kept !== null && performance.now() < this.#kept.untilMs)
       return Promise.resolve(this.#kept.status);
     return this.#readNow();
+  }
+
+  /** For loops: like `read`, but while an idle cluster has far nodes, a reading serves for twice as long. */
+  readRarely(): Promise<ClusterStatus> {
+    const kept = this.#kept;
+    const rests = this.#isIdle && this.#nodes.all.some((node) => node.isResting);
+    const isGood = kept !== null && rests && performance.now() < kept.untilMs + this.#keptMs;
+    return isGood ? Promise.resolve(kept.status) : this.read();
   }
 
   /**
@@ -146,7 +157,8 @@ export class StatusBoard {
     this.#answered = [];
     const answers = await Promise.all(
       this.#nodes.all.map(async (node) => {
-        const report = await reportOf(node);
+        if (!this.#readers.has(node)) this.#readers.set(node, new FactsReader());
+        const report = await reportOf(node, this.#readers.get(node)!);
         this.#answered.push({ ...report, clockOffsetMs: null });
         return report;
       }),
@@ -159,18 +171,23 @@ export class StatusBoard {
     const reports = withClockOffsets(read, this.#limits);
     const readAtMs = Date.now();
     const status = { reports, edges: edges(reports, this.#limits, readAtMs), readAtMs };
+    this.#isIdle =
+      status.edges.every(({ state, ms }) => state === 'active' && ms === 0) &&
+      dotsOf(status) === dotsOf(this.#kept?.status);
     this.#kept = { status, untilMs: performance.now() + this.#keptMs };
     return status;
   }
 }
 
+const dotsOf = (status?: ClusterStatus) => status?.reports.map(({ facts }) => facts?.dot).join();
+
 const identityOf = ({ name, number, zone }: Node) => ({ name, number: number as number, zone });
 
-async function reportOf(node: Node): Promise<Omit<NodeReport, 'clockOffsetMs'>> {
+async function reportOf(node: Node, reader: FactsReader): Promise<Omit<NodeReport, 'clockOffsetMs'>> {
   const identity = identityOf(node);
   if (!node.isUp) return { ...identity, facts: null, problem: node.problem };
   try {
-    const { facts } = await readReport(node.statusPool, 'facts');
+    const facts = await node.useStatus((client) => reader.read(client));
     return { ...identity, number: facts.number, facts, problem: null };
   } catch (cause) {
     return { ...identity, facts: null, problem: connectionProblem(cause) };

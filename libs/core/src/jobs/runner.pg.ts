@@ -6,8 +6,8 @@
 import type pg from 'pg';
 import type { Logger } from '../platform/observability/logger.ts';
 import { every, type Schedule } from '../platform/loops.ts';
-import { closeClient, connect } from '../postgres/connect.pg.ts';
 import { locks } from '../postgres/locks.ts';
+import { Sessions } from '../postgres/sessions.pg.ts';
 import { SilentHolder } from '../postgres/silent-holder.pg.ts';
 import { WorkChecks } from '../postgres/work-checks.pg.ts';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
@@ -54,14 +54,15 @@ export async function runJobs(options: RunnerOptions, schedule: Schedule): Promi
     { kinds: ofApplications, max: 1, running: new Set<string>() },
   ];
   await using checks = WorkChecks.on(home.address);
-  const client = await connect(home.address, { application: 'pgquorum jobs', answerWithinMs: 10_000 });
+  await using sessions = new Sessions([home], { application: 'pgquorum jobs', answerWithinMs: 10_000 });
   const stop = new AbortController();
   const ending = AbortSignal.any([schedule.signal, stop.signal]);
   const running = new Map<string, Promise<void>>();
-  const others = new OthersJobs(client, options);
+  const others = new OthersJobs(options);
   try {
     await every(schedule, async () => {
-      if (!(await checks.isAny(openJobsSql))) return;
+      if (!(await checks.isAny(openJobsSql))) return sessions.close();
+      const client = await sessions.on(home.name);
       for (const group of groups)
         for (const id of await findJobs(client, group, [...running.keys()])) {
           group.running.add(id);
@@ -75,12 +76,11 @@ export async function runJobs(options: RunnerOptions, schedule: Schedule): Promi
             });
           running.set(id, run);
         }
-      await others.poll([...running.keys()]);
+      await others.poll(client, [...running.keys()]);
     });
   } finally {
     stop.abort();
     await Promise.all(running.values());
-    await closeClient(client);
   }
 }
 
@@ -89,18 +89,16 @@ export async function runJobs(options: RunnerOptions, schedule: Schedule): Promi
  * job.
  */
 class OthersJobs {
-  readonly #client: pg.Client;
   readonly #options: RunnerOptions;
   #holders = new Map<string, SilentHolder>();
 
-  constructor(client: pg.Client, options: RunnerOptions) {
-    this.#client = client;
+  constructor(options: RunnerOptions) {
     this.#options = options;
   }
 
-  async poll(own: readonly string[]): Promise<void> {
+  async poll(client: pg.Client, own: readonly string[]): Promise<void> {
     const { works, logger } = this.#options;
-    const { rows } = await this.#client.query<{ id: string; key: string }>({
+    const { rows } = await client.query<{ id: string; key: string }>({
       name: 'running jobs',
       text: `select j.id, ${locks.job('j.id')}::text as key from pgquorum.job j where j.state = 'running'
         and j.kind = any($1::text[]) and j.id <> all($2::uuid[]) order by j.created_at, j.id limit ${watchedMax}`,
@@ -110,7 +108,7 @@ class OthersJobs {
       rows.map(({ id }) => [id, this.#holders.get(id) ?? new SilentHolder(silentPollsMax)]),
     );
     for (const { id, key } of rows)
-      if (await this.#holders.get(id)!.poll(this.#client, key))
+      if (await this.#holders.get(id)!.poll(client, key))
         logger.warn(
           { job: id },
           'the replicator that runs a job no longer responds: its session is terminated',

@@ -43,3 +43,6 @@ export const formatTopicName = (cluster: string, originName: string, format: str
   `${topicName(cluster, originName)}.${format}`;
 
 export type LogKind = 'wal' | 'kafka';
+
+/** How the names of a node's replication origins begin. A number follows. */
+export const originPrefix = (cluster: string, node: string): string => `pgquorum_${cluster}/${node}/`;

@@ -14,6 +14,10 @@ export const flushSql = `select pg_logical_emit_message(true, 'pgquorum', 'flush
  */
 export const flushIfBehindSql = `${flushSql} where pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn()`;
 
+/** The same, for any session. It does not wait for a synchronous standby. */
+export const flushLocallyIfBehindSql = `select set_config('synchronous_commit', 'local', true)
+  from (${flushIfBehindSql}) flushed`;
+
 /**
  * Waits until everything that the last statement can have seen is durable. Usually, the next commit of any session
  * flushes the WAL within moments. On an idle node there is no such commit: reads write WAL too (pruned pages, hint bits

@@ -25,6 +25,8 @@ export type NodeLockName =
   | `note ${string} ${number}`
   /** Copies the changes that an edge has missed. */
   | `copy ${string} ${number}`
+  /** Fills a joining node from one peer, while the other peers wait. */
+  | 'fill'
   /** Sends the node's WAL to its Kafka topic. */
   | 'feed'
   /** Records a new position in the node's own WAL. */

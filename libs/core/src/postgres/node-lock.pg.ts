@@ -32,12 +32,14 @@ const pauseMs = 20;
 /** Also ends a member that stops in the middle of a transaction and keeps users' rows locked. */
 const memberSql = `${keepAliveSql}; set idle_in_transaction_session_timeout = 8000`;
 
+const isValidSql = `${holdsSql} and exists (select from pgquorum.lock k where k.key = $1::bigint)`;
+
 export interface NodeLockOptions {
   /** Called if another process already has the lock. */
   readonly onStandby?: (() => void) | undefined;
   /**
    * Shares one connection with other locks of this process. If that connection is lost, all these locks are lost. Use
-   * it for work that restarts easily and has no members.
+   * it for work that restarts easily.
    */
   readonly beside?: boolean;
 }
@@ -97,7 +99,7 @@ export class NodeLock {
   ): Promise<NodeLock | null> {
     if (signal.aborted) return null;
     if (options.beside === true) {
-      const lock = await unlessAborted(NodeLock.#takeBeside(node, resource), signal);
+      const lock = await unlessAborted(NodeLock.#takeBeside(node, resource, signal), signal);
       if (lock !== null || signal.aborted) return lock;
     }
     return NodeLock.#takeAlone(node, resource, signal, options);
@@ -110,7 +112,11 @@ export class NodeLock {
   }
 
   /** Returns null if another process has the lock. */
-  static async #takeBeside(node: NodeAddress, resource: string): Promise<NodeLock | null> {
+  static async #takeBeside(
+    node: NodeAddress,
+    resource: string,
+    signal: AbortSignal,
+  ): Promise<NodeLock | null> {
     const holder = await LockSession.on(node);
     let taken: string | undefined;
     try {
@@ -118,7 +124,10 @@ export class NodeLock {
       if (await holder.tryLock(key)) {
         taken = key;
         const held = await validate(holder, resource, key);
-        if (held !== null) return new NodeLock(holder, resource, held);
+        if (held !== null) {
+          await endMembers(holder, resource, signal);
+          return new NodeLock(holder, resource, held);
+        }
       }
     } catch (cause) {
       // The session stays open for other locks, so it must not keep this one.
@@ -192,8 +201,9 @@ export class NodeLock {
     // The order matters: the session first becomes visible as a member, then checks the lock. So the next holder sees
     // every session that passes the check.
     await client.query(markMemberSql, [this.#resource]);
-    const { rowCount: held } = await client.query(holdsSql, [this.#held.key, this.#held.pid]);
-    if (this.#holder.lost.aborted || held === 0) throw this.#error();
+    const { rowCount: held } = await client.query(isValidSql, [this.#held.key, this.#held.pid]);
+    // A shared session may have released the lock meanwhile, and taken it again for the next holder.
+    if (this.#isReleased || this.#holder.lost.aborted || held === 0) throw this.#error();
   }
 
   /**
@@ -346,7 +356,7 @@ async function lock(client: pg.Client, key: string, atOnce: boolean): Promise<bo
 }
 
 /** Ends the sessions that earlier holders have left, and waits until none remains. */
-async function endMembers(client: pg.Client, resource: string, signal: AbortSignal): Promise<void> {
+async function endMembers(client: Querying, resource: string, signal: AbortSignal): Promise<void> {
   const endSql = `select pg_terminate_backend(a.pid) from pg_stat_activity a where ${isMemberSql('$1')}`;
   const areGone = async (): Promise<boolean> => (await client.query(endSql, [resource])).rowCount === 0;
   await until(areGone, { everyMs: pauseMs, signal });

@@ -21,8 +21,12 @@ export async function becomeReplica(client: Client, scope: 'session' | 'local'):
 
 /** Call this inside a transaction. The transaction's settings stay as they were. */
 export async function mayBeReplica(client: Client): Promise<boolean> {
-  await client.query('savepoint replica_role');
-  const may = await becomeReplica(client, 'local');
-  await client.query('rollback to savepoint replica_role');
-  return may;
+  const statements = [
+    'savepoint replica_role',
+    trySql('local'),
+    foundSql,
+    'rollback to savepoint replica_role',
+  ];
+  const results: unknown = await client.query(statements.join(';'));
+  return (results as pg.QueryResult<{ replica: boolean }>[])[2]!.rows[0]!.replica;
 }

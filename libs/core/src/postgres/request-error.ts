@@ -30,12 +30,18 @@ const otherDimension = [
   'embedding: must have the dimension of the collection',
 ] as const;
 
+export const keyReused = [
+  'idempotency_key_reused',
+  'the first request with this Idempotency-Key had another body',
+] as const;
+
 /** Errors that always get the same answer. Functions and triggers of pgquorum raise most of them. */
 const fixedAnswers: Partial<Record<Condition, readonly [code: ErrorCode, detail: string]>> = {
   character_not_in_repertoire: unstorable,
   untranslatable_character: unstorable,
   row_not_found: ['vector_not_found', 'there is no such row on this node'],
   version_missing: ['version_missing', 'the row has no version'],
+  idempotency_key_reused: keyReused,
   stale_shard_map: ['stale_shard_map', 'the node does not hold the shard in the epoch of the request'],
   shard_elsewhere: ['shard_elsewhere', 'the node that was written to does not hold the shard'],
   table_changed: [

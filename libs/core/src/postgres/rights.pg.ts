@@ -59,6 +59,7 @@ export const originTrials = {
   'pg_replication_origin_oid(text)': `select pg_replication_origin_oid('pg_trial')`,
   'pg_replication_origin_session_reset()': 'select pg_replication_origin_session_reset()',
   'pg_replication_origin_session_setup(text)': `select pg_replication_origin_session_setup('pg_trial')`,
+  'pg_replication_origin_xact_setup(pg_lsn, timestamptz)': `select pg_replication_origin_xact_setup('0/0', 'epoch')`,
 } as const;
 
 export interface ReplicationFailure {

@@ -84,6 +84,7 @@ const conditions = {
   crdt_bad_value: ['PQ005', 'operator'],
   crdt_overflow: ['PQ006', 'operator'],
   version_missing: ['PQ007', 'operator'],
+  idempotency_key_reused: ['PQ008', 'operator'],
   model_unknown: ['PQ010', 'operator'],
   model_outdated: ['PQ011', 'operator'],
   node_removed: ['PQ013', 'operator'],

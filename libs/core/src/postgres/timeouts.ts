@@ -1,6 +1,6 @@
 /**
- * The one place for the timeouts of connections. Each is the time that the server may take for its work, plus the round
- * trips that the work needs. So a far region does not exceed them, and a near node that hangs is still noticed soon.
+ * The one place for timeouts that depend on distance. Each is the time that the server may take for its work, plus the
+ * round trips that the work needs. So a far region does not exceed them, and a near node that hangs is noticed soon.
  *
  * connect.pg.ts measures the round trip whenever it opens a connection, also if that connection then times out.
  */
@@ -13,6 +13,8 @@ interface Located {
 const assumedRoundTripMs = 400;
 /** A server that takes longer is slow, not far. */
 const roundTripMsMax = 1000;
+/** Distances that differ by less count as equal, because a busy machine changes a measurement by as much. */
+const sameDistanceMs = 25;
 /** TCP, the request for TLS, up to two for TLS, the start of the session, two for SCRAM, and one to spare. */
 const roundTripsToConnect = 8;
 
@@ -32,6 +34,9 @@ export function roundTripMs(server?: Located): number {
   return samples === undefined ? assumedRoundTripMs : Math.ceil(Math.min(roundTripMsMax, ...samples));
 }
 
+/** For sorting: servers with a lower number are clearly nearer. */
+export const distanceOf = (server: Located): number => Math.floor(roundTripMs(server) / sameDistanceMs);
+
 export function noteRoundTrip({ url }: Located, tookMs: number): void {
   measured.set(url, [...(measured.get(url) ?? []).slice(-1), tookMs]);
 }
@@ -46,3 +51,25 @@ export const answerTimeoutMs = (server: Located, workMs: number): number => work
 /** For a few statements that may have to open their connection first. */
 export const sessionTimeoutMs = (server: Located | undefined, workMs: number): number =>
   workMs + (roundTripsToConnect + 4) * roundTripMs(server);
+
+/** The round trips that work on several nodes may need, each to the farthest of them. */
+const roundTripsOf = {
+  /** The question whether the others would vote, and the vote. */
+  election: 2,
+  /** To the leader, to a majority and back, and to all nodes. */
+  decision: 3,
+  /** The changes of a node are marked, sent, applied, and found to be there. */
+  catchUp: 6,
+  /** A change of collections keeps its locks for that long. An attach needs the most. */
+  change: 20,
+};
+
+/** For work on several nodes that needs `workMs` if they are near. Servers that have never answered do not count. */
+export function spreadTimeoutMs(
+  servers: readonly Located[],
+  work: keyof typeof roundTripsOf,
+  workMs: number,
+): number {
+  const known = servers.filter(({ url }) => measured.has(url));
+  return workMs + roundTripsOf[work] * Math.max(0, ...known.map(roundTripMs));
+}

@@ -6,6 +6,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { closeClient, connect } from './connect.pg.ts';
+import type { Querying } from './driver/statements.pg.ts';
 
 /** Questions that are asked within this time are sent together. */
 const batchMs = 10;
@@ -54,14 +55,24 @@ export class WorkChecks implements AsyncDisposable {
     const asked = [...this.#asked].sort(([one], [other]) => (one < other ? -1 : 1));
     this.#asked = new Map();
     const text = `select ${asked.map(([condition]) => condition).join(', ')}`;
-    const opened = (this.#client ??= connect(this.#node, connection));
     try {
-      const client = await opened;
-      const { rows } = await client.query<boolean[]>({ ...named(text), rowMode: 'array' });
+      const { rows } = await this.use((client) =>
+        client.query<boolean[]>({ ...named(text), rowMode: 'array' }),
+      );
       for (const [at, [, { resolve }]] of asked.entries()) resolve(rows[0]![at]!);
     } catch (cause) {
       for (const [, { reject }] of asked) reject(cause);
+    }
+  }
+
+  /** Lends the session for one statement that is as cheap as a question. Its commit must not wait for the disk. */
+  async use<T>(work: (client: Querying) => Promise<T>): Promise<T> {
+    const opened = (this.#client ??= connect(this.#node, connection));
+    try {
+      return await work(await opened);
+    } catch (cause) {
       await this.#close(opened);
+      throw cause;
     }
   }
 

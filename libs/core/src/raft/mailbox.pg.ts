@@ -40,12 +40,19 @@ const channel = 'pgquorum_raft';
 /** A node that does not answer is left alone for this time. Its messages are dropped. */
 const restMs = 1_000;
 const waitingMax = 10_000;
+/** So many batches may be on their way to a far node. Further messages wait, and then go in one batch. */
+const flightsMax = 8;
+/** A node that answers sooner gets one batch at a time. Larger batches save more there than the wait costs. */
+const nearMs = 10;
 const readMax = 1_000;
 const deleteEveryMs = 10_000;
 
 const lastSql = 'select coalesce(max(m.number), 0) as last from pgquorum.raft_message m where m.sender = $1';
 const insertSql = `insert into pgquorum.raft_message (sender, number, body)
   select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)`;
+/** An idle group sends the same message again and again. The receiver keeps the last one, so it need not travel. */
+const repeatSql = `insert into pgquorum.raft_message (sender, number, body)
+  select m.sender, m.number + 1, m.body from pgquorum.raft_message m where m.sender = $1 and m.number = $2`;
 const hintSql = `select pg_notify('${channel}', '')`;
 const readSql = `select m.sender, m.number, m.body
   from unnest($1::integer[], $2::bigint[]) as k (sender, after)
@@ -68,7 +75,7 @@ const mayLinger = (envelope: Envelope): boolean =>
   envelope.kind === 'message' && envelope.message.kind === 'append' && envelope.message.entries.length === 0;
 const lingerMs = 5;
 
-/** Sends to one node, one batch after the other. */
+/** Sends to one node. A batch does not wait for the answer to the one before it, which would cost a round trip. */
 class Outbox {
   readonly #sender: NodeId;
   readonly #receiver: NodeId;
@@ -76,9 +83,15 @@ class Outbox {
   #waiting: Envelope[] = [];
   #client: pg.Client | undefined;
   #last = 0;
+  /** The body of the message with the number `#last`, if it is a heartbeat or the answer to one. */
+  #repeatable: string | undefined;
   #restsUntil = 0;
+  /** The time that the last batch took. */
+  #tookMs = 0;
   #sending: Promise<void> | undefined;
   #isSending = false;
+  /** The batches that have no answer yet. They never reject. */
+  readonly #flights = new Set<Promise<void>>();
   #lingering: NodeJS.Timeout | undefined;
 
   constructor(sender: NodeId, receiver: NodeId, connections: MemberConnections) {
@@ -107,41 +120,63 @@ class Outbox {
     this.#restsUntil = Infinity;
     this.#flush();
     await this.#sending;
+    await Promise.all(this.#flights);
   }
 
   async #sendAll(): Promise<void> {
     while (this.#waiting.length > 0) {
-      const batch = this.#waiting;
-      this.#waiting = [];
-      try {
-        await this.#write(batch);
-      } catch {
-        // Messages may get lost. Raft resends those that matter.
-        this.#restsUntil = Math.max(this.#restsUntil, performance.now() + restMs);
-        this.#waiting = [];
-        this.#client = undefined;
-        await this.#connections.drop(this.#receiver);
+      if (this.#flights.size >= (this.#tookMs < nearMs ? 1 : flightsMax)) {
+        await Promise.race(this.#flights);
+        continue;
       }
+      const client = await this.#connect().catch(() => this.#rest());
+      const batch = this.#waiting.splice(0);
+      if (client === undefined || batch.length === 0) continue;
+      const flight: Promise<void> = this.#write(client, batch)
+        .catch(() => (this.#client === client ? this.#rest() : undefined))
+        .finally(() => this.#flights.delete(flight));
+      this.#flights.add(flight);
     }
     this.#isSending = false;
   }
 
-  async #write(batch: readonly Envelope[]): Promise<void> {
+  /** Messages may get lost. Raft resends those that matter. */
+  async #rest(): Promise<undefined> {
+    this.#restsUntil = Math.max(this.#restsUntil, performance.now() + restMs);
+    this.#waiting = [];
+    this.#client = undefined;
+    await this.#connections.drop(this.#receiver);
+  }
+
+  async #connect(): Promise<pg.Client | undefined> {
     const client = await this.#connections.on(this.#receiver);
-    if (client === undefined) return;
-    if (client !== this.#client) {
+    if (client !== undefined && client !== this.#client) {
       const { rows } = await client.query<{ last: string }>(lastSql, [this.#sender]);
-      [this.#client, this.#last] = [client, Number(rows[0]!.last)];
+      [this.#client, this.#last, this.#repeatable] = [client, Number(rows[0]!.last), undefined];
     }
-    const values = [this.#sender, this.#last, batch.map(encode)];
+    return client;
+  }
+
+  /** The server runs the batches of a connection in their order, so the receiver sees the numbers in order. */
+  async #write(client: pg.Client, batch: readonly Envelope[]): Promise<void> {
+    const bodies = batch.map(encode);
+    const values = [this.#sender, this.#last];
+    const isRepeat = bodies.length === 1 && bodies[0] === this.#repeatable;
+    this.#last += batch.length;
+    this.#repeatable = isUrgent(batch.at(-1)!) ? undefined : bodies.at(-1);
+    const beganMs = performance.now();
     // Two transactions, but one round trip.
-    await settled([
-      runPrepared(client, { name: 'raft send', text: insertSql, values }),
+    const [{ rowCount }] = await settled([
+      isRepeat
+        ? runPrepared(client, { name: 'again', text: repeatSql, values })
+        : runPrepared(client, { name: 'raft send', text: insertSql, values: [...values, bodies] }),
       batch.some(isUrgent)
         ? runPrepared(client, { name: 'raft hint', text: hintSql, values: [] })
         : undefined,
     ]);
-    this.#last += batch.length;
+    // Somebody has deleted the last message. This one is lost, and the next one travels whole.
+    if (rowCount === 0) this.#repeatable = undefined;
+    this.#tookMs = performance.now() - beganMs;
   }
 }
 

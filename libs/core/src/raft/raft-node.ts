@@ -40,6 +40,8 @@ export interface RaftNodeOptions<S extends StateMachine> {
    */
   readonly voters?: readonly NodeId[];
   readonly settings?: Partial<RaftNodeSettings>;
+  /** How long the messages of an election are on their way. Without it, the nodes count as near. */
+  readonly travelMs?: () => number;
   /** Called when the node learns of another leader or other members. */
   readonly onChange?: () => void;
   /** Called when a node has answered a heartbeat of this one. */
@@ -125,6 +127,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
       this.#settings,
       (input) => this.#do(input),
       (raft) => this.#tick(raft),
+      options.travelMs,
     );
     this.id = options.id;
     this.#recovery = this.#recoveryOf(nothingStored);

@@ -21,3 +21,23 @@ test('a process that is held up while it ticks sets no timer for the past, of wh
   expect(delays.length).toBeGreaterThan(1);
   expect(Math.min(...delays)).toBeGreaterThanOrEqual(0);
 });
+
+test('a candidate does not campaign again while the votes of far nodes are on their way', async () => {
+  const campaigned = Promise.withResolvers<number>();
+  const standing = { role: 'candidate', leader: 2 };
+  const raft = { standing, campaign: () => campaigned.resolve(performance.now()) } as unknown as Raft;
+  const times = { heartbeatIntervalMs: 10, electionTimeoutMinMs: 80, electionTimeoutMaxMs: 600_000 };
+  const travelMs = 300;
+  const ticker = new Ticker(
+    { ...raftNodeDefaults, ...times },
+    (input) => input(raft),
+    jest.fn(),
+    () => travelMs,
+  );
+  const beganMs = performance.now();
+  ticker.start();
+  ticker.beforeReceive(raft, 2);
+  const atMs = await campaigned.promise;
+  ticker.stop();
+  expect(atMs - beganMs).toBeGreaterThanOrEqual(travelMs);
+});

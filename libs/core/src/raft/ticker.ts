@@ -12,6 +12,7 @@ export class Ticker {
   readonly #settings: RaftNodeSettings;
   readonly #run: (input: (raft: Raft) => void) => void;
   readonly #tick: (raft: Raft) => void;
+  readonly #travelMs: () => number;
   /** The time up to which ticks were given. */
   #givenMs = performance.now();
   #leaderHeardMs = -Infinity;
@@ -19,12 +20,17 @@ export class Ticker {
   #timer: NodeJS.Timeout | undefined;
   #isStopped = false;
 
-  /** `run` hands an input to the loop of the node, and `tick` is what one tick does there. */
+  /**
+   * `run` hands an input to the loop of the node, and `tick` is what one tick does there. `travelMs` returns how long
+   * the messages of an election are on their way.
+   */
   constructor(
     settings: RaftNodeSettings,
     run: (input: (raft: Raft) => void) => void,
     tick: (raft: Raft) => void,
+    travelMs: () => number = () => 0,
   ) {
+    this.#travelMs = travelMs;
     this.#settings = settings;
     this.#run = run;
     this.#tick = tick;
@@ -85,7 +91,10 @@ export class Ticker {
     const { role } = raft.standing;
     this.#candidateTicks = role === 'candidate' || role === 'pre-candidate' ? this.#candidateTicks + 1 : 0;
     const isRecent = performance.now() - this.#leaderHeardMs < 2 * this.#settings.electionTimeoutMaxMs;
-    if (!isRecent || this.#candidateTicks < electionTicks / 8 || Math.random() < 0.5) return;
+    if (!isRecent || this.#candidateTicks < electionTicks / 8) return;
+    // A new campaign discards the votes that are still on their way.
+    const travelTicks = this.#travelMs() / tickMs(this.#settings);
+    if (this.#candidateTicks < electionTicks / 8 + travelTicks || Math.random() < 0.5) return;
     this.#candidateTicks = 0;
     raft.campaign();
   }

@@ -23,6 +23,7 @@ import { peerConnection } from '../collections/shard-map.pg.ts';
 import { transactionWith } from '../postgres/transaction.pg.ts';
 import { lockCollections, readCollection } from '../collections/catalog.pg.ts';
 import { isPgquorumError } from '../platform/errors/error.ts';
+import { spreadTimeoutMs } from '../postgres/timeouts.ts';
 import { failedOn } from './ddl/nodes.pg.ts';
 import { takesCollections, readReconciled, reconcileCollection } from './create/reconcile-collection.pg.ts';
 
@@ -110,7 +111,7 @@ export interface ReconcileNodeOptions {
 }
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
-const briefWait = { settings: { lock_timeout: '1s' } };
+const briefWaitMs = 1000;
 
 /** A statement that fails may have locked its table for long. The pause before its retry is this many times longer. */
 const backoffFactor = 10;
@@ -154,13 +155,15 @@ async function reconcileCollections(
 async function reconcileLate(
   client: pg.Client,
   decided: DecidedCollection,
-  { node, logger, sessions }: ReconcileNodeOptions & { readonly sessions: Sessions<NodeAddress> },
+  { node, peers, logger, sessions }: ReconcileNodeOptions & { readonly sessions: Sessions<NodeAddress> },
 ): Promise<void> {
-  await transactionWith(client, briefWait, async () => {
+  const settings = { lock_timeout: spreadTimeoutMs(peers, 'decision', briefWaitMs) };
+  await transactionWith(client, { settings }, async () => {
     // The proposer has this lock until it has committed. Usually nothing is left to do then.
     await lockCollections(client);
     const done = await readReconciled(client, decided.name);
     if (done.revision >= decided.revision) return;
+    await client.query(`set local lock_timeout = ${briefWaitMs}`);
     const isNew =
       decided.live !== null &&
       (done.epoch < decided.epoch || (await readCollection(client, decided.name)) === null);

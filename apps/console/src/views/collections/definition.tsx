@@ -33,6 +33,7 @@ function settingsOf(definition?: CollectionDefinition) {
     language: text?.language ?? 'english',
     consistency: (definition?.consistency ?? '') as Consistency | '',
     writes: definition?.writes ?? 'any',
+    coordinator: (definition?.coordinator ?? 'nearest') as keyof typeof coordinatorLabels,
     strategy: (conflicts?.strategy ?? '') as NonNullable<ConflictRules['strategy']> | '',
     crdt: JSON.stringify(conflicts?.crdt) ?? '',
     resolver: conflicts?.resolver ?? '',
@@ -55,6 +56,7 @@ function requestOf(given: Settings): CollectionChange {
       textIn === '' ? null : textIn === 'field' ? { field: text, language } : { column: text, language },
     consistency: given.consistency || undefined,
     writes: given.writes,
+    coordinator: given.coordinator,
     conflicts:
       strategy === ''
         ? undefined
@@ -75,6 +77,7 @@ export const strategyLabels = {
   custom: 'Own resolver',
 } as const;
 export const writesLabels = { any: 'On every node', leased: 'One writer per shard' } as const;
+export const coordinatorLabels = { nearest: 'Nearest replica', primary: 'Primary of the shard' } as const;
 
 const optionsOf = <Value extends string>(labels: Readonly<Record<Value, string>>) =>
   (Object.keys(labels) as Value[]).map((value) => ({ value, label: labels[value] }));
@@ -92,6 +95,14 @@ const IndexFields = ({ values, field }: Form<Settings>) => (
   </div>
 );
 
+const CoordinatorField = ({ field }: Form<Settings>) => (
+  <div class="columns thirds">
+    <Select label="Coordinator" options={optionsOf(coordinatorLabels)} {...field('coordinator')} />
+  </div>
+);
+
+const byDefault = [{ value: '', label: 'Default' }] as const;
+
 function SettingsFields({
   form: { values, field },
   before,
@@ -99,7 +110,6 @@ function SettingsFields({
   form: Form<Settings>;
   before?: CollectionDefinition;
 }) {
-  const byDefault = [{ value: '', label: 'Default' }] as const;
   const texts = optionsOf({ '': 'None', field: 'In a field', column: 'In a column' }).slice(
     0,
     before ? 3 : 2,
@@ -129,6 +139,7 @@ function SettingsFields({
           {...field('strategy')}
         />
       </div>
+      {values.writes === 'any' && <CoordinatorField values={values} field={field} />}
       {values.strategy === 'crdt' && (
         <Field
           label="CRDT fields"

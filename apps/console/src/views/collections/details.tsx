@@ -13,7 +13,7 @@ import { useLoad } from '../../state/load.ts';
 import { navigate } from '../../state/route.ts';
 import { client, may } from '../../state/session.ts';
 import { DetachDialog } from './attach.tsx';
-import { ChangeDialog, strategyLabels, writesLabels } from './definition.tsx';
+import { ChangeDialog, coordinatorLabels, strategyLabels, writesLabels } from './definition.tsx';
 import { indexesOf, typeText } from './values.ts';
 
 const drop = (name: string): void =>
@@ -110,6 +110,7 @@ function Definition({ collection: { definition, createdAt } }: { readonly collec
           ? `By range, split at ${partitioning.splitPoints.slice(0, 20).join(', ')}`
           : 'By hash',
         Writes: writesLabels[definition.writes],
+        Coordinator: definition.coordinator && coordinatorLabels[definition.coordinator],
         Consistency: definition.consistency ?? 'The default of the gateway',
         Conflicts: strategyLabels[conflicts.strategy],
         'CRDT fields':

@@ -60,10 +60,11 @@ export class LinesGrpcController {
     others: RequestStream<ImportMessage>,
   ): AsyncGenerator<object> {
     const { collection = '', options, from, timeoutMs } = first;
-    const { idempotencyKey = '', lease, ...rest } = options ?? {};
+    const { idempotencyKey = '', idempotencyRetry, lease, ...rest } = options ?? {};
     const call = {
       options: given({ ...rest, from, timeoutMs: timeoutMs === 0 ? undefined : timeoutMs }),
       idempotencyKey: idempotencyKey === '' ? null : idempotencyKey,
+      isRetry: idempotencyRetry,
       lease: readFence(lease),
     };
     const over = new AbortController();

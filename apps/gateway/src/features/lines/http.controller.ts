@@ -28,13 +28,13 @@ export class LinesHttpController {
     @Req() request: FastifyRequest,
     @Res() reply: FastifyReply,
   ): Promise<void> {
-    const { caller, options, idempotencyKey, lease } = writeCall(request);
+    const { caller, options, idempotencyKey, isRetry, lease } = writeCall(request);
     const over = new AbortController();
     reply.raw.once('close', () => over.abort());
     const signal = whileKnown(identityOf(request), over.signal);
     const body = lineBodyOf(request);
     try {
-      const call = { caller: { ...caller, signal }, options, idempotencyKey, lease };
+      const call = { caller: { ...caller, signal }, options, idempotencyKey, isRetry, lease };
       const reports = await this.imports.open(collection, { ...body, parse: parseLine }, call);
       const answer = beginLines(request, reply, { packed: false });
       for await (const report of reports)

@@ -93,7 +93,7 @@ export class ImportOperations implements OnModuleDestroy {
   open(
     name: string,
     { parts, parse, share }: ImportBody,
-    { caller, options: { from: first, ...given }, idempotencyKey, lease }: ImportCall,
+    { caller, options: { from: first, ...given }, idempotencyKey, isRetry, lease }: ImportCall,
   ): Promise<AsyncGenerator<NamedProgress, void>> {
     return this.#open.open(caller, async (signal) => {
       const from =
@@ -102,7 +102,9 @@ export class ImportOperations implements OnModuleDestroy {
       const cut = new AbortController();
       signal.addEventListener('abort', () => setTimeout(() => cut.abort(), endMs).unref(), { once: true });
       const options = { timeoutMs: blockTimeoutMs, ...given };
-      const call = { caller: { ...caller, signal: cut.signal }, options, idempotencyKey, lease, body: '' };
+      // An import that continues may have written some of the next lines.
+      const keyed = { idempotencyKey, isRetry: from > 0 || isRetry };
+      const call = { caller: { ...caller, signal: cut.signal }, options, ...keyed, lease, body: '' };
       await writeContextOf(this.#parts, name, 'upsert', call);
       let linesRead = 0;
       const reports = importBody({

@@ -129,12 +129,14 @@ function writeCall(
   request: { readonly options?: WriteOptionsMessage | null; readonly crdt?: object | null },
   { caller, timeoutMs }: CallContext,
 ): WriteCall {
-  const { consistency, coordinator, idempotencyKey, onTimeout, lease } = request.options ?? {};
+  const { consistency, coordinator, idempotencyKey, idempotencyRetry, onTimeout, lease } =
+    request.options ?? {};
   const key = idempotencyKey === undefined || idempotencyKey === '' ? null : idempotencyKey;
   return {
     caller,
     options: given({ consistency, coordinator, onTimeout, timeoutMs }),
     idempotencyKey: key,
+    isRetry: idempotencyRetry,
     lease: readFence(lease),
     body:
       key === null

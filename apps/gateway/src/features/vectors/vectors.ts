@@ -102,7 +102,7 @@ export class VectorOperations {
     if (isObject(body)) checkPatched(context.collection, body);
     const item = parsePatch(body, context.collection.definition, { id: key, ifMatch });
     try {
-      const result = await this.#onNodeWithKey(context, item, (where) => this.#patcher.patch(where, item));
+      const result = await this.#patcher.patch(context, item);
       this.#metrics.countWrite(name, 'ok');
       return { ...result, consistency: result.reached ?? context.level };
     } catch (cause) {
@@ -117,8 +117,7 @@ export class VectorOperations {
     request: ChangeRequest,
     call: Omit<WriteCall, 'body'>,
   ): Promise<ChangeAnswer> {
-    const verb = request.metadata === undefined ? 'delete' : 'patch';
-    const context = await writeContextOf(this.#where, name, verb, { ...call, body: '' });
+    const context = await writeContextOf(this.#where, name, 'by filter', { ...call, body: '' });
     const change = parseChange(context.collection, request);
     // Only a change that was checked is turned into text. Very deep nesting would overflow the stack.
     const keyed = context.keyed && { ...context.keyed, body: JSON.stringify(change) };
@@ -178,23 +177,6 @@ export class VectorOperations {
       results: first.results.map((result) => again.get(result.id) ?? result),
       token: joinTokens(first.token, second.token),
     };
-  }
-
-  /** Runs `work` for one vector. If it is not found, runs `work` again on a node that has it. */
-  async #onNodeWithKey<T>(
-    context: WriteContext,
-    item: KeyItem,
-    work: (context: WriteContext) => Promise<T>,
-  ): Promise<T> {
-    try {
-      return await work(context);
-    } catch (cause) {
-      const missing = isPgquorumError(cause) && cause.code === 'vector_not_found';
-      if (!missing) throw cause;
-      const { preferred, unknown } = await this.#locate(context, [{ ok: true, item }]);
-      if (preferred.size === 0) throw unknown[0]?.error ?? cause;
-      return work({ ...context, preferred });
-    }
   }
 
   /** Finds a node for each vector that has it. `unknown`: vectors for which that failed. At ONE, no node is asked. */

@@ -1,6 +1,7 @@
 /** Makes the context of a write from the options of the request, the collection and the settings. */
 import { parseFence } from '#core/cluster/topology/lease-names.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { usualReplica } from '#core/data/routing/replica-router.pg.ts';
 import { checkVerb } from '#core/data/writes/attached.ts';
 import { checkIdempotencyKey, parseWriteOptions } from '#core/data/writes/options.ts';
 import type { WriteContext } from '#core/data/writes/writer.pg.ts';
@@ -16,20 +17,25 @@ export interface ContextParts {
 export async function writeContextOf(
   { settings, directory }: ContextParts,
   name: string,
-  verb: 'upsert' | 'patch' | 'delete',
-  { options, caller, idempotencyKey, lease, body }: WriteCall,
+  verb: 'upsert' | 'patch' | 'delete' | 'by filter',
+  { options, caller, idempotencyKey, isRetry, lease, body }: WriteCall,
 ): Promise<WriteContext> {
-  const { timeoutMs, coordinator, level, onTimeout } = parseWriteOptions(options);
+  const { timeoutMs, coordinator, level: asked, onTimeout } = parseWriteOptions(options);
   const deadline = deadlineIn(timeoutMs, caller.signal);
   checkIdempotencyKey(idempotencyKey);
   const collection = await directory.getToWrite(name, deadline);
   if (verb === 'upsert') checkVerb(collection, verb);
+  const level = asked ?? collection.definition.consistency ?? settings.consistencyLevel;
+  // Patches meet on the primary, so that they build on each other. At ONE, rows that a filter has found are changed
+  // where they were found.
+  const isForPrimary = verb === 'patch' || (verb === 'by filter' && level !== 'one');
   return {
     collection,
     deadline,
-    coordinator,
-    keyed: idempotencyKey === null ? null : { principal: caller.principal, idempotencyKey, verb, body },
-    level: level ?? collection.definition.consistency ?? settings.consistencyLevel,
+    coordinator: coordinator ?? (isForPrimary ? 'primary' : usualReplica(collection)),
+    keyed:
+      idempotencyKey === null ? null : { principal: caller.principal, idempotencyKey, verb, body, isRetry },
+    level,
     onTimeout,
     fence: lease === undefined ? undefined : parseFence(lease),
   };

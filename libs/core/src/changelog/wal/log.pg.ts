@@ -5,27 +5,25 @@
  * There is one stream, number 0. Positions are the end LSNs of commits, because LSNs inside transactions are not
  * monotonic, or the LSNs of keepalives, with which an idle reader advances.
  */
-import type pg from 'pg';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
-import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import { connect } from '../../postgres/connect.pg.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { lsnFromText } from '../lsn.ts';
 import type { ChangeLogReader, HeldPositions, Positions } from '../port.ts';
 import { OriginCatalog } from './catalog.pg.ts';
 import { TransactionJoin, type Joined, type RelationRole } from './join.ts';
+import { OriginSession, type OriginSessionOptions } from './origin-session.pg.ts';
 import { parsePgoutput, type PgoutputMessage, type Tuple } from './pgoutput.ts';
 import { PublicationCheck } from './publication.pg.ts';
 import { ReplicaFallback, type ReplicaFallbackOptions } from './replica-fallback.pg.ts';
 import { reasonOf, Rereader } from './rereader.pg.ts';
 import { SlotStream } from './slot.pg.ts';
 
-export interface WalOptions {
-  readonly node: NodeAddress;
+export interface WalOptions extends OriginSessionOptions {
   readonly origin: NodeNumber;
-  readonly slot: string;
   /** Oid of the publication for which the slot was created. */
   readonly publication: number | null;
   readonly transactionBytesMax: number;
@@ -66,8 +64,6 @@ interface OpenTransaction {
   readonly commitTimeMs: number;
 }
 
-const lockedMs = 10_000;
-
 export class WalChangeLog implements ChangeLogReader {
   readonly origin: NodeNumber;
   private readonly options: WalOptions;
@@ -88,9 +84,8 @@ export class WalChangeLog implements ChangeLogReader {
     const start = from.get(0);
     if (start === undefined)
       throw new PgquorumError('invariant_broken', `slot ${slot} cannot be read without a start position`);
-    const sql = await connect(node, { application: `pgquorum ${slot} re-read`, answerWithinMs: 60_000 });
-    // If a table is locked for longer, its collection is copied later. The other collections do not wait.
-    await sql.query(`set lock_timeout = ${lockedMs}`);
+    await using session = new OriginSession(this.options);
+    await session.own();
     const { aheadBytesMax, confirmed, copyOf, keepsBefore, origin, pace, sole } = this.options;
     const stream = new SlotStream({
       node,
@@ -107,7 +102,7 @@ export class WalChangeLog implements ChangeLogReader {
     try {
       await stream.open();
       this.stream = stream;
-      const reading = new Reading({ ...this.options, stream, sql, signal, from: start });
+      const reading = new Reading({ ...this.options, stream, session, signal, from: start });
       await reading.begin();
       yield* reading.batches();
     } catch (cause) {
@@ -116,12 +111,15 @@ export class WalChangeLog implements ChangeLogReader {
       // After an abort the consumer may still confirm batches that it is processing, so the stream stays open until
       // `close`.
       if (!signal.aborted) await this.close();
-      await closeClient(sql);
     }
   }
 
   confirm(_stream: number, position: Position): void {
     this.stream?.confirm(position);
+  }
+
+  expedite(): void {
+    this.stream?.expedite();
   }
 
   async positions(): Promise<HeldPositions> {
@@ -154,7 +152,7 @@ export class WalChangeLog implements ChangeLogReader {
 class Reading {
   private readonly options: WalOptions & {
     readonly stream: SlotStream;
-    readonly sql: pg.Client;
+    readonly session: OriginSession;
     readonly signal: AbortSignal;
     readonly from: Position;
   };
@@ -175,10 +173,13 @@ class Reading {
   constructor(options: Reading['options']) {
     this.options = options;
     this.reached = options.from;
-    this.catalog = new OriginCatalog(options.sql);
-    this.published = new PublicationCheck(options.sql, options);
+    const { session } = options;
+    const query = (text: string, values?: unknown[]) => session.short((client) => client.query(text, values));
+    this.catalog = new OriginCatalog({ query } as Querying);
+    this.published = new PublicationCheck(session, options);
     this.rereader = new Rereader({
       ...options,
+      sql: () => session.own(),
       catalog: this.catalog,
       fallback: options.fallback === undefined ? null : new ReplicaFallback(options.fallback),
       bytesMax: Math.min(chunkBytes, options.transactionBytesMax),
@@ -205,6 +206,8 @@ class Reading {
       }
       if (message === null) {
         if (this.passed !== null) yield this.passedBatch();
+        this.options.session.closeIfResting();
+        stream.rest(this.options.session.isResting);
         message = await stream.next(ended);
       }
       failed.throwIfAborted();
@@ -279,6 +282,10 @@ class Reading {
 
   private finish(joined: Joined, position: Position | null): LogBatch | null {
     const { commitLsn, commitTimeMs } = this.current();
+    if (joined.changes.length + joined.reread.length + joined.rereadConflicts.length > 0) {
+      this.options.session.expectUse();
+      this.options.stream.rest(false);
+    }
     this.passed = null; // an older position must not come between the parts of a transaction
     return this.rereader.add({ joined, position, commitLsn, commitTimeMs });
   }

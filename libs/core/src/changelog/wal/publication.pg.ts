@@ -12,8 +12,10 @@ import { lockCollections } from '../../collections/catalog.pg.ts';
 import { publishedTablesSql } from '../../collections/install.ts';
 import { publicationName } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { foreignMarksSql } from './marks.pg.ts';
+import type { OriginSession } from './origin-session.pg.ts';
 
 const checkSql = `select c.name, array_agg(t.relation::text) filter (where t.member is null) as missing
   from pgquorum.collection c cross join lateral (${publishedTablesSql('c')}) t
@@ -25,7 +27,7 @@ const checkSql = `select c.name, array_agg(t.relation::text) filter (where t.mem
  * published any more.
  */
 export async function reconcilePublication(client: pg.Client): Promise<readonly string[]> {
-  if ((await client.query(checkSql)).rows.length === 0) return [];
+  if ((await client.query({ name: 'unpublished', text: checkSql })).rows.length === 0) return [];
   return transaction(client, async () => {
     await client.query(`set local lock_timeout = '2s'`);
     await lockCollections(client);
@@ -62,7 +64,7 @@ export async function publishMissing(
   return names;
 }
 
-/** How often a running stream checks. */
+/** How often a running stream checks. An idle stream of a far origin checks half as often. */
 export const publicationCheckMs = 2000;
 
 /** Reads only the catalog tables, in one MVCC snapshot. */
@@ -79,7 +81,7 @@ const publishedSql = `select p.oid::text as publication, p.pubinsert and p.pubup
  * tables of collections.
  */
 export class PublicationCheck {
-  private readonly client: pg.Client;
+  private readonly session: OriginSession;
   private readonly slot: string;
   private readonly publication: number | null;
   private readonly skipsMarked: boolean;
@@ -93,14 +95,14 @@ export class PublicationCheck {
   private readonly failure = new AbortController();
 
   constructor(
-    client: pg.Client,
+    session: OriginSession,
     options: {
       readonly slot: string;
       readonly publication: number | null;
       readonly stream: { readonly skipsMarked: boolean };
     },
   ) {
-    this.client = client;
+    this.session = session;
     this.slot = options.slot;
     this.publication = options.publication;
     this.skipsMarked = options.stream.skipsMarked;
@@ -117,6 +119,7 @@ export class PublicationCheck {
    */
   startIfDue(nowMs: number): void {
     if (nowMs - this.atMs < publicationCheckMs) return;
+    if (nowMs - this.atMs < 2 * publicationCheckMs && this.session.isResting) return;
     this.atMs = Infinity;
     this.run(nowMs).catch((cause: unknown) => this.failure.abort(cause));
   }
@@ -134,13 +137,15 @@ export class PublicationCheck {
         'position_lost',
         `slot ${this.slot} ${why}: it skipped the changes that were written in the meantime`,
       );
-    const { rows } = await this.client.query<{
-      publication: string | null;
-      whole: boolean | null;
-      relation: string;
-      member: string | null;
-      foreign: boolean;
-    }>({ name: 'published', text: publishedSql });
+    const { rows } = await this.session.short((client) =>
+      runPrepared<{
+        publication: string | null;
+        whole: boolean | null;
+        relation: string;
+        member: string | null;
+        foreign: boolean;
+      }>(client, { name: 'published', text: publishedSql, values: [] }),
+    );
     this.atMs = nowMs;
     const members = new Map<string, string>();
     for (const { publication, whole, relation, member } of rows) {

@@ -39,9 +39,10 @@ import {
   type VersionFields,
 } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { selectBinary } from '../../postgres/driver/copy-out.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { binaryColumnsSql, ColumnsChanged, type PublishedCollection } from './catalog.pg.ts';
+import { binaryColumnsSql, binarySql, ColumnsChanged, type PublishedCollection } from './catalog.pg.ts';
 import type { ConflictMark, Reread } from './join.ts';
 import { keySizesSql } from './state-size.pg.ts';
 
@@ -327,30 +328,38 @@ interface WantedKeys {
   readonly more: string;
 }
 
+/** The parts of the query for states. `fields` are all values but the columns of the row `t`. */
+function statesSql(
+  source: PublishedCollection,
+  wanted: Omit<WantedKeys, 'values'>,
+  { collection, requests }: Pick<ReadOptions, 'requests'> & { readonly collection: string },
+): { readonly fields: string; readonly from: string } {
+  const { keyColumns, keyTypes } = source;
+  const names = keyColumns.map((_, at) => `k.k${at}`).join(', ');
+  const match = (alias: string) =>
+    keyColumns.map((name, at) => `${alias}.${quoteName(name)} = k.k${at}::${keyTypes[at]}`).join(' and ');
+  const keyExpression = keyColumns.length === 1 ? names : `pgquorum.key_text(${names})`;
+  const table = quoteTable({ schema: source.schema, name: source.table });
+  return {
+    fields: `(select ${columnsMarkSql(`${quoteText(table)}::regclass`)}), ${wanted.more}, ${names}, v.rank,
+      v.epoch::text, v.hlc::text, v.origin, v.counter::text, v.clock, v.seen, v.deleted, v.shard, v.request, v.crdt,
+      (select jsonb_agg(${conflictJsonSql('c')}) from pgquorum.conflict c where c.collection = ${collection}
+      and c.key = ${keyExpression} and c.state = 'open'),
+      ${requests === 'all' ? requestsSql(collection, keyExpression) : 'null'}`,
+    from: `${wanted.sql}
+      join pgquorum.${quoteName(`version_${source.collection}`)} v on ${match('v')}
+      left join ${table} t on ${match('t')}`,
+  };
+}
+
 async function readWanted(
   client: Queryable,
   source: PublishedCollection,
   wanted: WantedKeys,
   { requests, nameOf }: ReadOptions,
 ): Promise<{ states: Map<string, WriteChange>; hasMore: boolean }> {
-  const { keyColumns, keyTypes } = source;
-  const names = keyColumns.map((_, at) => `k${at}`);
-  const match = (alias: string) =>
-    keyColumns.map((name, at) => `${alias}.${quoteName(name)} = k.k${at}::${keyTypes[at]}`).join(' and ');
-  const keyExpression =
-    keyColumns.length === 1 ? 'k.k0' : `pgquorum.key_text(${names.map((name) => `k.${name}`).join(', ')})`;
-  const collection = `$${keyColumns.length + 1}`;
-  const table = quoteTable({ schema: source.schema, name: source.table });
-  const text = `select ${columnsMarkSql(`${quoteText(table)}::regclass`)}, ${wanted.more},
-    ${names.map((name) => `k.${name}`).join(', ')}, v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text,
-    v.clock, v.seen, v.deleted, v.shard, v.request, v.crdt,
-      (select jsonb_agg(${conflictJsonSql('c')}) from pgquorum.conflict c where c.collection = ${collection}
-      and c.key = ${keyExpression} and c.state = 'open') as losers,
-      ${requests === 'all' ? requestsSql(collection, keyExpression) : 'null'} as requests,
-      ${binaryColumnsSql(source, 't')}
-    from ${wanted.sql}
-    join pgquorum.${quoteName(`version_${source.collection}`)} v on ${match('v')}
-    left join ${table} t on ${match('t')}`;
+  const { fields, from } = statesSql(source, wanted, { requests, collection: `$${wanted.values.length + 1}` });
+  const text = `select ${fields}, ${binaryColumnsSql(source, 't')} from ${from}`;
   const name = nameOf?.(text);
   const { rows } = await client.query<StateRow>({
     ...(name === undefined ? {} : { name }),
@@ -358,13 +367,43 @@ async function readWanted(
     values: [...wanted.values, source.collection],
     rowMode: 'array',
   });
-  if (rows.some(([mark]) => mark !== source.columnsMark)) throw new ColumnsChanged(source);
   const blocks = new Base64Blocks();
-  const states = rows.map((row) => toChange(source, row.slice(2), blocks));
   return {
-    states: new Map(states.map((state) => [keyText(state.key), state])),
+    states: statesOf(source, rows, (value) => blocks.decode(value as string)),
     hasMore: rows[0]?.[1] === true,
   };
+}
+
+/**
+ * Like `readStates` with all requests, for many keys. The values travel as bytes, which base64 would make a third
+ * longer. It sends its only statement before it returns.
+ */
+export async function copyOutStates(
+  client: Queryable,
+  source: PublishedCollection,
+  keys: readonly KeyTexts[],
+): Promise<Map<string, WriteChange>> {
+  // `copy` takes no parameters.
+  const arrays = source.keyColumns.map(
+    (_, at) => `array[${keys.map((key) => quoteText(key[at]!)).join(',')}]::text[]`,
+  );
+  const sql = `unnest(${arrays.join(', ')}) k(${arrays.map((_, at) => `k${at}`).join(', ')})`;
+  const collection = quoteText(source.collection);
+  const { fields, from } = statesSql(source, { sql, more: 'false' }, { requests: 'all', collection });
+  const columns = source.columns.map((column) => binarySql(source, column, 't')).join(', ');
+  const found = await selectBinary(client, `select json_build_array(${fields}), ${columns} from ${from}`);
+  const rows = found.map(([json, ...values]) => [...(JSON.parse(json!.toString()) as unknown[]), ...values]);
+  return statesOf(source, rows, (value) => value as Buffer);
+}
+
+function statesOf(
+  source: PublishedCollection,
+  rows: readonly StateRow[],
+  bytesOf: (value: unknown) => Buffer,
+): Map<string, WriteChange> {
+  if (rows.some(([mark]) => mark !== source.columnsMark)) throw new ColumnsChanged(source);
+  const states = rows.map((row) => toChange(source, row.slice(2), bytesOf));
+  return new Map(states.map((state) => [keyText(state.key), state]));
 }
 
 /**
@@ -410,10 +449,10 @@ type StateFields = [
   crdt: CrdtState,
   losers: ConflictJson[] | null,
   requests: RequestJson[] | null,
-  ...columns: (string | null)[],
+  ...columns: unknown[],
 ];
 
-function toChange(source: PublishedCollection, row: StateRow, blocks: Base64Blocks): WriteChange {
+function toChange(source: PublishedCollection, row: StateRow, bytesOf: (value: unknown) => Buffer): WriteChange {
   const width = source.keyColumns.length;
   const key = row.slice(0, width) as string[];
   const fields = row.slice(width) as StateFields;
@@ -422,7 +461,7 @@ function toChange(source: PublishedCollection, row: StateRow, blocks: Base64Bloc
     ? null
     : {
         table: source.image,
-        values: columns.map((value) => (value === null ? null : blocks.decode(value))),
+        values: columns.map((value) => (value === null ? null : bytesOf(value))),
       };
   return {
     kind: 'write',

@@ -40,7 +40,7 @@ export interface JoinedTransaction {
 
 export interface RereaderOptions {
   readonly origin: NodeNumber;
-  readonly sql: pg.Client;
+  readonly sql: () => Promise<pg.Client>;
   readonly catalog: OriginCatalog;
   readonly fallback: ReplicaFallback | null;
   readonly signal: AbortSignal;
@@ -121,7 +121,7 @@ export class Rereader {
     for (const { joined, commitTimeMs } of held)
       for (const collection of joined.unversioned) latest.set(collection, commitTimeMs);
     for (const [collection, atMs] of latest)
-      await this.#options.sql.query(noteUnversionedSql, [[collection], new Date(atMs)]);
+      await (await this.#options.sql()).query(noteUnversionedSql, [[collection], new Date(atMs)]);
   }
 
   /** Maps ids to conflict records. Each has reached the last state that the transactions name. */
@@ -130,7 +130,7 @@ export class Rereader {
       held.flatMap(({ joined }) => joined.rereadConflicts).map((mark) => [mark.id, mark]),
     );
     if (marks.size === 0) return new Map();
-    const read = await rereadConflicts(this.#options.sql, [...marks.values()], this.#options.signal);
+    const read = await rereadConflicts(await this.#options.sql(), [...marks.values()], this.#options.signal);
     return new Map(read.map((change) => [change.record.id, change]));
   }
 
@@ -173,7 +173,8 @@ export class Rereader {
 
   /** Returns one result for each wanted key, in order. Ends early if the collection was dropped, with all its rows. */
   async *#parts(collection: string, wanted: readonly Reread[], bytesMax: number): AsyncGenerator<Found[]> {
-    const { sql, catalog, fallback, signal, keysMax, spend, onRowless } = this.#options;
+    const { catalog, fallback, signal, keysMax, spend, onRowless } = this.#options;
+    const sql = await this.#options.sql();
     for (let at = 0; at < wanted.length; at += keysMax) {
       const chunk = wanted.slice(at, at + keysMax);
       const parts = await catalog.reading(collection, (source) => partsBySize(sql, source, chunk, bytesMax));

@@ -16,6 +16,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection, clientConfig, closeClient, openCounted } from '../../postgres/connect.pg.ts';
 import { destroySocket, socketOf } from '../../postgres/driver/fields.pg.ts';
 import {
+  muteKeepalives,
   type SendStatus,
   startReplication,
   xLogDataHeaderBytes,
@@ -26,6 +27,7 @@ import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { hasCondition, type Condition } from '../../postgres/sqlstate.ts';
 import { lsnFromText, lsnText } from '../lsn.ts';
 import { requireConfirmedOn } from './confirmed.pg.ts';
+import { KeepaliveLimit } from './keepalives.ts';
 import { maySkipMarked } from './marks.pg.ts';
 
 export type SlotMessage =
@@ -70,6 +72,9 @@ const leftReaderWithinMs = 10_000;
  * error arrives.
  */
 const beginsWithinMsDefault = 30_000;
+
+/** How long a stream does not rest after somebody has needed its position. */
+const awakeMs = 30_000;
 
 /** How soon a raised speed limit takes effect. */
 const paceCheckMs = 250;
@@ -118,7 +123,12 @@ export class SlotStream {
   /** Process id of the walsender. */
   private pid = 0;
   private askedForWork = false;
+  private awakeUntilMs = 0;
   private readonly arena = new Arena();
+  private readonly keepalives = new KeepaliveLimit({
+    mute: (lsn, wantsReply) => muteKeepalives(this.client, lsn, wantsReply),
+    unmute: () => this.sendStatus(),
+  });
   /** Whether the server leaves out writes that are marked with a replication origin. */
   skipsMarked = false;
 
@@ -179,7 +189,7 @@ export class SlotStream {
     await this.checkSlot(client);
     this.skipsMarked = this.options.withApplied !== true && (await maySkipMarked(client));
     const options = [`proto_version '1'`, `publication_names '${publicationName}'`, `binary 'true'`];
-    // If appliers may mark their writes, the server need not decode what replication applied. This only saves work: the
+    // If appliers may mark their writes, the server need not send what replication applied. This only saves bytes: the
     // versions of such writes have `applied` set anyway.
     if (this.skipsMarked) options.push(`origin 'none'`);
     if (this.options.withMessages === true) options.push(`messages 'true'`);
@@ -194,11 +204,16 @@ export class SlotStream {
         },
         data: (chunk) => {
           const message = this.arena.copy(chunk, xLogDataHeaderBytes);
+          this.keepalives.onData();
           this.enqueue({ kind: 'data', message }, message.length);
         },
         keepalive: (lsn, wantsReply) => {
-          this.enqueue({ kind: 'keepalive', lsn: lsnFromText(lsn) }, 0);
-          if (wantsReply) this.sendStatus();
+          this.enqueue({ kind: 'keepalive', lsn }, 0);
+          if (!wantsReply) return this.ended ? undefined : this.keepalives.onKeepalive(lsn);
+          // A server that shuts down waits for the true position.
+          this.awakeUntilMs = performance.now() + awakeMs;
+          this.keepalives.stop();
+          this.sendStatus();
         },
       },
     );
@@ -373,7 +388,18 @@ export class SlotStream {
   confirm(lsn: bigint): void {
     if (lsn <= this.confirmed) return;
     this.confirmed = lsn;
-    this.sendStatus();
+    if (!this.keepalives.isResting) this.sendStatus();
+  }
+
+  /** While a stream rests, it gets no keepalives, and confirms only with its regular status. Changes come as always. */
+  rest(mayRest: boolean): void {
+    if (!this.ended) this.keepalives.rest(mayRest && performance.now() >= this.awakeUntilMs);
+  }
+
+  /** Somebody waits for a position. */
+  expedite(): void {
+    this.awakeUntilMs = performance.now() + awakeMs;
+    this.rest(false);
   }
 
   /**
@@ -384,7 +410,8 @@ export class SlotStream {
     const silentMs = performance.now() - this.lastMessageMs;
     const isSilent = silentMs > 4 * (this.options.statusIntervalMs ?? 5000);
     if (!isSilent || this.paused || this.held !== null) {
-      this.sendStatus(true);
+      // Heartbeats show that the server is there.
+      this.sendStatus(!this.keepalives.isResting || silentMs > (this.options.statusIntervalMs ?? 5000));
       return;
     }
     if (this.askedForWork) return;
@@ -422,8 +449,9 @@ export class SlotStream {
   }
 
   private sendStatus(ping = false): void {
-    if (!this.ended)
-      this.send?.(lsnText(this.confirmed - 1n), ping).catch((cause: unknown) => this.fail(cause));
+    if (this.ended) return;
+    this.send?.(lsnText(this.confirmed - 1n), ping).catch((cause: unknown) => this.fail(cause));
+    this.keepalives.afterStatus();
   }
 
   private fail(cause: unknown): void {
@@ -437,6 +465,7 @@ export class SlotStream {
 
   async close(): Promise<void> {
     if (this.ended) return;
+    this.keepalives.stop();
     this.sendStatus();
     this.ended = true;
     if (this.statusTimer !== null) clearInterval(this.statusTimer);

@@ -51,6 +51,7 @@ import {
   unwritableSql,
   type Unwritable,
 } from '../../postgres/unwritable.pg.ts';
+import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 
 /** A notification announces each proposal. So this only bounds how late a silent database is noticed. */
@@ -171,6 +172,7 @@ export class ControlMember {
         everyMs: settings.heartbeatIntervalMs,
       }),
       settings,
+      travelMs: () => this.#travelMs(addressOf),
       onChange: () => this.#hint.abort(),
       onAnswer: (id) => this.#watcher?.answered(id),
       onFailure: (cause) => this.#end(cause),
@@ -218,6 +220,11 @@ export class ControlMember {
   get #topology(): Topology {
     const { topology } = this.raft.stateMachine;
     return topology.index >= this.#stored.index ? topology : this.#stored;
+  }
+
+  #travelMs(addressOf: (id: number) => NodeAddress | undefined): number {
+    const voters = this.raft.membership.voters.flatMap((id) => addressOf(id) ?? []);
+    return spreadTimeoutMs(voters, 'election', 0);
   }
 
   #end(failure?: Error): void {

@@ -77,10 +77,11 @@ export async function copyAnew(client: pg.Client, lost: string): Promise<void> {
     });
 }
 
-/**
- * Ends the sessions that hold the lock of an edge, of a copy, or for noting a position, and all sessions that belong to
- * them.
- */
+/** The lock of an edge shares its session with other locks. Without its key, no further session can belong to it. */
+const forgetKeysSql = `delete from pgquorum.lock l using pgquorum.member m, unnest(array['wal', 'kafka']) log
+  where m.name = $1 and l.resource = 'edge ' || log || ' ' || m.number`;
+
+/** Ends the sessions of edges. Also ends those that hold or belong to the lock of a copy, or for noting a position. */
 const endSql = `select pg_terminate_backend(a.pid, ${endWithinMs})
   from pgquorum.member m, unnest(array['edge', 'copy', 'note']) what, unnest(array['wal', 'kafka']) log,
   lateral (select what || ' ' || log || ' ' || m.number as name) resource, pg_stat_activity a
@@ -90,6 +91,7 @@ const endSql = `select pg_terminate_backend(a.pid, ${endWithinMs})
 
 /** Runs on each remaining node, after all of them have retired the numbers. */
 export async function forgetNode(client: pg.Client, cluster: string, name: string): Promise<void> {
+  await client.query(forgetKeysSql, [name]);
   await client.query(endSql, [name]);
   for (const table of ['progress', 'resync', 'pause'])
     await client.query(

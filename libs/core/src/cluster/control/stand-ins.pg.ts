@@ -7,6 +7,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
+import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { raftNodeDefaults } from '../../raft/raft-node-settings.ts';
 import { type ControlSettings, ControlMember } from './member.pg.ts';
 import { type ControlConnections } from './connections.pg.ts';
@@ -25,6 +26,7 @@ const firstElectionMs = 200;
 export class StandIns {
   readonly #connections: ControlConnections;
   readonly #members = new Map<string, ControlMember>();
+  #nodes: readonly NodeAddress[] = [];
   #campaigns = 0;
   #campaignAtMs = 0;
 
@@ -35,6 +37,7 @@ export class StandIns {
 
   /** Skips nodes whose member another process runs. */
   async standIn(nodes: readonly NodeAddress[]): Promise<void> {
+    this.#nodes = [...new Set([...this.#nodes, ...nodes])];
     await settled(nodes.filter(({ name }) => !this.#members.has(name)).map((node) => this.#start(node)));
   }
 
@@ -64,7 +67,9 @@ export class StandIns {
     if (performance.now() < this.#campaignAtMs) return;
     members[this.#campaigns % members.length]!.raft.campaign();
     this.#campaigns += 1;
-    this.#campaignAtMs = performance.now() + firstElectionMs * this.#campaigns;
+    // A campaign that begins before the last one has its answers would undo it.
+    const electionMs = spreadTimeoutMs(this.#nodes, 'election', firstElectionMs);
+    this.#campaignAtMs = performance.now() + electionMs * this.#campaigns;
   }
 
   async stop(): Promise<void> {

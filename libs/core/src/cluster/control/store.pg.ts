@@ -21,6 +21,7 @@ import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
 import { isUnreachable, sqlStateOf, hasCondition } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
+import { distanceOf, spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { indexLeap, termsPerGeneration } from '../../raft/core/message.ts';
 import { linesLeap } from '../topology/lease-state.ts';
 import { PostgresRaftStorage } from '../../raft/storage.pg.ts';
@@ -46,7 +47,9 @@ export interface ReachedMember extends MemberStatus {
 const decidedWithinMs = 10_000;
 /** If the decision takes longer, the next node is asked too. */
 const askNextMs = 1000;
-const pollBackoff = { firstMs: 4, maxMs: 100, growth: 1.3 };
+const pollBackoff = { firstMs: 4, maxMs: 100, growth: 1.15 };
+/** A proposal relies on the answers to `prepare` for this long. */
+const preparedForMs = 500;
 /** The history shows this name for the decisions that pgquorum makes by itself. */
 const itself = 'pgquorum';
 
@@ -60,6 +63,15 @@ const askResumeSql = `update pgquorum.raft set resume_asked = pg_postmaster_star
 const decidedSql = `select from pgquorum.topology_part p where p.kind = 'history' and p.name = $1`;
 const transactionDecidedSql = 'select from pgquorum.transaction_decision d where d.id = $1';
 
+interface Voting {
+  readonly reached: readonly ReachedMember[];
+  readonly voting: readonly ReachedMember[];
+  readonly isMajority: (some: readonly ReachedMember[]) => boolean;
+}
+
+const nearestFirst = (a: ReachedMember, b: ReachedMember): number =>
+  distanceOf(a.address) - distanceOf(b.address);
+
 export class TopologyStore implements AsyncDisposable {
   readonly #connections: ControlConnections;
   readonly #given: readonly string[];
@@ -70,6 +82,7 @@ export class TopologyStore implements AsyncDisposable {
   /** The nodes that answer, but cannot write. */
   #refusals: (readonly [name: string, cause: unknown])[] = [];
   #known = noTopology;
+  #prepared: { readonly found: Voting; readonly untilMs: number } | undefined;
 
   /** Any node of the cluster is enough. The topology has the addresses of the others. */
   constructor(nodes: readonly (NodeAddress | { readonly address: NodeAddress })[]) {
@@ -107,14 +120,19 @@ export class TopologyStore implements AsyncDisposable {
     await this.#send(randomUUID(), command, async (one) => (await this.#on(one, read))?.rowCount === 1);
   }
 
-  /** Gives the proposal to one member after the other, until one of them has applied it. */
+  /**
+   * Gives the proposal to one member after the other, until one of them has applied it. A near member is better than a
+   * far leader: the proposal travels the same way, but polling for the decision costs nothing.
+   */
   async #send(rowId: string, proposal: object, isDecidedOn: (one: ReachedMember) => Promise<boolean>) {
     const asked: ReachedMember[] = [];
     const ask = async (running: readonly ReachedMember[]): Promise<void> => {
       const timesAsked = ({ name }: ReachedMember): number => asked.filter((one) => one.name === name).length;
       const [next] = running.toSorted(
         (a, b) =>
-          timesAsked(a) - timesAsked(b) || Number(b.leader === b.member) - Number(a.leader === a.member),
+          timesAsked(a) - timesAsked(b) ||
+          nearestFirst(a, b) ||
+          Number(b.leader === b.member) - Number(a.leader === a.member),
       );
       if (next === undefined) return;
       asked.push(next);
@@ -257,6 +275,16 @@ export class TopologyStore implements AsyncDisposable {
     await this.#voting();
   }
 
+  /** Like `requireMajority`. A proposal that follows at once does not ask the nodes again, and saves a round trip. */
+  async prepare(): Promise<void> {
+    const found = await this.#voting();
+    this.#prepared = { found, untilMs: performance.now() + this.#timeoutMs(preparedForMs) };
+  }
+
+  #timeoutMs(workMs: number): number {
+    return spreadTimeoutMs([...this.#nodes.values()], 'decision', workMs);
+  }
+
   /** The status of all nodes and witnesses that can be reached. */
   members(): Promise<readonly ReachedMember[]> {
     return this.#reachAll();
@@ -267,7 +295,7 @@ export class TopologyStore implements AsyncDisposable {
     isDone: () => Promise<boolean>,
     ask?: (running: readonly ReachedMember[]) => Promise<void>,
   ): Promise<void> {
-    const deadline = performance.now() + decidedWithinMs;
+    const deadline = performance.now() + this.#timeoutMs(decidedWithinMs);
     for (let askAt = 0, pauses = 0; !(await isDone()); pauses++) {
       if (performance.now() > deadline)
         throw new PgquorumError(
@@ -278,7 +306,7 @@ export class TopologyStore implements AsyncDisposable {
       if (performance.now() >= askAt) {
         const running = await this.#runningMajority();
         await ask?.(running);
-        askAt = performance.now() + askNextMs;
+        askAt = performance.now() + this.#timeoutMs(askNextMs);
       }
       this.#standIns.elect();
       await sleep(backoffMs(pollBackoff, pauses));
@@ -286,7 +314,7 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   /** Throws at once if too few voters can be reached. */
-  async #voting() {
+  async #voting(): Promise<Voting> {
     const reached = await this.#reachWritable();
     const { voters } = latestStatus(reached.filter((one) => one.voters.length > 0)) ?? {
       voters: [] as number[],
@@ -305,7 +333,10 @@ export class TopologyStore implements AsyncDisposable {
 
   /** Returns the nodes at which to propose. */
   async #runningMajority(): Promise<ReachedMember[]> {
-    const { reached, voting, isMajority } = await this.#voting();
+    const prepared = this.#prepared;
+    this.#prepared = undefined;
+    const isFresh = prepared !== undefined && performance.now() < prepared.untilMs;
+    const { reached, voting, isMajority } = isFresh ? prepared.found : await this.#voting();
     const running = reached.filter(({ isRunning }) => isRunning);
     // A member whose server was restarted needs the answers of most others. So all voters must run if none leads.
     if (isMajority(voting.filter(({ isRunning, leader }) => isRunning && leader !== null))) return running;
@@ -340,7 +371,7 @@ export class TopologyStore implements AsyncDisposable {
       const answers = await settled([...this.#nodes.values()].map((address) => this.#statusOf(address)));
       const all = answers.flatMap((answer) => answer ?? []);
       const ours = all.filter(({ cluster }) => cluster === all[0]!.cluster);
-      const [newest] = ours.toSorted((a, b) => b.index - a.index);
+      const [newest] = ours.toSorted((a, b) => b.index - a.index || nearestFirst(a, b));
       if (newest === undefined)
         throw new PgquorumError('replicas_unavailable', `no node can be reached${this.#whyNot()}`);
       if (newest.index > this.#known.index) await this.#readFrom(newest);

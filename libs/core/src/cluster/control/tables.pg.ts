@@ -35,7 +35,7 @@ const putPartsSql = `put as (
     select g.kind, g.name, g.value from given g where g.value is not null and exists (select from moved)
     on conflict (kind, name) do update set value = excluded.value where p.value <> excluded.value
   )
-  select from moved`;
+  select exists (select from moved) as moved, (select t.index from pgquorum.topology t) as stored`;
 const givenSql = `given as (
     select * from jsonb_to_recordset($2::jsonb) g(kind text, name text, value jsonb)
   )`;
@@ -72,14 +72,23 @@ export async function readTopology(client: Client): Promise<Topology> {
   return rows[0] === undefined ? noTopology : topologyOf(Number(rows[0].index), rows[0].parts ?? []);
 }
 
+/** The index of the node's topology. Null if it has none. */
+export async function storedIndex(client: Client): Promise<number | null> {
+  const { rows } = await client.query<{ index: number }>('select t.index::float8 from pgquorum.topology t');
+  return rows[0]?.index ?? null;
+}
+
 /** Does nothing if the node has this topology or a newer one. If it has `before`, only the changes are written. */
 export async function storeTopology(client: Client, topology: Topology, before?: Topology): Promise<void> {
-  const write = async (text: string, parts: readonly TopologyPart[], expected: number): Promise<boolean> =>
-    (await client.query(text, [topology.index, JSON.stringify(parts), expected])).rowCount === 1;
+  const write = async (text: string, parts: readonly TopologyPart[], expected: number): Promise<boolean> => {
+    const values = [topology.index, JSON.stringify(parts), expected];
+    const { moved, stored } = (await client.query<{ moved: boolean; stored: string | null }>(text, values))
+      .rows[0]!;
+    return moved || Number(stored ?? Infinity) >= topology.index;
+  };
   if (before !== undefined && (await write(changeSql, changedParts(before, topology), before.index))) return;
   for (;;) {
-    const { rows } = await client.query<{ index: string }>('select t.index from pgquorum.topology t');
-    const stored = Number(rows[0]?.index ?? Infinity);
+    const stored = (await storedIndex(client)) ?? Infinity;
     if (stored >= topology.index || (await write(replaceSql, allParts(topology), stored))) return;
   }
 }

@@ -16,11 +16,15 @@ const trustedShare = 0.9;
 /** The links are used four times in each TTL, and an answer may take twice as long as usual. */
 const roundTripsPerTtl = 8;
 const measurements = 3;
+/** A node that takes longer is slow, not far. */
+const distanceMsMax = 1000;
 
 /** The last report of a node. */
 interface Heard extends Pick<Report, 'index' | 'leader'> {
   readonly askedAtMs: number;
   readonly roundTripMs: number;
+  /** The shorter one of the last two round trips, so that one stall changes nothing. */
+  readonly distanceMs: number;
 }
 
 export class Presence {
@@ -43,7 +47,13 @@ export class Presence {
       onReport: (name, { index, leader }, askedAtMs) => {
         // A late answer does not revive a session that has already expired.
         if (!this.isAlive()) return;
-        this.heard.set(name, { index, leader, askedAtMs, roundTripMs: this.#timers.now() - askedAtMs });
+        const roundTripMs = this.#timers.now() - askedAtMs;
+        const distanceMs = Math.min(
+          roundTripMs,
+          this.heard.get(name)?.roundTripMs ?? Infinity,
+          distanceMsMax,
+        );
+        this.heard.set(name, { index, leader, askedAtMs, roundTripMs, distanceMs });
       },
       onLost: (name) => {
         this.heard.delete(name);
@@ -69,6 +79,11 @@ export class Presence {
   /** Its reason is an error that says why. */
   get over(): AbortSignal {
     return this.#over.signal;
+  }
+
+  /** The round trip to the farthest node that answers. */
+  get farthestMs(): number {
+    return Math.max(0, ...[...this.heard.values()].map(({ distanceMs }) => distanceMs));
   }
 
   /** Reads the clock instead of waiting for a timer, so it is correct right after a freeze. */

@@ -72,6 +72,21 @@ export class LeaseReader {
     return (await this.read([resource])).get(resource) ?? null;
   }
 
+  /**
+   * A guess from the node that answers first. It costs no round trip beside a node, and is false if no node is near.
+   * Only the log decides whether a claim is granted.
+   */
+  async seemsFree(resource: string): Promise<boolean> {
+    const reports = await this.#links.read(
+      { resources: [resource] },
+      { withinMs: lateMs, isEnough: (some) => some.size > 0 },
+    );
+    return (
+      reports.size > 0 &&
+      [...reports.values()].every(({ isCurrent, leases }) => isCurrent && leases.length === 0)
+    );
+  }
+
   /** The leases whose resources begin with the prefix, in the order of their resources. */
   async list(page: NonNullable<Question['page']>): Promise<readonly Lease[]> {
     return (await this.#ask({ resources: [], page })).leases;

@@ -10,7 +10,15 @@ import { Links } from './links.ts';
 import { checkResource, checkTtl, leaseInfo, parseEpoch, type LeaseInfo } from '../topology/lease-names.ts';
 import type { LeaseNetwork } from './port.ts';
 import { LeaseReader } from './reader.ts';
-import { LeaseStore, lost, type Held, type Lost, type Released, type WriterLease } from './store.ts';
+import {
+  isPassing,
+  LeaseStore,
+  lost,
+  type Held,
+  type Lost,
+  type Released,
+  type WriterLease,
+} from './store.ts';
 
 const sessionTtlsMs = [16_000, 8000, 4000, 2000, 1000];
 
@@ -51,19 +59,30 @@ export class RenewedLeases {
   async acquire(resource: string, { ttlMs, request, ...options }: RenewedAcquire): Promise<Renewed | Held> {
     checkResource(resource);
     checkTtl(ttlMs);
-    const before = request === undefined ? null : await this.reader.get(resource);
+    const acquire = async (waitMs: number): Promise<Renewed | Held> => {
+      const onBehalf = { ttlMs, request };
+      const outcome = await this.#storeFor(ttlMs).acquire(resource, { ...options, waitMs, onBehalf });
+      if (outcome.kind === 'held') return outcome;
+      const { holder, epoch, since } = outcome.lease;
+      this.#keep(outcome.lease, ttlMs);
+      return { kind: 'granted', lease: { resource, holder, epoch, since, ttlMs, waiting: [] } };
+    };
+    if (request === undefined) return acquire(options.waitMs);
+    // If the lease is free, this is no repeat of a request that has it. That saves the read of a majority.
+    const tryFirst = (): Promise<Renewed | Held | null> =>
+      acquire(0).catch((cause: unknown) => {
+        // A caller that waits for the lease also waits for the nodes.
+        if (options.waitMs === 0 || !isPassing(cause)) throw cause;
+        return null;
+      });
+    const first = (await this.reader.seemsFree(resource)) ? await tryFirst() : null;
+    if (first?.kind === 'granted') return first;
+    const before = await this.reader.get(resource);
     if (before !== null && before.request === request && before.holder === options.holder) {
       const repeated = await this.renew(resource, String(before.epoch));
       if (repeated.kind === 'granted') return repeated;
     }
-    const outcome = await this.#storeFor(ttlMs).acquire(resource, {
-      ...options,
-      onBehalf: { ttlMs, request },
-    });
-    if (outcome.kind === 'held') return outcome;
-    const { holder, epoch, since } = outcome.lease;
-    this.#keep(outcome.lease, ttlMs);
-    return { kind: 'granted', lease: { resource, holder, epoch, since, ttlMs, waiting: [] } };
+    return acquire(options.waitMs);
   }
 
   async renew(resource: string, epoch: string): Promise<Renewed | Lost> {

@@ -5,6 +5,9 @@
  * a command is on its way go together in the next one. While nothing happens, a round reads one row, however many
  * leases the session holds or waits for: that row tells whether another session has changed one of them.
  *
+ * A round waits for a majority. If the nodes are far away, that would show a decision up to a round trip late. So while
+ * a command is on its way, each node is also asked between the rounds.
+ *
  * Invariant: a claim is granted only when a majority of the nodes has the lease (reader.ts says why).
  */
 import { backoffMs } from '../../platform/backoff.ts';
@@ -54,13 +57,20 @@ interface Storing {
 const stepsMax = 1000;
 const fewSteps = 32;
 const claimsMax = 20_000;
-/** If a command is not decided in this time, the next node is asked. */
+/** If a command is not decided in this time and its round trips, the next node is asked. */
 const askNextMs = 400;
+const roundTripsToDecide = 3;
+/** The questions between the rounds: how many in a round trip, how many at most, and not more often than this. */
+const between = { perRoundTrip: 10, max: 50, everyMsMin: 8 };
+/** With a shorter round trip, the rounds alone are frequent enough. */
+const farMs = 30;
 const pollBackoff = { firstMs: 3, maxMs: 100, growth: 1.3 };
 /** How often a session that waits for a lease checks whether its holder is gone. */
 const judgeEveryMs = 200;
 /** A node checks fences against its own copy of the leases. So a new holder waits this long for the other nodes. */
 const allWithinMs = 300;
+/** The decision travels to the farthest node, and its answer comes back. */
+const roundTripsToAll = 2;
 const goodbyeWithinMs = 1000;
 
 export class LeaseSession {
@@ -94,6 +104,8 @@ export class LeaseSession {
   #judging: Promise<readonly string[]> | null = null;
   #judgedAtMs = -Infinity;
   #endings = 0;
+  /** Node -> how many questions from between the rounds wait for its answer. */
+  readonly #unanswered = new Map<string, number>();
 
   constructor(presence: Presence, timers: LeaseTimers) {
     this.presence = presence;
@@ -211,9 +223,10 @@ export class LeaseSession {
       };
       this.#sent = { command, batch, asked: 0, askAtMs: 0, isRead: batch.length <= fewSteps };
       this.#pauses = 0;
+      if (this.#sent.isRead) void this.#askBetween(batch);
     }
     if (this.#sent === null || this.#timers.now() < this.#sent.askAtMs) return;
-    this.#sent.askAtMs = this.#timers.now() + askNextMs;
+    this.#sent.askAtMs = this.#timers.now() + askNextMs + roundTripsToDecide * this.presence.farthestMs;
     void this.#propose(this.#sent.command, this.#sent.asked++);
   }
 
@@ -236,14 +249,47 @@ export class LeaseSession {
     const resources = new Set([...claims, ...steps].map((one) => one.resource));
     const reports = await this.presence.read({ resources: [...resources], session: this.presence.id });
     if (reports.size === 0 || !this.presence.isAlive()) return;
-    const report = newestReport(reports);
+    this.#take(newestReport(reports), resources, readsAll);
+  }
+
+  /** Asks each node about the last command, until its steps are decided and stored, or the next one is sent. */
+  async #askBetween(batch: readonly Queued[]): Promise<void> {
+    const { presence } = this;
+    if (presence.farthestMs < farMs) return;
+    const everyMs = Math.max(between.everyMsMin, presence.farthestMs / between.perRoundTrip);
+    const command = this.#commands;
+    const isLast = (): boolean => this.#commands === command && presence.isAlive();
+    const resources = new Set(batch.map(({ step }) => step.resource));
+    const question = { resources: [...resources], session: presence.id };
+    const ask = async (name: string): Promise<void> => {
+      const count = (more: number): unknown =>
+        this.#unanswered.set(name, (this.#unanswered.get(name) ?? 0) + more);
+      // A node that hangs must leave room on its link for the rounds.
+      if ((this.#unanswered.get(name) ?? 0) > between.perRoundTrip) return;
+      count(1);
+      const patience = { withinMs: Infinity, isEnough: () => false, only: [name] };
+      const report = (await presence.links.read(question, patience)).get(name);
+      count(-1);
+      if (report === undefined || !isLast()) return;
+      this.#take(report, resources, false);
+      this.#resolveStored();
+    };
+    for (let left = between.max; left > 0; left -= 1) {
+      await pauseOn(this.#timers, everyMs, presence.over);
+      if (!isLast() || (this.#sent === null && this.#storing.length === 0)) return;
+      for (const name of presence.heard.keys()) void ask(name);
+    }
+  }
+
+  /** The report has the leases of `resources`. With `hasAll`, these are the resources of all claims. */
+  #take(report: Report, resources: ReadonlySet<string>, hasAll: boolean): void {
     if (report.index < this.#index) return;
     this.#index = report.index;
     const { session } = report;
     if (this.#state !== null && session?.opened !== this.#state.opened)
       return this.presence.end('the other processes have found the connections of this one closed');
     if (session === null) return;
-    this.#isTouched = !readsAll && session.touched !== (this.#state?.touched ?? 0);
+    this.#isTouched = !hasAll && (this.#isTouched || session.touched !== (this.#state?.touched ?? 0));
     if (this.#isTouched) this.#hurry();
     this.#state = session;
     if (this.#sent !== null && session.last === this.#commands) {
@@ -279,7 +325,8 @@ export class LeaseSession {
       if (lease !== null && isOwn(lease)) {
         if (!this.#waiting.delete(claim)) continue;
         const done = (): void => claim.granted.resolve(lease);
-        this.#storing.push({ index: this.#index, done, allUntilMs: this.#timers.now() + allWithinMs });
+        const allUntilMs = this.#timers.now() + allWithinMs + roundTripsToAll * this.presence.farthestMs;
+        this.#storing.push({ index: this.#index, done, allUntilMs });
         this.#pauses = 0;
       } else if (lease?.waiting.some(isOwn) !== true)
         this.#end(

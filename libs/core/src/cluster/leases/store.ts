@@ -100,7 +100,7 @@ export class LeaseStore implements AsyncDisposable {
     if (!(waitMs >= 0)) throw invalid('waitMs: must not be negative');
     const beganMs = timers.now();
     const untilMs = beganMs + waitMs;
-    const wish = { ...options, resource, holder, untilMs, wasInLine: false };
+    const wish = { ...options, resource, holder, untilMs, wasInLine: false, attempts: 0 };
     for (;;) {
       signal?.throwIfAborted();
       try {
@@ -214,8 +214,9 @@ export class LeaseStore implements AsyncDisposable {
     const { resource, holder, untilMs, signal, onBehalf } = wish;
     if (session.presence.links.nodes.length === 2 && this.#options.isOwn !== true) throw twoNodes();
     const waits = timers.now() < untilMs;
-    // A caller that does not want to wait adds nothing to the log.
-    const before = waits ? null : await open.reader.get(resource);
+    // A caller that does not want to wait adds nothing to the log if the lease is held. A wrong guess is not repeated.
+    const claimsAtOnce = waits || (wish.attempts++ === 0 && (await open.reader.seemsFree(resource)));
+    const before = claimsAtOnce ? null : await open.reader.get(resource);
     if (before !== null) {
       if (!(await session.endGone()).includes(before.session)) return held(before);
       await pauseOn(timers, pollEveryMs / 2, signal);
@@ -336,9 +337,11 @@ interface Wish extends AcquireOptions {
   readonly holder: string;
   readonly untilMs: number;
   wasInLine: boolean;
+  /** Those that did not wait. */
+  attempts: number;
 }
 
-const isPassing = (cause: unknown): boolean =>
+export const isPassing = (cause: unknown): boolean =>
   isPgquorumError(cause) && cause.code === 'replicas_unavailable';
 
 interface Holding {

@@ -46,9 +46,8 @@ interface Known {
   readonly last: Followed;
   /** Name of an origin -> the position that must be applied. Null until the origin has reported its position. */
   readonly needs: Map<string, number | null>;
-  /** When the node came back, and when it had caught up, both by its own clock. */
+  /** When the node came back, by its own clock. */
   readonly backMs: number;
-  caughtUpMs: number | null;
 }
 
 /** How long to wait for changes that no node can send any more. Verification copies them later. */
@@ -75,7 +74,6 @@ export class CatchingUp {
       last: answer,
       needs,
       backMs: isBack || before === undefined ? answer.nowMs : before.backMs,
-      caughtUpMs: isBack ? null : (before?.caughtUpMs ?? null),
     });
     for (const [, { needs: ofOther }] of others) {
       const need = ofOther.get(name);
@@ -107,19 +105,7 @@ export class CatchingUp {
     if (known === undefined) return true;
     const { last, needs } = known;
     for (const [origin, need] of needs) if (this.#has(known, { origin, need, sends })) needs.delete(origin);
-    if (!last.whole || needs.size > 0) return false;
-    known.caughtUpMs ??= last.nowMs;
-    return true;
-  }
-
-  /**
-   * True if the node caught up more than a moment ago. Before that, other nodes may have accepted writes for its shards
-   * that have not arrived yet.
-   */
-  isSteady(name: string, isUp: (name: string) => boolean): boolean {
-    if (this.isBehind(name, isUp)) return false;
-    const { last, caughtUpMs = null } = this.#nodes.get(name) ?? {};
-    return last !== undefined && caughtUpMs !== null && Math.abs(last.nowMs - caughtUpMs) > graceMs;
+    return last.whole && needs.size === 0;
   }
 
   #has(

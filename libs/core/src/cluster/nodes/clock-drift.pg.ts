@@ -3,16 +3,12 @@
  * this process serves. Gateways read it there.
  */
 import { performance } from 'node:perf_hooks';
-import type pg from 'pg';
 import { every, type Schedule } from '../../platform/loops.ts';
-import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { bestSample, withSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { TimedSample } from './node.pg.ts';
 import type { Nodes } from './nodes.pg.ts';
 
-/** Short, because a node that does not answer must not delay the others for long. */
-const answerWithinMs = 2000;
 /** If the offsets have changed by less than this, they are written only every `rewriteMs`. */
 const changeMinMs = 20;
 const rewriteMs = 4000;
@@ -28,20 +24,16 @@ export interface ClockWatchOptions {
 /** Runs until the signal aborts. */
 export async function watchClocks(options: ClockWatchOptions, schedule: Schedule): Promise<void> {
   const clocks = new Map<number, WatchedClock>();
-  const served = options.served.map((node) => new ServedNode(node));
-  try {
-    await every(schedule, async () => {
-      for (const { number, clock } of options.nodes.all) {
-        if (clock === null) continue;
-        if (!clocks.has(number)) clocks.set(number, new WatchedClock());
-        clocks.get(number)!.note(clock);
-      }
-      const found = new Map([...clocks].flatMap(([number, clock]) => clock.finding(number)));
-      await Promise.all(served.map((node) => node.write(found)));
-    });
-  } finally {
-    await Promise.all(served.map((node) => node.close()));
-  }
+  const served = options.served.map((node) => new ServedNode(node.name, options.nodes));
+  await every(schedule, async () => {
+    for (const { number, clock } of options.nodes.all) {
+      if (clock === null) continue;
+      if (!clocks.has(number)) clocks.set(number, new WatchedClock());
+      clocks.get(number)!.note(clock);
+    }
+    const found = new Map([...clocks].flatMap(([number, clock]) => clock.finding(number)));
+    await Promise.all(served.map((node) => node.write(found)));
+  });
 }
 
 /** Number of a node -> [offset, round trip]. */
@@ -52,6 +44,9 @@ const hasChanged = (found: Findings, before: Findings): boolean =>
   [...found].some(
     ([node, [offsetMs]]) => !(Math.abs(offsetMs - (before.get(node)?.[0] ?? NaN)) < changeMinMs),
   );
+
+/** The findings are part of each status, and more digits would mean nothing. */
+const inTenths = (ms: number): number => Math.round(10 * ms) / 10;
 
 class WatchedClock {
   #samples: readonly ClockSample[] = [];
@@ -66,47 +61,38 @@ class WatchedClock {
   /** Returns [number of the node, [offset, round trip]], or nothing if the node has not answered for a while. */
   finding(number: number): [string, [number, number]][] {
     const best = performance.now() - this.#atMs > keptMs ? null : bestSample(this.#samples);
-    return best === null ? [] : [[String(number), [best.offsetMs, best.roundTripMs]]];
+    return best === null ? [] : [[String(number), [inTenths(best.offsetMs), inTenths(best.roundTripMs)]]];
   }
 }
 
+/** The commit does not wait for the disk, because probes need the session. */
+const writeSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
+  insert into pgquorum.clock_view (found, at) select $1, clock_timestamp() from later
+  on conflict (only_row) do update set found = excluded.found, at = excluded.at`;
+
 class ServedNode {
-  readonly #node: ClusterNode;
-  #client: pg.Client | null = null;
+  readonly #name: string;
+  readonly #nodes: Nodes;
   #written: { readonly found: Findings; readonly atMs: number } | null = null;
 
-  constructor(node: ClusterNode) {
-    this.#node = node;
+  constructor(name: string, nodes: Nodes) {
+    this.#name = name;
+    this.#nodes = nodes;
   }
 
-  /** Ignores errors, because the state of the nodes is reported elsewhere. The next round connects again. */
+  /** Ignores errors, because the state of the nodes is reported elsewhere. The next round tries again. */
   async write(found: Findings): Promise<void> {
     const written = this.#written;
     const atMs = performance.now();
     if (written !== null && atMs - written.atMs < rewriteMs && !hasChanged(found, written.found)) return;
-    try {
-      this.#client ??= await connect(this.#node.address, {
-        application: 'pgquorum clocks',
-        patience: 'brief',
-        answerWithinMs,
-      });
-      await this.#client.query({
-        name: 'clock view',
-        text:
-          'insert into pgquorum.clock_view (found, at) values ($1, clock_timestamp()) on conflict (only_row) ' +
-          'do update set found = excluded.found, at = excluded.at',
-        values: [JSON.stringify(Object.fromEntries(found))],
-      });
-      this.#written = { found, atMs };
-    } catch {
-      await this.close();
-    }
-  }
-
-  async close(): Promise<void> {
-    const client = this.#client;
-    this.#client = null;
-    this.#written = null;
-    if (client !== null) await closeClient(client);
+    const node = this.#nodes.byName(this.#name);
+    if (node?.takesWrites !== true) return;
+    const values = [JSON.stringify(Object.fromEntries(found))];
+    this.#written = await node
+      .useStatus((client) => client.query({ name: 'clock view', text: writeSql, values }))
+      .then(
+        () => ({ found, atMs }),
+        () => null,
+      );
   }
 }

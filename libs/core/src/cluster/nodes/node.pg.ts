@@ -2,6 +2,10 @@
  * One node as a gateway uses it: a connection pool, and whether the node can be reached. The node counts as up until a
  * connection or a probe fails, and again after probes succeed (breaker.ts). While it is down, only probes ask it.
  * Probes use their own connections, so that a busy pool does not look like a dead node.
+ *
+ * Bytes to a far node cost money, and a new connection to it takes six round trips. So a far node rests while nothing
+ * happens in the process and the cluster (nodes.pg.ts): it is probed less often. And while no request uses its pool,
+ * the probes go through that pool. This keeps one connection ready for the next request, and needs no second one.
  */
 import type pg from 'pg';
 import type { ChangedTable } from '../../collections/changed-table.ts';
@@ -13,14 +17,17 @@ import { connectionProblem, createPool, type Server } from '../../postgres/conne
 import { ConnectionBudget, detectLostClient } from '../../postgres/connection-budget.pg.ts';
 import { statusConnections } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
+import { destroySocket } from '../../postgres/driver/fields.pg.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
+import type { StatusSession } from '../../postgres/status-session.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
-import { deadlineIn, withSession, type SessionOptions } from '../../postgres/session.pg.ts';
+import { deadlineIn, remainingMs, withSession, type SessionOptions } from '../../postgres/session.pg.ts';
 import { isConnectionError, isStalePlan, hasCondition } from '../../postgres/sqlstate.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
 import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { probe, type ProbeAnswer } from './probe.pg.ts';
+import { Probe, type ProbeAnswer } from './probe.pg.ts';
 import { StalledCommits } from './stalled-commits.pg.ts';
 import { answerTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { TableLocks, type TableUse } from './table-locks.pg.ts';
@@ -28,6 +35,13 @@ import { isDiskFull, type Unwritable } from '../../postgres/unwritable.pg.ts';
 
 const probeUpMs = 1000;
 const probeDownMs = 200;
+const probeRestingMs = 4000;
+/** A node is far if each of so many probes or more has taken this long. A busy machine has some quick ones. */
+const far = { ms: 20, probes: 5 };
+/** A pool counts as unused after this time without a request. */
+const unusedMs = 5000;
+/** How long a statement for status waits for the one before it, besides the round trips. Then it takes a connection. */
+const turnMs = 250;
 const probeTimeoutMs = 2000;
 /**
  * How long a request waits for a probe if the node counts as down. A server that was restarted answers or refuses
@@ -81,6 +95,12 @@ interface NodeOptions {
   /** The name of the application that the servers see. */
   readonly application: string;
   readonly probeEveryMs?: number | undefined;
+  /** The process serves requests, so one connection of the pool stays open if the node is far. */
+  readonly staysReady?: boolean | undefined;
+  /** Whether nothing has happened for a while. */
+  readonly isQuiet?: () => boolean;
+  /** Called for each request, and if a probe fails or finds a change. */
+  readonly onActivity?: () => void;
   /** `wasAway`: before this, the node did not answer or could not write. */
   readonly onAnswer: (
     node: Node,
@@ -94,7 +114,7 @@ interface RunOptions extends Pick<SessionOptions, 'bytesMax'> {
   readonly onStart?: (cut: () => void) => void;
 }
 
-export class Node {
+export class Node implements StatusSession {
   readonly name: string;
   readonly number: NodeNumber;
   readonly spare: NodeNumber | null;
@@ -115,7 +135,6 @@ export class Node {
   #leaving = false;
   #unwritable: Unwritable | null = null;
   #changed: readonly ChangedTable[] = [];
-  #parked: readonly string[] = [];
   #closed = false;
   #lateUntilMs = 0;
   /** When the node was last found to be down, or unable to write. */
@@ -126,13 +145,19 @@ export class Node {
   #problem: string | null = null;
   #typeOids: Promise<Readonly<Record<SentType, number>>> | undefined;
 
-  readonly #onAnswer: NodeOptions['onAnswer'];
-  readonly #probeEveryMs: number;
+  readonly #options: NodeOptions;
+  readonly #probes = new Probe();
+  /** The probes that were answered since the last one that failed, and the time of the quickest. */
+  #answered = { count: 0, leastMs: Infinity };
+  #requestedAtMs = -Infinity;
+  /** A probe has the connection of the pool. */
+  #isLent = false;
+  /** Resolves when the last statement for status has ended. */
+  #turn: Promise<unknown> = Promise.resolve();
 
   constructor(node: KnownNode, options: NodeOptions) {
     const { poolMax, othersMax = 0, application } = options;
-    this.#onAnswer = options.onAnswer;
-    this.#probeEveryMs = options.probeEveryMs ?? probeUpMs;
+    this.#options = options;
     this.name = node.name;
     this.number = node.number;
     this.spare = node.spare;
@@ -151,7 +176,12 @@ export class Node {
       max: statusConnections,
       patience: 'brief',
       answerWithinMs: probeTimeoutMs,
+      // A gateway is asked for its status at intervals. Other processes need a second connection only by chance.
+      ...(options.staysReady === true ? {} : { idleMs: probeRestingMs + 2 * probeUpMs }),
     });
+    // The server may have stopped, or the pool has closed an old connection.
+    for (const pool of [this.pool, this.statusPool])
+      pool.on('remove', () => this.isResting && pool.totalCount === 0 && this.#schedule(0));
     this.commits = new StalledCommits(this.address);
     this.pool.on('connect', detectLostClient);
     this.locks = new TableLocks(node.address, this.statusPool);
@@ -172,11 +202,6 @@ export class Node {
     return this.#changed;
   }
 
-  /** Whether writes of other nodes may be waiting for this node's table, or were a moment ago. */
-  holdsBack(collection: string): boolean {
-    return this.#parked.includes(collection) || this.locks.stoppedWrites(collection);
-  }
-
   /** The error of the last probe. Null if it succeeded. */
   get problem(): string | null {
     return this.#problem;
@@ -190,6 +215,32 @@ export class Node {
   /** Since when statements fail because the disk is full, in ms since 1970. Undefined if none has failed lately. */
   get diskFullSinceMs(): number | undefined {
     return performance.now() < this.#diskFull.untilMs ? this.#diskFull.sinceMs : undefined;
+  }
+
+  get #isFar(): boolean {
+    return this.#answered.count >= far.probes && this.#answered.leastMs >= far.ms;
+  }
+
+  get isResting(): boolean {
+    return this.isUp && this.#isFar && this.#options.isQuiet?.() === true;
+  }
+
+  /** Ends the long pause of a node that has rested. */
+  wake(): void {
+    if (this.#isFar) this.#schedule(0);
+  }
+
+  /** The callers take turns, because their rounds begin at the same moments and would each need a connection. */
+  useStatus<T>(work: (client: Querying) => Promise<T>): Promise<T> {
+    const using = endsWithin(this.#turn, turnMs + 2 * this.#roundTripMs).then(() =>
+      borrow(this.statusPool, work),
+    );
+    this.#turn = using.catch(() => undefined); // the caller gets the error
+    return using;
+  }
+
+  get #roundTripMs(): number {
+    return this.#answered.count === 0 ? 0 : this.#answered.leastMs;
   }
 
   get isUp(): boolean {
@@ -266,6 +317,9 @@ export class Node {
     { bytesMax, onStart }: RunOptions = {},
   ): Promise<T> {
     if (this.#closed) throw new PgquorumError('node_unreachable', `node ${this.name} was removed`);
+    this.#requestedAtMs = performance.now();
+    this.#options.onActivity?.();
+    if (this.#isLent) await this.isProbed(Math.min(2 * this.#roundTripMs, remainingMs(deadline)));
     if (this.#breaker.rejectsRequests) await this.#requireUp();
     const options = {
       pool: this.pool,
@@ -360,7 +414,7 @@ export class Node {
 
   /** Sends a new probe, even if an earlier one is still running. */
   async probeNow(): Promise<void> {
-    if (!this.#closed) await this.#probe();
+    if (!this.#closed) await this.#probe((work) => borrow(this.statusPool, work));
   }
 
   /**
@@ -377,17 +431,17 @@ export class Node {
    * Returns whether a probe ends within this time, with any result. If not, the node seems to hang, because a running
    * server answers and a stopped one refuses.
    */
-  async isProbed(withinMs: number): Promise<boolean> {
-    let timer: NodeJS.Timeout | undefined;
-    const over = new Promise<boolean>((resolve) => {
-      timer = setTimeout(() => resolve(false), withinMs);
-    });
-    const isProbed = await Promise.race([this.#ask().then(() => true), over]);
-    clearTimeout(timer);
-    return isProbed;
+  isProbed(withinMs: number): Promise<boolean> {
+    return endsWithin(this.#ask(), withinMs);
   }
 
-  #schedule(afterMs = this.isUp ? this.#probeEveryMs : probeDownMs): void {
+  get #pauseMs(): number {
+    const { probeEveryMs = probeUpMs } = this.#options;
+    if (!this.isUp) return probeDownMs;
+    return this.isResting ? Math.max(probeEveryMs, probeRestingMs) : probeEveryMs;
+  }
+
+  #schedule(afterMs = this.#pauseMs): void {
     if (this.#closed) return;
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => void this.#ask(), toCommonMoment(afterMs, Date.now()));
@@ -398,26 +452,51 @@ export class Node {
   #ask(): Promise<void> {
     if (this.#asking !== null) return this.#asking;
     this.#askedAtMs = performance.now();
-    this.#asking = this.#probe().finally(() => {
+    const use: Use = (work) => (this.#mayLend ? this.#lend(work) : this.useStatus(work));
+    this.#asking = this.#probe(use).finally(() => {
       this.#asking = null;
     });
     return this.#asking;
   }
 
-  async #probe(): Promise<void> {
+  get #mayLend(): boolean {
+    const { idleCount, totalCount } = this.pool;
+    const isUnused = idleCount === totalCount && performance.now() - this.#requestedAtMs > unusedMs;
+    return this.#options.staysReady === true && this.isUp && this.#isFar && isUnused;
+  }
+
+  /** Connections for requests have no time limit of their own. */
+  async #lend<T>(work: (client: Querying) => Promise<T>): Promise<T> {
+    let timer: NodeJS.Timeout | undefined;
+    this.#isLent = true;
     try {
-      const { answer, askedAtMs: beganMs } = await probe(this.statusPool);
+      return await borrow(this.pool, (client) => {
+        timer = setTimeout(() => destroySocket(client), answerTimeoutMs(this.address, probeTimeoutMs));
+        return work(client);
+      });
+    } finally {
+      clearTimeout(timer);
+      this.#isLent = false;
+    }
+  }
+
+  /** The time counts from when the connection is open, which takes many round trips and does not make the node slow. */
+  async #probe(use: Use): Promise<void> {
+    try {
+      const { answer, askedAtMs: beganMs, hasChanged } = await use((client) => this.#probes.ask(client));
+      const { count, leastMs } = this.#answered;
+      this.#answered = { count: count + 1, leastMs: Math.min(leastMs, performance.now() - beganMs) };
+      if (hasChanged) this.#options.onActivity?.();
       this.#joining = answer.joining;
       this.#leaving = answer.leaving;
       this.#changed = answer.changedTables;
-      this.#parked = answer.parked;
       const was = this.#unwritable;
       this.#unwritable = answer.unwritable;
       if (was === null && this.unwritable !== null) this.#lostAtMs = performance.now();
       if (was === 'disk_full' && answer.unwritable === null) this.#diskFull.untilMs = 0;
       // Report the answer before the node counts as up. By then it must be known what the node has missed.
       if (!this.#closed)
-        this.#onAnswer(this, answer, {
+        this.#options.onAnswer(this, answer, {
           wasAway: this.#breaker.rejectsRequests || was !== null,
           askedAtMs: beganMs,
         });
@@ -428,6 +507,9 @@ export class Node {
       if (this.#breaker.rejectsRequests) this.#cutInflight();
     } catch (cause) {
       this.#problem = connectionProblem(cause);
+      // The address may lead to another region after a failover.
+      this.#answered = { count: 0, leastMs: Infinity };
+      this.#options.onActivity?.();
       // The error "too many connections" shows that the server is running.
       if (!hasCondition(cause, 'too_many_connections')) {
         if (this.isUp) this.#lostAtMs = performance.now();
@@ -453,6 +535,27 @@ export class Node {
     this.commits.close();
     await Promise.all([this.pool.end(), this.statusPool.end()]);
   }
+}
+
+type Use = StatusSession['useStatus'];
+
+/** After an error the connection is closed. */
+async function borrow<T>(pool: pg.Pool, work: (client: pg.PoolClient) => Promise<T>): Promise<T> {
+  const client = await pool.connect();
+  let hasFailed = true;
+  try {
+    const result = await work(client);
+    hasFailed = false;
+    return result;
+  } finally {
+    client.release(hasFailed);
+  }
+}
+
+async function endsWithin(work: Promise<unknown>, withinMs: number): Promise<boolean> {
+  const over = Promise.withResolvers<boolean>();
+  const timer = setTimeout(() => over.resolve(false), withinMs);
+  return Promise.race([work.then(() => true), over.promise]).finally(() => clearTimeout(timer));
 }
 
 /**

@@ -38,6 +38,8 @@ export interface NodesOptions {
   readonly application?: string;
   /** How often a node that is up is probed. The default finds a dead node within a second. */
   readonly probeEveryMs?: number;
+  /** The process serves requests, so it keeps a connection to each far node ready for them. */
+  readonly staysReady?: boolean;
   /** Listed nodes that could not join yet. */
   readonly waiting?: readonly WaitingNode[];
   /** The topology from which the caller has the nodes. */
@@ -45,6 +47,8 @@ export interface NodesOptions {
 }
 
 const firstProbeMs = 500;
+/** Far nodes rest after this time without a request, a failed probe, or a change that a probe shows (node.pg.ts). */
+const quietAfterMs = 5000;
 
 export class Nodes {
   #all: readonly Node[];
@@ -64,6 +68,7 @@ export class Nodes {
   /** Listed nodes that could not join yet, and why. They are used as soon as the topology has them. */
   waiting: readonly WaitingNode[];
   #rotation = 0;
+  #activeAtMs = performance.now();
 
   constructor(nodes: readonly ClusterNode[], options: NodesOptions) {
     this.#options = options;
@@ -80,6 +85,9 @@ export class Nodes {
       othersMax,
       application,
       probeEveryMs,
+      staysReady: this.#options.staysReady,
+      isQuiet: () => this.#isQuiet,
+      onActivity: () => this.#noteActivity(),
       onAnswer: (from, answer, { wasAway, askedAtMs }) => {
         if (!this.#all.includes(from)) return;
         if (answer.isClosed || isRemovedNumber(this.#topology, answer.number))
@@ -97,6 +105,16 @@ export class Nodes {
         this.#reconcile();
       },
     });
+  }
+
+  get #isQuiet(): boolean {
+    return performance.now() - this.#activeAtMs > quietAfterMs;
+  }
+
+  #noteActivity(): void {
+    const wasQuiet = this.#isQuiet;
+    this.#activeAtMs = performance.now();
+    if (wasQuiet) for (const node of this.#all) node.wake();
   }
 
   /** The current nodes. The array is replaced when nodes are added or removed. */
@@ -241,11 +259,6 @@ export class Nodes {
     return false;
   }
 
-  /** The node is not behind, and did not catch up only a moment ago. */
-  isSteady(node: Node): boolean {
-    return this.#catchingUp.isSteady(node.name, this.#isUp);
-  }
-
   readonly #isUp = (name: string): boolean => this.byName(name)?.isUp === true;
 
   /**
@@ -260,10 +273,30 @@ export class Nodes {
         node,
         (node.takesWrites ? 0 : node.isUp ? 4 : 8) +
           (this.isBehind(node) ? 2 : 0) +
-          (choice === 'nearest' && node.zone !== this.#options.zone ? 1 : 0),
+          (choice === 'nearest' && !this.isNear(node) ? 1 : 0),
       ]),
     );
     return nodes.toSorted((a, b) => ranks.get(a)! - ranks.get(b)!);
+  }
+
+  get hasZone(): boolean {
+    return this.#options.zone !== undefined;
+  }
+
+  /** Whether the node is in the zone of this process. */
+  isNear(node: Node): boolean {
+    return node.zone === this.#options.zone;
+  }
+
+  /**
+   * A node of this zone that was passed over only because it was late a moment ago. If a read is late on a node of
+   * another zone, this one must be the second: all other zones may be cut off.
+   */
+  lateNear(first: Node, collection: string): Node | undefined {
+    if (this.isNear(first)) return undefined;
+    return this.live.find(
+      (node) => this.isNear(node) && node.isLate && !this.isBehind(node) && !this.lacks(node, collection),
+    );
   }
 
   /** Returns the first of these nodes that can write, even if it is behind. So all processes choose the same node. */

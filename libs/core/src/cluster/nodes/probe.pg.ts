@@ -1,18 +1,19 @@
 /**
  * The probe: whether a node answers, who it is, and whether it can serve. Every process probes every node once a
- * second, with one statement. Status and health need more, and read the report (health/status/report.pg.ts).
+ * second, with one statement, and a far node less often while nothing happens (node.pg.ts). Status and health need
+ * more, and read the report (health/status/report.pg.ts).
  */
-import type pg from 'pg';
 import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { changedTablesSql, type ChangedTable } from '../../collections/changed-table.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { msSql } from '../../postgres/time.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import { topologyOf, type TopologyPart, type NodeTopology } from '../topology/topology.ts';
 import { graceMs, type Followed } from './catching-up.ts';
+import { questionSql, RepeatedQuestion } from './repeated-question.pg.ts';
 import type { Unwritable } from '../../postgres/cluster-node.ts';
 
 /** Who a node is, and whether it can serve. Both the probe and the report begin with this. */
@@ -30,25 +31,21 @@ export interface NodeState {
   readonly topology: NodeTopology;
 }
 
-/** SQL: the fields of a NodeState as arguments of json_build_object, with `n` as the row of pgquorum.node. */
-export const nodeStateSql = `'number', n.number, 'nowMs', ${msSql('clock_timestamp()')},
+/** SQL: the steady fields of a NodeState as arguments of json_build_object, with `n` as the row of pgquorum.node. */
+export const nodeStateSql = `'number', n.number, 'started', pg_postmaster_start_time(),
   'joining', n.joining_since is not null,
   'leaving', exists (select from pgquorum.member m where m.number = n.number and m.change is not null),
   'unwritable', ${unwritableSql}, 'changedTables', ${changedTablesSql},
   'topology', json_build_object('index', (select coalesce(max(t.index), 0) from pgquorum.topology t), 'parts',
     (select coalesce(json_agg(p), '[]') from pgquorum.topology_part p where p.kind in ('nodes', 'liveness')))`;
 
-/** A state as it comes from the database. */
-export type StateJson<S extends NodeState> = Omit<S, 'topology'> & {
-  readonly topology: { readonly index: number; readonly parts: readonly TopologyPart[] };
-};
-
-/** Throws if a new, empty database has replaced the one of the node. */
-export function parseState<S extends NodeState>(
-  json: StateJson<S> | null | undefined,
-): Omit<S, 'topology'> & Pick<NodeState, 'topology'> {
-  if (json == null) throw new PgquorumError('node_unreachable', 'its database is new');
-  return { ...json, topology: topologyOf(json.topology.index, json.topology.parts) };
+/** Takes the steady part of a state as it comes from the database. */
+export function parseState<S extends Pick<NodeState, 'topology'>>(
+  json: Omit<S, 'topology'> & {
+    readonly topology: { readonly index: number; readonly parts: readonly TopologyPart[] };
+  },
+): S {
+  return { ...json, topology: topologyOf(json.topology.index, json.topology.parts) } as unknown as S;
 }
 
 export interface ProbeAnswer extends NodeState, Followed {
@@ -60,50 +57,54 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly reconciled: number;
   /** Collection -> the revision that the node has. */
   readonly revisions: Readonly<Record<string, number>>;
-  /** Collections that have changes which the node could not apply yet. */
-  readonly parked: readonly string[];
   /** The node has a decision about a transaction, or something that looks like a prepared part. */
   readonly hasTransactions: boolean;
 }
 
-const probeSql = `select json_build_object(${nodeStateSql},
+const steady = `${nodeStateSql},
   'isClosed', (select coalesce(bool_and(m.retired), false) from pgquorum.member m where m.name = n.name),
   'highestNumber', (select coalesce(max(m.number), 0) from pgquorum.member m),
   'reconciled', (select coalesce(max(t.reconciled), 0) from pgquorum.topology t),
   'revisions', (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.reconciled o),
-  'parked', array(select c.name from pgquorum.collection c,
-    lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin limit 1) p),
   'hasTransactions', exists (select from pgquorum.transaction_decision)
     or exists (select from pg_prepared_xact() x where x.gid ^@ 'pgquorum:'),
-  'position', (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end
-    - '0/0'::pg_lsn)::float8,
-  'before', (select coalesce(max(b.position), 0)::float8 from pgquorum.pulse b
-    where b.at < clock_timestamp() - interval '${graceMs} milliseconds'),
-  'started', pg_postmaster_start_time(),
   'whole', ${confirmedSql} and not exists (select from pgquorum.source s where s.state = 'resync')
     and not exists (select from pgquorum.pause u where u.missed and u.reason ^@ ${quoteText(createdWhileAbsent)}),
   'beats', exists (select from pgquorum.pulse b
-    where b.at between statement_timestamp() - interval '2 minutes' and statement_timestamp() + interval '2 minutes'),
-  'applied', (select coalesce(json_object_agg(p.origin, json_build_object('position', p.reached, 'ms', p.at_ms)), '{}')
+    where b.at between statement_timestamp() - interval '2 minutes' and statement_timestamp() + interval '2 minutes')`;
+
+const moving = `${msSql('clock_timestamp()')},
+  (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end
+    - '0/0'::pg_lsn)::float8,
+  (select coalesce(max(b.position), 0)::float8 from pgquorum.pulse b
+    where b.at < statement_timestamp() - interval '${graceMs} milliseconds'),
+  (select coalesce(json_agg(json_build_array(p.origin, p.reached, p.at_ms)), '[]')
     from (select g.origin, min(${reachedSql('g')})::float8 as reached,
         case when bool_and(g.commit_time is not null) then ${msSql('min(g.commit_time)')} end as at_ms
       from pgquorum.progress g join pgquorum.source s on s.origin = g.origin and s.log = g.log
-      where s.log <> 'capture' group by g.origin) p)
-  ) as answer from pgquorum.node n`;
+      where s.log <> 'capture' group by g.origin) p)`;
 
-/** `askedAtMs` is after the connection was opened, which takes many round trips and does not make the node slow. */
-export async function probe(pool: pg.Pool): Promise<{ answer: ProbeAnswer; askedAtMs: number }> {
-  const client = await pool.connect();
-  let answer: ProbeAnswer | undefined;
-  try {
+type Steady = Omit<ProbeAnswer, 'nowMs' | 'position' | 'before' | 'applied'>;
+type Moving = [
+  nowMs: number,
+  position: number,
+  before: number,
+  applied: [origin: number, position: number, ms: number | null][],
+];
+
+const question = { name: 'probe', text: questionSql({ steady, moving }) };
+
+/** The probes of one node. */
+export class Probe {
+  readonly #question = new RepeatedQuestion<Steady, Moving>(question, parseState<Steady>);
+
+  /** `hasChanged`: something else than times and positions differs from the last answer. */
+  async ask(client: Querying): Promise<{ answer: ProbeAnswer; askedAtMs: number; hasChanged: boolean }> {
     const askedAtMs = performance.now();
-    const { rows } = await client.query<{ answer: StateJson<ProbeAnswer> }>({
-      name: 'probe',
-      text: probeSql,
-    });
-    answer = parseState<ProbeAnswer>(rows[0]?.answer);
-    return { answer, askedAtMs };
-  } finally {
-    client.release(answer === undefined);
+    const found = await this.#question.ask(client);
+    const [nowMs, position, before, edges] = found.moving;
+    const applied = Object.fromEntries(edges.map(([origin, at, ms]) => [origin, { position: at, ms }]));
+    const answer = { ...found.steady, nowMs, position, before, applied };
+    return { answer, askedAtMs, hasChanged: found.hasChanged };
   }
 }

@@ -9,6 +9,7 @@
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { settled } from '../../postgres/settled.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { expediteProgress } from '../../replication/apply/lanes/edge.pg.ts';
@@ -116,7 +117,7 @@ export async function whileClosed<T>(gates: Gates, work: (closed: ClosedGates) =
 export async function catchUpWith(
   { nodes, collections, signal = new AbortController().signal }: Gates,
   targets: readonly Reached[],
-  withinMs = catchUpMs.open,
+  workWithinMs = catchUpMs.open,
 ): Promise<void> {
   // A node keeps markers for many minutes. Without any, it has run no transactions, and its log is not waited for.
   const found = await settled(
@@ -131,6 +132,8 @@ export async function catchUpWith(
     [origins.map(({ node }) => node.number)],
   );
   const away = rows.map(({ number }) => number);
+  const addresses = [...origins, ...targets].map(({ node }) => node.address);
+  const withinMs = spreadTimeoutMs(addresses, 'catchUp', workWithinMs);
   for (const collection of collections) {
     const [pair] = await waitForCatchUp(marks, targets, { collection, away, withinMs, signal });
     if (pair !== undefined)

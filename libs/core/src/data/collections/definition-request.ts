@@ -62,6 +62,10 @@ const textSearchRequest = z
 
 const writesRequest = choice(['any', 'leased']).describe('`leased`: each shard has one node that writes it.');
 
+const coordinatorRequest = choice(['nearest', 'primary']).describe(
+  'Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`.',
+);
+
 export const definitionRequest = z.strictObject({
   dimension: integer(1, Math.max(...Object.values(dimensionMax))),
   metric: metricSchema.optional(),
@@ -73,6 +77,7 @@ export const definitionRequest = z.strictObject({
     .optional(),
   nonHostWrites: choice(['accept', 'refuse']).optional(),
   consistency: consistencySchema.optional(),
+  coordinator: coordinatorRequest.optional(),
   writes: writesRequest.default('any'),
   conflicts: conflictRulesSchema.optional(),
   index: indexRequest.optional(),
@@ -103,6 +108,7 @@ export function parseDefinition(
     ...(partitioning === undefined ? {} : { partitioning }),
     ...heldBy(value, defaults),
     ...(value.consistency === undefined ? {} : { consistency: value.consistency }),
+    ...(value.coordinator === 'primary' ? { coordinator: 'primary' as const } : {}),
     writes: value.writes,
     conflicts: conflictRules(value.conflicts, defaults.strategy),
     index: parseIndex(value.index ?? { type: 'hnsw' }),
@@ -179,6 +185,7 @@ export const changeRequest = z.strictObject({
   metadataIndex: z.boolean().optional().describe('An index on the metadata, for filters.'),
   textSearch: textSearchRequest.nullable().optional().describe('Null removes the text search.'),
   writes: writesRequest.optional(),
+  coordinator: coordinatorRequest.optional(),
 });
 
 type ChangeRequest = z.output<typeof changeRequest>;
@@ -188,7 +195,7 @@ export function parseChange(change: ChangeRequest, before: CollectionDefinition)
   for (const field of ['index', 'metadataIndex'] as const)
     if (before.attached !== undefined && change[field] !== undefined)
       throw notSupported(field, 'the owner of an attached table manages its indexes');
-  const { metadataIndex: hadIndex, textSearch: searched, ...kept } = before;
+  const { metadataIndex: hadIndex, textSearch: searched, coordinator, ...kept } = before;
   const textSearch =
     change.textSearch === undefined
       ? searched
@@ -201,6 +208,7 @@ export function parseChange(change: ChangeRequest, before: CollectionDefinition)
     ...((change.metadataIndex ?? hadIndex) === true ? { metadataIndex: true as const } : {}),
     ...(textSearch === undefined ? {} : { textSearch }),
     ...(change.consistency === undefined ? {} : { consistency: change.consistency }),
+    ...((change.coordinator ?? coordinator) === 'primary' ? { coordinator: 'primary' as const } : {}),
     writes: change.writes ?? before.writes,
     conflicts: changedRules(before.conflicts, change.conflicts ?? {}),
     ...(before.replicationFactor === undefined ? {} : ranked(change.conflicts?.models)),

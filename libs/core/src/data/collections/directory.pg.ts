@@ -92,7 +92,11 @@ export class CollectionDirectory {
       deadline,
       lateAfterMs,
       first: readFrom(nodes),
-      second: () => (nodes.length > 1 ? readFrom([...nodes.slice(1), nodes[0]!]) : null),
+      second: () => {
+        if (nodes.length < 2) return null;
+        const near = this.#nodes.lateNear(nodes[0]!, name);
+        return readFrom([...(near === undefined ? [] : [near]), ...nodes.slice(1), nodes[0]!]);
+      },
     });
     if (from === 'second') nodes[0]!.noticeLate();
     return answer;

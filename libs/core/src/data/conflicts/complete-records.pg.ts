@@ -61,7 +61,7 @@ export async function completeRecords(client: pg.Client): Promise<number> {
       's.collection)',
   );
   let completed = 0;
-  for (const changed of (await client.query<Changed>(changedSql)).rows) {
+  for (const changed of (await client.query<Changed>({ name: 'changed columns', text: changedSql })).rows) {
     try {
       completed += await completeOf(client, changed);
     } catch (cause) {

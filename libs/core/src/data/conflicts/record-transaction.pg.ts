@@ -134,8 +134,7 @@ export class RecordTransactions {
       order: (_, { collection }) => router.nodes.inOrder(router.placement.replicasOf(collection, shard)),
       work: async (node, items, { collection }) => {
         const current = { ...context, collection };
-        const isFirst = router.placement.replicasOf(collection, shard)[0] === node.name;
-        await replicator.catchUp(current, node, { id: key, shard, isFirst });
+        await replicator.catchUpAll(current, node, [{ id: key, shard }]);
         const { expected } = replicator.committingOn(node, current, items);
         const progress: CommitProgress = { commitSent: false };
         const onLock = () => node.locks.check({ collection: collection.name, access: 'write' }, deadline);

@@ -10,7 +10,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { withConnection } from '../../postgres/connect.pg.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import type { DefinitionCheck } from '../../schema/create/change.pg.ts';
@@ -41,16 +41,16 @@ export async function runResolvers(options: ResolversOptions, schedule: Schedule
   const { signal } = schedule;
   await using checks = WorkChecks.on(address);
   const connection = { application: 'pgquorum resolvers', answerWithinMs: options.timeoutMs + 30_000 };
-  await NodeLock.hold(address, 'resolvers', schedule, (lock) =>
-    withConnection(address, connection, (client) =>
-      every(schedule, async () => {
-        if (!(await checks.isAny(anyResolverSql))) return schedule.everyMs;
-        await lock.check();
-        const collections = await collectionsWithResolver(client);
-        return (await resolveAll({ ...options, client, signal }, collections)) ? 0 : pollMs;
-      }),
-    ),
-  );
+  await NodeLock.hold(address, 'resolvers', schedule, async (lock) => {
+    await using sessions = new Sessions([options.node], connection);
+    await every(schedule, async () => {
+      if (!(await checks.isAny(anyResolverSql))) return sessions.close();
+      await lock.check();
+      const client = await sessions.on(options.node.name);
+      const collections = await collectionsWithResolver(client);
+      return (await resolveAll({ ...options, client, signal }, collections)) ? 0 : pollMs;
+    });
+  });
 }
 
 const anyResolverSql = `exists (select from pgquorum.collection c where c.definition -> 'conflicts' ? 'resolver')`;

@@ -7,7 +7,7 @@ import { patiently } from '../../postgres/session.pg.ts';
 import { shapeOf } from '../writes/attached.ts';
 import type { ParsedItem, WriteItem } from '../writes/item.ts';
 import { joinTokens, type Token } from '../writes/token.ts';
-import type { WriteContext, Writer } from '../writes/writer.pg.ts';
+import { asRetry, type WriteContext, type Writer } from '../writes/writer.pg.ts';
 import type { Block } from './blocks.ts';
 import type { ReadyBlock } from './import.ts';
 import { tooLong, type ParseLine } from './line.ts';
@@ -89,9 +89,10 @@ async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Pr
   const refused: FailedLine[] = [];
   const together: Numbered[][] = [];
   let left = items;
+  let tries = 0;
   await patiently(context.deadline, async () => {
     const { results, token } = await writer.upsert(
-      context,
+      tries++ === 0 ? context : asRetry(context),
       left.map(({ item }) => item),
     );
     onNamed(token);

@@ -14,8 +14,6 @@
  * If it compared only the winning versions, an open conflict could stay on one node.
  */
 import type pg from 'pg';
-import { mayBeUnflushed } from '../../replication/apply/lanes/early-commits.ts';
-import { waitFlushed } from '../../postgres/flush.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { staleMapTries } from '../collections/directory.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
@@ -39,7 +37,7 @@ import { notYetVisible, writesOf, type Token } from '../writes/token.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { settled } from '../../postgres/settled.ts';
 import { isReached, purgedAmong } from './token-reached.pg.ts';
-import { readDigests, readRows, type Digest } from './read-rows.pg.ts';
+import { flushVersions, readDigests, readRows, type Digest } from './read-rows.pg.ts';
 import { notThere, resultOf, type ReadResult, type StoredRow } from './stored-vector.ts';
 
 const confirmedStatement = statement(
@@ -257,41 +255,41 @@ export class LevelReader {
       failed.set(node, cause);
       others.delete(node);
     };
-    const rows = this.#readAgreed(home, group, { deadline, access: 'read' }, async (client) => {
-      const writes = token === null ? [] : writesOf(token, ids);
-      const [reached, purged, read] = await settled([
-        token === null || token.positions.length === 0
-          ? undefined
-          : isReached(client, group.collection, token, []),
-        writes.length === 0 ? undefined : purgedAmong(client, group.collection, writes),
-        readRows(client, group.collection, ids, { siblings, seen: true }),
-      ]);
-      return { reached: reached !== false, purged: purged ?? new Set<string>(), versions: read };
-    });
+    const asking = { ...group, items };
+    const readHome = () =>
+      this.#readAgreed(home, asking, { deadline, access: 'read' }, async (client) => {
+        const writes = token === null ? [] : writesOf(token, ids);
+        const [reached, purged, read] = await settled([
+          token === null || token.positions.length === 0
+            ? undefined
+            : isReached(client, group.collection, token, []),
+          writes.length === 0 ? undefined : purgedAmong(client, group.collection, writes),
+          readRows(client, group.collection, ids, { siblings, seen: true }),
+        ]);
+        return { reached: reached !== false, purged: purged ?? new Set<string>(), versions: read };
+      }).catch(onFailure(home));
+    const first = readHome();
     const asked = ask.others.map((node) =>
       this.#readAgreed(
         node,
-        group,
+        asking,
         { deadline, access: 'read versions' },
-        async (client) => ({ versions: await readDigests(client, group.collection, ids) }),
-        ({ versions }) => void others.set(node, versions),
+        (client) => readDigests(client, group.collection, ids),
+        (digests) => void others.set(node, digests),
       ).then(() => void held.add(node.name), onFailure(node)),
     );
-    const first = rows.catch(onFailure(home));
-    // Resolves as soon as enough nodes have answered. Rejects if one refuses, since that concerns all items of the
-    // group.
-    const complete = new Promise<void>((resolve, reject) => {
-      for (const one of asked) one.then(() => enough() && resolve(), reject);
-      Promise.all(asked).then(() => resolve(), reject);
-    });
-    const [read] = await Promise.all([first, complete]);
+    const [early] = await Promise.all([first, untilEnough(asked, enough)]);
+    // The change log travels as fast as the answers of far nodes. So `home` usually has by now what it lacked.
+    const isBehind = (digests: ReadonlyMap<string, Digest>): boolean =>
+      ids.some((id) => hasMore(digests.get(id), early?.versions.get(id)));
+    const read = early !== undefined && [...others.values()].some(isBehind) ? await readHome() : early;
     return read === undefined || !enough()
       ? null
       : { home, rows: read.versions, reached: read.reached, purged: read.purged, others };
   }
 
-  /** When this resolves, the versions that were read are on the node's disk. */
-  #readAgreed<T extends { readonly versions: ReadonlyMap<string, Pick<StoredRow, 'hlc'>> }>(
+  /** When this resolves, the versions that were read are on the node's disk. It takes one round trip. */
+  #readAgreed<T>(
     node: Node,
     { collection, items }: Group,
     { deadline, access }: Pick<TableUse, 'access'> & { readonly deadline: Deadline },
@@ -300,14 +298,16 @@ export class LevelReader {
   ): Promise<T> {
     const expected = expectHolders(collection, items, this.#router.nodes);
     const work = async (client: pg.PoolClient): Promise<T> => {
-      const [found] = await readExpecting(client, expected, () => [
-        read(client),
-        checkConfirmed(client, node),
+      const reading = readExpecting(client, expected, () => [read(client), checkConfirmed(client, node)]);
+      const [[found]] = await settled([
+        reading,
+        reading.then(([first]) => onRead?.(first)),
+        flushVersions(
+          client,
+          collection,
+          items.map(({ id }) => id),
+        ),
       ]);
-      onRead?.(found);
-      const now = Date.now();
-      if ([...found.versions.values()].some(({ hlc }) => hlc != null && mayBeUnflushed(BigInt(hlc), now)))
-        await waitFlushed(client);
       return found;
     };
     return node.read({ collection: collection.name, access }, deadline, work, forUsers);
@@ -329,19 +329,14 @@ export class LevelReader {
     for (const one of gathered) if (one.status === 'rejected') throw one.reason;
     const lost = gathered.flatMap((one) => (one.status === 'fulfilled' && one.value ? [one.value] : []));
     if (lost.length > 0) return lost[0]!;
-    const merged = await this.#readAgreed(home, group, { deadline, access: 'read' }, async (client) => ({
-      versions: await readRows(
-        client,
-        collection,
-        items.map(({ id }) => id),
-        { siblings: options.siblings, seen: true },
-      ),
-    })).catch((cause: unknown) => {
+    const ids = items.map(({ id }) => id);
+    const rows = await this.#readAgreed(home, group, { deadline, access: 'read' }, (client) =>
+      readRows(client, collection, ids, { siblings: options.siblings, seen: true }),
+    ).catch((cause: unknown) => {
       if (isNodeFailure(cause) || isTableBusy(cause)) return null;
       throw cause;
     });
-    if (merged === null) return home;
-    const rows = merged.versions;
+    if (rows === null) return home;
     const spreading = items.map(({ id, shard }): PendingKey => ({
       id,
       shard,
@@ -406,6 +401,13 @@ export class LevelReader {
     }
   }
 }
+
+/** Resolves as soon as enough nodes have answered. Rejects if one refuses, since that concerns all items of a group. */
+const untilEnough = (asked: readonly Promise<unknown>[], isEnough: () => boolean): Promise<void> =>
+  new Promise((resolve, reject) => {
+    for (const one of asked) one.then(() => isEnough() && resolve(), reject);
+    Promise.all(asked).then(() => resolve(), reject);
+  });
 
 const notHeld = (level: Consistency, deadline: Deadline): PgquorumError =>
   remainingMs(deadline) <= 0

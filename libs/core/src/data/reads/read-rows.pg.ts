@@ -8,6 +8,8 @@ import { siblingsSql } from '../conflicts/siblings.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
+import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
+import { flushedUpTo } from '../../replication/apply/lanes/early-commits.ts';
 import type { StoredRow } from './stored-vector.ts';
 
 export interface RowsWanted {
@@ -92,6 +94,25 @@ export async function readDigests(
     values: [value],
   });
   return new Map(result.rows.map((row) => [row.id, row]));
+}
+
+/**
+ * Resolves when the versions of these keys that an earlier statement has read are on the node's disk. It may be sent
+ * together with that statement, outside its transaction. Standbys do not matter here, and must not delay it.
+ */
+export async function flushVersions(
+  client: Querying,
+  { table }: CollectionRow,
+  ids: readonly string[],
+): Promise<void> {
+  const { isChosen, value } = chosenByIds(table, ids);
+  await runPrepared(client, {
+    ...statement(
+      `select set_config('synchronous_commit', 'local', true) from (${flushIfBehindSql}
+        and exists (select from ${versionTable(table)} v where ${isChosen('v')} and v.hlc > $2::bigint)) flushed`,
+    ),
+    values: [value, String(flushedUpTo(Date.now()))],
+  });
 }
 
 /**

@@ -1,6 +1,7 @@
 /**
- * Reads by id. At ONE, the first live node of the shard that knows the key answers. That is the node which took the
- * write, unless it has failed since. For other levels see level-reader.pg.ts.
+ * Reads by id. At ONE, the first live node of the shard that knows the key answers. That is the node on which this
+ * gateway writes, unless it has failed since. If a replica in the gateway's zone does not know the key, other zones are
+ * not asked. For other levels see level-reader.pg.ts.
  */
 import { pause } from '../../platform/loops.ts';
 import type pg from 'pg';
@@ -12,7 +13,7 @@ import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
 import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { usualReplica, type ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { KeyItem, ParsedItem } from '../writes/item.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { LevelReader } from './level-reader.pg.ts';
@@ -109,6 +110,9 @@ export class Reader {
     const found = new Map<string, ReadResult>();
     /** Answers of nodes without a row: they do not know the key, or do not have the token's writes yet. */
     const answered = new Map<KeyItem, 'unknown' | 'behind'>();
+    /** A replica of this zone has said that it does not know them. */
+    const unknownHere = new Set<KeyItem>();
+    const { nodes } = this.#router;
     await this.#router.run(items, {
       collection,
       deadline: options.deadline,
@@ -116,6 +120,7 @@ export class Reader {
       order: (item, { collection: current, refused }) =>
         this.#router
           .replicasOf(current, item.shard)
+          .filter((node) => nodes.isNear(node) || !unknownHere.has(item))
           .toSorted((a, b) => Number(refused.has(a)) - Number(refused.has(b))),
       partsRefused: true,
       work: async (node, asked, { collection: current, refused }) => {
@@ -128,6 +133,8 @@ export class Reader {
             return asked;
           throw cause;
         }
+        if (read.rows !== null && this.#speaksForZone(read.node, current))
+          for (const item of asked) unknownHere.add(item);
         return asked.filter((item) => {
           const row = read.rows?.get(item.id);
           if (row !== undefined) found.set(item.id, this.#resultOf(row, read.node, collection));
@@ -147,6 +154,18 @@ export class Reader {
       },
     });
     return found;
+  }
+
+  /** Whether this gateway has been writing on the node. If not, its own writes may still be in another zone. */
+  #speaksForZone(node: Node, collection: CollectionRow): boolean {
+    const { nodes } = this.#router;
+    return (
+      usualReplica(collection) === 'nearest' &&
+      nodes.isNear(node) &&
+      node.takesWrites &&
+      !nodes.isBehind(node) &&
+      !node.locks.stoppedWrites(collection.name)
+    );
   }
 
   #resultOf(row: StoredRow, node: Node, collection: CollectionRow): ReadResult {
@@ -203,7 +222,7 @@ export class Reader {
     const { nodes, placement } = this.#router;
     const holders = items.map(({ shard }) => placement.replicasOf(collection, shard));
     const others = nodes
-      .inOrder(holders[0]!)
+      .inOrder(holders[0]!, usualReplica(collection))
       .filter((one) => one !== node && one.isUp && !nodes.lacks(one, collection.name));
     return (
       others.find((one) => one.silentMs < stalledMs && holders.every((names) => names.includes(one.name))) ??

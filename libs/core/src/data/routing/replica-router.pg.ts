@@ -74,6 +74,13 @@ export interface RouterParts {
   readonly directory: CollectionDirectory;
 }
 
+/**
+ * Where upserts, deletes and reads at ONE go, so that a gateway reads where it has written. The primary of a leased
+ * shard is its writer. If no replica is in the zone of the gateway, the primary counts as the nearest.
+ */
+export const usualReplica = ({ definition }: CollectionRow): 'primary' | 'nearest' =>
+  definition.writes === 'leased' ? 'primary' : (definition.coordinator ?? 'nearest');
+
 export class ReplicaRouter {
   readonly nodes: Nodes;
   readonly placement: ShardPlacement;
@@ -85,11 +92,11 @@ export class ReplicaRouter {
     this.directory = parts.directory;
   }
 
-  /** The replicas of a shard: the primary first, then nodes whose table is locked, and nodes that are down last. */
-  replicasOf(collection: CollectionRow, shard: ShardNumber): Node[] {
+  /** The replicas of a shard: the chosen one first, then nodes whose table is locked, and nodes that are down last. */
+  replicasOf(collection: CollectionRow, shard: ShardNumber, choice = usualReplica(collection)): Node[] {
     const rank = (node: Node): number => (node.isUp ? Number(node.locks.stopsWrites(collection.name)) : 2);
     return this.nodes
-      .inOrder(this.placement.replicasOf(collection, shard))
+      .inOrder(this.placement.replicasOf(collection, shard), choice)
       .filter((node) => !this.nodes.lacks(node, collection.name))
       .sort((a, b) => rank(a) - rank(b));
   }

@@ -3,12 +3,15 @@
  * Otherwise it writes nothing, and starts a job.
  *
  * The keys or the job are the plan of the request. With an idempotency key the plan is stored before anything is
- * written. So a repeat gets the first answer, and does not touch rows that have begun to match since.
+ * written. So a repeat gets the first answer, and does not touch rows that have begun to match since. Each request
+ * counts as a retry, because a repeat that finds no plan would change other rows.
  */
 import { onFirst } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isFinished, type JobView } from '../../jobs/job.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import { keyReused } from '../../postgres/request-error.ts';
 import type { JobBoard } from '../jobs/board.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { passesAll } from '../search/filter.ts';
@@ -17,8 +20,9 @@ import { checkPatched } from '../writes/attached.ts';
 import { askAboutRequest } from '../writes/idempotency.pg.ts';
 import { metadataText } from '../writes/item.ts';
 import type { QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
+import { keyIdOf } from '../writes/transaction.pg.ts';
 import { homesOf } from '../writes/write-order.pg.ts';
-import { identify, type WriteContext } from '../writes/writer.pg.ts';
+import { asRetry, identify, type WriteContext } from '../writes/writer.pg.ts';
 import { changeJobRequest } from './change-job.pg.ts';
 import { batchRows, type ChangedRows, type RowChange, type RowChanger } from './changer.pg.ts';
 
@@ -74,7 +78,9 @@ export class ChangeCalls {
       // A repeat ran at the same time, and was first.
       if (job !== null && !isFinished((await jobs.get(job.id)).state)) await jobs.cancel(job.id);
     }
-    return 'job' in plan ? { job: await jobs.get(plan.job) } : changer.write(context, change, plan.ids);
+    return 'job' in plan
+      ? { job: await jobs.get(plan.job) }
+      : changer.write(asRetry(context), change, plan.ids);
   }
 
   /** Returns null if that is work for a job. */
@@ -96,11 +102,12 @@ export class ChangeCalls {
     if (keyed === null) return undefined;
     const request = identify(context);
     const [found] = await askAboutRequest<{ plan: Plan }>({
-      nodes: homesOf(this.#parts.router, collection, request),
+      nodes: this.#parts.router.nodes.serving,
       table: collection.table,
       request,
       deadline,
-      read: async (client) => (await client.query<{ plan: Plan }>(planSql, [request.id])).rows,
+      read: async (client) =>
+        (await client.query<{ plan: Plan }>(planSql, [keyIdOf(request), request.bodyHash])).rows,
       isAll: (plans) => plans.length > 0,
     });
     return found?.plan;
@@ -111,13 +118,17 @@ export class ChangeCalls {
     const { collection, deadline, keyed } = context;
     if (keyed === null) return plan;
     const request = identify(context);
-    const { rows } = await onFirst(homesOf(this.#parts.router, collection, request), deadline, (client) =>
-      client.query<{ plan: Plan }>(storeSql, [request.id, request.bodyHash, JSON.stringify(plan)]),
+    const id = keyIdOf(request);
+    const { rows } = await onFirst(homesOf(this.#parts.router, collection, { id }), deadline, (client) =>
+      client.query<{ plan: Plan }>(storeSql, [id, request.bodyHash, JSON.stringify(plan)]),
     );
-    return rows[0]!.plan;
+    if (rows[0] === undefined) throw new PgquorumError(...keyReused);
+    return rows[0].plan;
   }
 }
 
-const planSql = 'select r.plan from pgquorum.gateway_request r where r.request = $1 and r.plan is not null';
+const planSql = `select r.plan from pgquorum.gateway_request r
+  where r.request = $1 and r.body_hash = $2 and r.plan is not null`;
 const storeSql = `insert into pgquorum.gateway_request as r (request, body_hash, plan) values ($1, $2, $3::jsonb)
-  on conflict (request) do update set plan = coalesce(r.plan, excluded.plan) returning r.plan`;
+  on conflict (request) do update set plan = coalesce(r.plan, excluded.plan)
+  where r.body_hash = excluded.body_hash returning r.plan`;

@@ -79,7 +79,7 @@ async function changeRows(
 ): Promise<RowsJob['result']> {
   const { collection: name, epoch, consistency: level, onTimeout } = job.arguments;
   const change = parseLossless(job.secret.change) as RowChange;
-  const keyed = { principal: 'job', idempotencyKey: job.id, verb: 'change', body: '' };
+  const keyed = { principal: 'job', idempotencyKey: job.id, verb: 'change', body: '', isRetry: true };
   const context = async (timeoutMs = batchTimeoutMs): Promise<WriteContext> => {
     const deadline = deadlineIn(timeoutMs, job.signal);
     const collection = await router.directory.getToWrite(name, deadline);

@@ -115,7 +115,7 @@ function throwFirstError(results: readonly (object | { readonly error: PgquorumE
 
 /** Keys whose row does not pass the filter count as not found. */
 const changing = (change: RowChange): WriteKind<KeyItem> => ({
-  readsRows: true,
+  readsRows: () => true,
   bytesOf: () => 0,
   writeOn: (_node, collection, given) => {
     const options = { ...given, table: collection.table };

@@ -144,7 +144,7 @@ export class RowScanner {
   }
 
   /**
-   * At ONE the primary comes first, because it has the latest writes first. Beyond ONE any replicas will do, so all
+   * At ONE the replica on which this gateway writes comes first. Beyond ONE any replicas will do, so all
    * shards prefer the same nodes, and fewer statements read the table.
    */
   #order(collection: CollectionRow, shard: ShardNumber, level: Consistency): Node[] {

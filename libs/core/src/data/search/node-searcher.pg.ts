@@ -97,11 +97,14 @@ export class NodeSearcher {
     part: readonly Search[],
     shards: readonly ShardNumber[] | null,
   ): Attempt<FoundRows> | null {
-    const others = this.#nodes
-      .anyOrder(collection.name)
-      .filter((node) => node !== late && node.isUp && !node.isLate);
+    const near = this.#nodes.lateNear(late, collection.name);
+    const others = [
+      ...(near === undefined ? [] : [near]),
+      ...this.#nodes.anyOrder(collection.name).filter((node) => node !== late && node.isUp && !node.isLate),
+    ];
     const asked = shards === null ? others.slice(0, 1).map((node) => [node, null] as const) : replicasOf();
-    if (asked.length === 0 || !this.#hedging.take()) return null;
+    if (asked.length === 0) return null;
+    if (asked.some(([node]) => node !== near) && !this.#hedging.take()) return null;
     return async (deadline) => {
       const found = await Promise.all(
         asked.map(([node, theirs]) => this.#askOne(node, collection, part, { shards: theirs, deadline })),

@@ -21,6 +21,7 @@ import { runsAtOnce, transactionsAtOnce } from '../../postgres/connection-shares
 import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
 import { checkIdempotencyKey, defaultTimeoutMs } from '../writes/options.ts';
+import { idWithBody } from '../writes/writer.pg.ts';
 import { CatchUp } from './catch-up.pg.ts';
 import { NodeChooser } from './choose-nodes.ts';
 import { commit, type CommitPlan } from './commit.pg.ts';
@@ -287,7 +288,7 @@ export class Coordinator {
       const id = this.#newId(call.principal);
       const plan = { ...options, id, uuid: parseTransactionId(id).uuid, key };
       const attempt = async (): Promise<Committed> => {
-        const whole = { request: key?.request ?? null };
+        const whole = { request: key === null ? null : idWithBody(key.request, key.bodyHash) };
         const transaction = new Transaction(this.#parts, { level: options.level, deadline, whole });
         const results = await transaction.execute(operations, deadline);
         return commit(this.#parts, transaction, { ...plan, results });

@@ -20,6 +20,7 @@ import { pause } from '../../platform/loops.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import { keyReused } from '../../postgres/request-error.ts';
 import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
@@ -28,6 +29,7 @@ import type { CommittedWrite, LevelOptions } from '../writes/acknowledgement.ts'
 import { tokenText } from '../writes/token.ts';
 import { run, type RecordedKey } from '../writes/transaction.pg.ts';
 import { tokenOfWrites } from '../writes/write-token.pg.ts';
+import { idWithBody } from '../writes/writer.pg.ts';
 import { outcomeUnknown } from './errors.ts';
 import type { Operation, OperationResult } from './operations.ts';
 import { levelOf, type TransactionParts } from './transaction.pg.ts';
@@ -125,16 +127,12 @@ export async function findByKey(
   operations: (silent: readonly Node[]) => readonly Operation[] | Promise<readonly Operation[]>,
 ): Promise<Committed | null> {
   const { markers, silent } = await findMarkers(nodes, key, deadline);
-  if (markers.some(({ bodyHash }) => bodyHash !== key.bodyHash))
-    throw new PgquorumError(
-      'idempotency_key_reused',
-      'the first request with this Idempotency-Key had another body',
-    );
+  if (markers.some(({ bodyHash }) => bodyHash !== key.bodyHash)) throw new PgquorumError(...keyReused);
   if (markers.length > 0 || silent.length === 0) return committedOf(markers);
   const rows: CommittedRows[] = [];
   for (const [name, some] of Map.groupBy(await operations(silent), ({ collection }) => collection.name)) {
     const ids = some.flatMap(({ items }) => items.map((item) => item.id));
-    const asked = requestStatement(some[0]!.collection.table, key.request, ids);
+    const asked = requestStatement(some[0]!.collection.table, idWithBody(key.request, key.bodyHash), ids);
     const answers = await askAll(nodes, deadline, (client) => runPrepared<RecordedKey>(client, asked));
     const found = new Map(answers.flatMap((answer) => answer?.rows ?? []).map((row) => [row.id, row]));
     for (const [origin, recorded] of Map.groupBy(found.values(), (row) => row.origin)) {

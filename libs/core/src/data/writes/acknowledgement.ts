@@ -8,7 +8,8 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { VersionView } from '../../model/versioning/version-view.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { Fence } from '../../cluster/topology/lease-names.ts';
-import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { ShardNumber, Version } from '../../model/versioning/version.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 
@@ -16,6 +17,12 @@ export interface LevelOptions {
   readonly level: Consistency;
   /** What to answer if a write is committed, but too few replicas acknowledge it in time. */
   readonly onTimeout: 'fail' | 'degrade';
+}
+
+/** The version of a key on a replica, and everything that the replica has seen of the key. */
+export interface Winner {
+  readonly version: Version;
+  readonly seen: Clock;
 }
 
 export interface Acknowledgement {
@@ -29,6 +36,8 @@ export interface Acknowledgement {
   readonly refusal?: PgquorumError;
   /** Describes the locked tables that have kept the write from further replicas. */
   readonly locks: readonly string[];
+  /** As in PendingKey. */
+  readonly winners?: ReadonlyMap<string, Winner> | undefined;
 }
 
 export function acknowledgedBy(
@@ -113,6 +122,10 @@ export interface CommittedWrite {
   readonly fresh: boolean;
   /** For a fresh write in a leased collection: the line of the writer that committed it. */
   readonly line?: number | undefined;
+  /** For a fresh write: what it had seen. */
+  readonly clock?: Clock;
+  /** True if the transaction that committed it has found that the identity of its node is confirmed. */
+  readonly isConfirmed?: boolean;
 }
 
 /** A key on its way to its replicas. */
@@ -124,6 +137,8 @@ export interface PendingKey {
   /** Names of the nodes that have them. */
   readonly holders: Set<string>;
   sets: ReplicaSets;
+  /** If it is set, it gets the winners of those holders on which the write is not the winner, by node name. */
+  readonly winners?: Map<string, Winner> | undefined;
   /** A node that has the state, or should get it, was unreachable. */
   isLost?: boolean;
   /** Node name -> the lock that kept the node from sending or receiving the state. */

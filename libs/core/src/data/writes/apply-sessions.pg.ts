@@ -1,8 +1,8 @@
 /**
- * The sessions of a gateway that apply changes to one node, or poll it for changes. They are opened on demand, and
- * closed after an idle time.
+ * The sessions of a gateway that apply changes to one node. They are opened on demand, and closed after an idle time.
  */
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -21,6 +21,7 @@ export interface ApplySessionsOptions {
   readonly whenLost: (cut: () => void) => () => void;
 }
 
+const silentMs = 5000;
 const idleMs = 30_000;
 const waiting = { waitingMax: 1000, waitMs: 5000 };
 
@@ -40,11 +41,6 @@ export class ApplySessions {
 
   get closed(): boolean {
     return this.#closed;
-  }
-
-  /** Whether there is a session, so that `use` need not open one first. */
-  get isOpen(): boolean {
-    return this.#all.size > 0;
   }
 
   /** Runs `work` on a session. `work` must be safe to repeat: a session that was idle may have been lost long ago. */
@@ -98,7 +94,9 @@ export class ApplySessions {
 
   async #open(): Promise<ApplySession> {
     const { target, application } = this.#options;
-    const session = await ApplySession.open({ node: target, application, originName: null });
+    // If the gateway is cut off during a delivery, its row locks stop the users of the node until then.
+    const idleMsMax = answerTimeoutMs(target, silentMs);
+    const session = await ApplySession.open({ node: target, application, originName: null, idleMsMax });
     this.#all.add(session);
     return session;
   }

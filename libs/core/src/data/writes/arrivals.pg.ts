@@ -1,169 +1,371 @@
 /**
  * Waits until the change log has brought writes to one node, for requests that need the node's acknowledgement.
  *
- * All requests that wait for the node share one poll of its version tables, and one wait for its disk. A write has
- * arrived when one transaction finds that the node has seen it and expects the same replicas as the gateway, and that
- * transaction is on disk: replication commits without waiting for the disk.
+ * The question leaves at once and waits on the node, so it travels beside the write and costs one round trip. All
+ * questions share one connection of the node's pool, on which they do not wait for the answers to earlier ones.
+ *
+ * A write has arrived when one transaction finds that the node has seen it and expects the same replicas as the
+ * gateway, and that transaction is on disk: replication commits without waiting for the disk.
  */
-import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { CollectionStatements } from '../../replication/apply/target/collection-statements.pg.ts';
-import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
-import { arrivedSql } from '../../replication/apply/transaction/statements.ts';
-import type { KeyTexts } from '../../model/changes/change.ts';
-import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { Dot } from '../../model/clocks/dot.ts';
-import type { Logger } from '../../platform/observability/logger.ts';
-import { int2Array, int8Array } from '../../postgres/binary-array.ts';
-import { settled } from '../../postgres/settled.ts';
-import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
+import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { hasIdSql } from '../../collections/row-address.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { statement } from '../../collections/write-statements.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import { versionFrom, type Version, type VersionFields } from '../../model/versioning/version.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { int2Array, int8Array, textArray } from '../../postgres/binary-array.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
+import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
+import { deadlineIn } from '../../postgres/session.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { isConnectionError, isStalePlan } from '../../postgres/sqlstate.ts';
+import { answerTimeoutMs, roundTripMs } from '../../postgres/timeouts.ts';
 import { assertTopology, expectHolders } from '../routing/expected-topology.pg.ts';
-import type { ApplySessions } from './apply-sessions.pg.ts';
+import type { PendingKey, Winner } from './acknowledgement.ts';
 import type { LogPace } from './log-pace.ts';
 
-export interface AwaitedWrite {
+export type AwaitedKey = Pick<PendingKey, 'id' | 'shard' | 'dots'>;
+
+/** The writes of one request that one node has committed. */
+export interface AwaitedWrites {
   readonly collection: CollectionRow;
-  readonly key: KeyTexts;
-  readonly shard: ShardNumber;
-  readonly dots: readonly Dot[];
+  readonly keys: readonly AwaitedKey[];
 }
+
+/** The keys whose writes a node has, each with the node's winner. Null: the winner is the first of those writes. */
+export type Arrived = ReadonlyMap<AwaitedKey, Winner | null>;
 
 /** For writes that cannot be sent instead. They wait until they arrive, or the caller calls these functions. */
 export type Patient = Set<() => void>;
 
-interface Waiting extends AwaitedWrite {
+interface Waiting extends AwaitedWrites {
   readonly pace: LogPace;
   readonly beganMs: number;
   /** The nodes from which the caller needs acknowledgements. If this set has changed, the result is invalid. */
   readonly among: readonly Node[];
-  /** `unknown`: the node could not be asked, which says nothing about the log. */
-  readonly end: (outcome: 'arrived' | 'timedOut' | 'unknown') => void;
+  readonly isPatient: boolean;
+  /** How long the question may wait on the node. It is 0 for a repeated question, which must not delay others. */
+  patienceMs: number;
+  isOver: boolean;
+  readonly end: (arrived: Arrived) => void;
 }
 
-/** The maximum number of writes in one poll. */
-const pollWritesMax = 1000;
-const pauseMsMin = 1;
+/** The connection, for as long as there are questions. */
+interface Line {
+  /** Null while the pool has not provided it. */
+  client: pg.PoolClient | null;
+  /** The times at which the questions without an answer were sent. */
+  readonly askedAtMs: number[];
+  /** Returns the connection to the pool, or closes it after an error. */
+  readonly release: PromiseWithResolvers<void>;
+  readonly cut: AbortController;
+}
 
-export class ArrivalPoller {
-  readonly #sessions: ApplySessions;
+/**
+ * While a question has no answer, the next one leaves this long after it. Each costs the node a wait for its disk. A
+ * near node answers sooner, so it gets one question at a time.
+ */
+const apartMs = 10;
+const questionsMax = 200;
+/** Further requests are left for the next question. */
+const questionKeysMax = 1000;
+/** A node that needs this much longer than expected for its answer may be gone. Then the writes are sent. */
+const lateMs = 250;
+/** A connection on which a question has waited this long is closed. */
+const silentMs = 5000;
+/** The connection is replaced after this time, even if it is always busy. */
+const lineMsMax = 1_800_000;
+
+const nothing: Arrived = new Map();
+
+/** The last probe is the most recent measurement. */
+export const roundTripTo = (node: Node): number => node.clock?.roundTripMs ?? roundTripMs(node.address);
+
+export class ArrivalWatcher {
+  readonly #node: Node;
   readonly #nodes: Nodes;
   readonly #logger: Logger;
-  readonly #waiting = new Set<Waiting>();
-  #isPolling = false;
-  /** The time of the next poll, and the end of the pause between polls. */
-  #nextMs = Infinity;
-  #pausedUntilMs = -Infinity;
+  /** Requests whose question has not left yet. */
+  readonly #next = new Set<Waiting>();
+  #line: Line | null = null;
   #timer: NodeJS.Timeout | undefined;
+  #isStarting = false;
+  #isClosed = false;
 
-  constructor(parts: { readonly sessions: ApplySessions; readonly nodes: Nodes; readonly logger: Logger }) {
-    this.#sessions = parts.sessions;
+  constructor(parts: { readonly node: Node; readonly nodes: Nodes; readonly logger: Logger }) {
+    this.#node = parts.node;
     this.#nodes = parts.nodes;
     this.#logger = parts.logger;
   }
 
   /**
-   * Resolves with true when the node has the write on its disk. Resolves with false if the log is late, if the node
-   * cannot be asked, or if it knows another topology. Then the write has to be sent.
+   * Resolves with the keys whose writes the node has on its disk. The others have to be sent: the log is late, the node
+   * cannot be asked, or it knows another topology.
    */
-  wait(write: AwaitedWrite, pace: LogPace, patient?: Patient): Promise<boolean> {
+  wait(writes: AwaitedWrites, pace: LogPace, patient?: Patient): Promise<Arrived> {
     const beganMs = performance.now();
-    if ((patient === undefined && !pace.isFast(beganMs)) || this.#sessions.closed)
-      return Promise.resolve(false);
+    const isPatient = patient !== undefined;
+    if (this.#isClosed || !(isPatient || pace.isFast(beganMs))) return Promise.resolve(nothing);
     return new Promise((resolve) => {
-      const end: Waiting['end'] = (outcome) => {
-        if (!this.#waiting.delete(waiting)) return;
+      const end = (arrived: Arrived): void => {
+        waiting.isOver = true;
+        this.#next.delete(waiting);
         clearTimeout(timer);
-        const atMs = performance.now();
-        // A long wait must not delay the first poll of later writes.
-        const counts = patient === undefined || atMs - beganMs < pace.timeoutMs;
-        if (outcome !== 'unknown' && counts) pace[outcome]({ atMs, tookMs: atMs - beganMs });
-        resolve(outcome === 'arrived');
+        resolve(arrived);
       };
-      const waiting: Waiting = { ...write, pace, beganMs, among: this.#nodes.all, end };
-      const timer = patient ? undefined : setTimeout(() => end('timedOut'), pace.timeoutMs);
-      patient?.add(() => end('unknown'));
-      this.#waiting.add(waiting);
-      // Opening a session takes a while.
-      this.#pollAt(this.#sessions.isOpen ? beganMs + pace.firstPollMs : beganMs);
+      const { patienceMs } = pace;
+      const among = this.#nodes.all;
+      const waiting: Waiting = { ...writes, pace, beganMs, among, isPatient, patienceMs, isOver: false, end };
+      const timer = isPatient
+        ? undefined
+        : setTimeout(() => this.#take(waiting, nothing), roundTripTo(this.#node) + patienceMs + lateMs);
+      patient?.add(() => end(nothing));
+      this.#enqueue(waiting);
     });
   }
 
-  /** Schedules the next poll, unless an earlier one is scheduled. */
-  #pollAt(dueMs: number): void {
-    const atMs = Math.max(dueMs, this.#pausedUntilMs);
-    if (this.#isPolling || atMs >= this.#nextMs) return;
-    this.#nextMs = atMs;
+  /** Requests that were committed together come in the same turn of the event loop, and share a question. */
+  #enqueue(waiting: Waiting): void {
+    if (waiting.isOver) return;
+    if (this.#isClosed) return waiting.end(nothing);
+    this.#next.add(waiting);
+    if (this.#isStarting) return;
+    this.#isStarting = true;
+    setImmediate(() => {
+      this.#isStarting = false;
+      this.#proceed();
+    });
+  }
+
+  /** Takes the connection, sends the next questions, or returns the connection. */
+  #proceed(): void {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => void this.#poll(), Math.max(0, atMs - performance.now()));
+    const line = this.#line;
+    if (line === null) return this.#next.size > 0 ? this.#open() : undefined;
+    if (line.client === null) return;
+    const { askedAtMs } = line;
+    if (askedAtMs.length === 0 && this.#next.size === 0) {
+      this.#line = null;
+      return line.release.resolve();
+    }
+    const nowMs = performance.now();
+    const leftMs = (askedAtMs[0] ?? nowMs) + answerTimeoutMs(this.#node.address, silentMs) - nowMs;
+    if (leftMs <= 0) return line.cut.abort();
+    const mayAsk = this.#next.size > 0 && askedAtMs.length < questionsMax;
+    const waitMs = mayAsk ? (askedAtMs.at(-1) ?? -Infinity) + apartMs - nowMs : leftMs;
+    if (waitMs > 0) {
+      this.#timer = setTimeout(() => this.#proceed(), waitMs);
+      return;
+    }
+    // An error may concern only one collection, so each has its own question.
+    for (const some of Map.groupBy(this.#takeNext(), ({ collection }) => collection).values())
+      void this.#ask(line, some);
+    this.#proceed();
   }
 
-  async #poll(): Promise<void> {
-    this.#isPolling = true;
-    const beganMs = performance.now();
-    // All callers may have stopped waiting meanwhile.
-    if (this.#waiting.size > 0) await this.#find([...this.#waiting].slice(0, pollWritesMax));
-    const endedMs = performance.now();
-    this.#isPolling = false;
-    this.#nextMs = Infinity;
-    // Polling must not cost more than the writes that it waits for.
-    const [first] = this.#waiting;
-    this.#pausedUntilMs = endedMs + Math.max(pauseMsMin, endedMs - beganMs, (first?.pace.usualMs ?? 0) / 4);
-    for (const { beganMs: sinceMs, pace } of this.#waiting) this.#pollAt(sinceMs + pace.firstPollMs);
+  #takeNext(): Waiting[] {
+    const taken: Waiting[] = [];
+    let keys = 0;
+    for (const waiting of this.#next) {
+      if (keys >= questionKeysMax) break;
+      keys += waiting.keys.length;
+      taken.push(waiting);
+      this.#next.delete(waiting);
+    }
+    return taken;
   }
 
-  async #find(writes: readonly Waiting[]): Promise<void> {
-    const groups = Map.groupBy(writes, ({ collection }) => collection);
+  #open(): void {
+    const line: Line = {
+      client: null,
+      askedAtMs: [],
+      release: Promise.withResolvers(),
+      cut: new AbortController(),
+    };
+    this.#line = line;
+    const held = this.#node.run(deadlineIn(lineMsMax, line.cut.signal), (client) => {
+      line.client = client;
+      this.#proceed();
+      return line.release.promise;
+    });
+    held.catch((cause: unknown) => {
+      if (line.client !== null) return; // the questions have reported it
+      this.#line = null;
+      this.#giveUp([...this.#next], cause);
+    });
+  }
+
+  async #ask(line: Line, asked: readonly Waiting[]): Promise<void> {
+    const client = line.client!;
+    const { collection } = asked[0]!;
+    const keys = asked.flatMap((waiting) => waiting.keys);
+    line.askedAtMs.push(performance.now());
     try {
-      const found = await this.#sessions.use((session) => this.#findOn(session, groups));
-      for (const write of found) write.end(write.among === this.#nodes.all ? 'arrived' : 'unknown');
+      const [, , , arrived] = await inOneAnswer(client, () =>
+        settled([
+          runPrepared(client, { ...settingsStatement, values: [] }),
+          waitForWrites(client, collection.table, keys, this.#limitsOf(asked)),
+          // The check takes a lock, so it comes after the wait.
+          assertTopology(client, expectHolders(collection, keys, this.#nodes)),
+          findWrites(client, collection.table, keys, { flushes: true }),
+        ]),
+      );
+      for (const waiting of asked)
+        if (waiting.among === this.#nodes.all) this.#take(waiting, arrived);
+        else waiting.end(nothing);
     } catch (cause) {
-      // The error may concern only one of the collections, so try each separately.
-      if (groups.size > 1) for (const some of groups.values()) await this.#find(some);
-      else {
-        this.#logger.debug({ err: cause }, 'a node does not say which writes it has');
-        for (const write of writes) write.end('unknown');
+      this.#giveUp(asked, cause);
+      if (
+        this.#line === line &&
+        (isConnectionError(cause) || isStalePlan(cause) || line.cut.signal.aborted)
+      ) {
+        this.#line = null;
+        line.release.reject(cause);
       }
     }
+    line.askedAtMs.shift();
+    this.#proceed();
   }
 
-  async #findOn(
-    session: ApplySession,
-    groups: ReadonlyMap<CollectionRow, readonly Waiting[]>,
-  ): Promise<readonly Waiting[]> {
-    const polls: (() => Promise<readonly Waiting[]>)[] = [];
-    for (const [collection, writes] of groups) {
-      const statements = new CollectionStatements(session, await session.catalog.table(collection.name));
-      polls.push(async () => {
-        const expected = expectHolders(collection, writes, this.#nodes);
-        const [, found] = await settled([
-          assertTopology(session.client, expected),
-          findWrites(statements, writes),
-        ]);
-        return found;
-      });
-    }
-    return (await inOneAnswer(session.client, () => settled(polls.map((poll) => poll())))).flat();
+  /** Questions wait one after the other. The time on the node's clock keeps their waits from adding up. */
+  #limitsOf(asked: readonly Waiting[]): WaitLimits {
+    const { clock } = this.#node;
+    const withinMs = Math.max(...asked.map(({ patienceMs }) => patienceMs));
+    const aheadMs = roundTripTo(this.#node) / 2 + withinMs + lateMs / 2;
+    return { withinMs, untilMs: clock === null ? null : performance.now() + clock.offsetMs + aheadMs };
+  }
+
+  /** Handles an answer, which may also have the keys of other requests. */
+  #take(waiting: Waiting, all: Arrived): void {
+    if (waiting.isOver) return;
+    const { keys, pace, beganMs, isPatient, patienceMs } = waiting;
+    const arrived = new Map(keys.filter((key) => all.has(key)).map((key) => [key, all.get(key)!]));
+    const atMs = performance.now();
+    const times = { atMs, tookMs: atMs - beganMs };
+    if (arrived.size === keys.length) {
+      if (patienceMs > 0) pace.arrived(times);
+    } else if (isPatient) {
+      waiting.patienceMs = 0;
+      setTimeout(() => this.#enqueue(waiting), times.tookMs / 8);
+      return;
+    } else pace.timedOut(times);
+    waiting.end(arrived);
+  }
+
+  /** The node could not be asked, which says nothing about the log. */
+  #giveUp(asked: readonly Waiting[], cause: unknown): void {
+    this.#logger.debug({ err: cause, node: this.#node.name }, 'a node does not say which writes it has');
+    for (const waiting of asked) waiting.end(nothing);
   }
 
   /** Ends the waiting of all requests. */
   close(): void {
+    this.#isClosed = true;
     clearTimeout(this.#timer);
-    for (const write of this.#waiting) write.end('unknown');
+    for (const waiting of this.#next) waiting.end(nothing);
+    this.#line?.cut.abort();
   }
 }
 
-async function findWrites(
-  statements: CollectionStatements,
-  writes: readonly Waiting[],
-): Promise<readonly Waiting[]> {
-  const asked = writes.flatMap((write) => write.dots.map((dot) => ({ write, dot })));
-  const { rows } = await statements.run('arrived', arrivedSql(statements.table), [
-    ...statements.keyArrays(asked.map(({ write }) => write.key)),
-    int2Array(asked.map(({ dot }) => dot.origin)),
-    int8Array(asked.map(({ dot }) => dot.counter)),
-  ]);
-  const places = new Set(rows[0]!['places'] as readonly number[] | null);
-  const lacking = new Set(asked.filter((_, at) => !places.has(at + 1)).map(({ write }) => write));
-  return writes.filter((write) => !lacking.has(write));
+/** A locked version table must not delay the questions about other collections for long. */
+const settingsStatement = statement(
+  `select set_config('lock_timeout', '50', true), set_config('plan_cache_mode', 'force_generic_plan', true)`,
+);
+
+/** $1 ids, $2 origins, $3 counters. `offset 0` keeps the lookups separate. */
+const writesSql = (table: CollectionTable): string =>
+  `unnest($1::text[], $2::smallint[], $3::bigint[]) with ordinality u(id, origin, counter, place)
+    left join lateral (select * from ${versionTable(table)} v where ${hasIdSql(table, 'v', 'u.id')} offset 0) v
+    on true`;
+
+const hasSeenSql = `coalesce((coalesce(v.seen, v.clock) ->> u.origin::text)::bigint >= u.counter, false)`;
+
+function valuesOf(keys: readonly AwaitedKey[]): Buffer[] {
+  const dots = keys.flatMap((key) => key.dots);
+  return [
+    textArray(keys.flatMap((key) => key.dots.map(() => key.id))),
+    int2Array(dots.map(({ origin }) => origin)),
+    int8Array(dots.map(({ counter }) => counter)),
+  ];
 }
+
+interface WaitLimits {
+  readonly withinMs: number;
+  /** A time on the clock of the node, in ms since 1970. */
+  readonly untilMs: number | null;
+}
+
+/** The names of the tests that each connection has prepared. */
+const preparedTests = new WeakMap<Querying, Set<string>>();
+
+/**
+ * The server runs a prepared statement until it finds the writes, because planning would cost more than the test. Only
+ * the first wait on a connection runs it from here: the function has another search path, and each change needs a plan.
+ */
+async function waitForWrites(
+  client: Querying,
+  table: CollectionTable,
+  keys: readonly AwaitedKey[],
+  { withinMs, untilMs }: WaitLimits,
+): Promise<void> {
+  const test = statement(`select exists (select from ${writesSql(table)} where not ${hasSeenSql})`);
+  const prepared = preparedTests.get(client) ?? new Set();
+  await settled([
+    prepared.has(test.name) ? undefined : runPrepared(client, { ...test, values: valuesOf([]) }),
+    runPrepared(client, { ...waitStatement, values: [test.name, ...valuesOf(keys), withinMs, untilMs] }),
+  ]);
+  preparedTests.set(client, prepared.add(test.name));
+}
+
+const waitStatement = statement(
+  `select pgquorum.wait_for_writes($1, $2, $3, $4,
+    least(clock_timestamp() + $5::float8 * interval '1 ms', to_timestamp($6::float8 / 1000)))`,
+);
+
+type WinnerColumns = Pick<Version, 'clock' | 'deleted' | 'request'> & {
+  readonly fields: VersionFields;
+  readonly seen: Clock | null;
+};
+
+/** `others` has the writes that are not the winner, by their place. They are null if the node has not seen them. */
+const foundSql = (table: CollectionTable, flushes: boolean): string =>
+  `select jsonb_object_agg(u.place, case when ${hasSeenSql} then jsonb_build_object(
+        'fields', jsonb_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text),
+        'clock', v.clock, 'seen', v.seen, 'deleted', v.deleted, 'request', v.request) end)
+      filter (where (v.origin, v.counter) is distinct from (u.origin, u.counter)) as others,
+    case when ${flushes} and bool_or(${hasSeenSql}) then pg_logical_emit_message(true, 'pgquorum', 'flush')::text end
+    from ${writesSql(table)}`;
+
+/** With `flushes`, the commit of the transaction waits until the writes that were found are on disk (flushSql). */
+export async function findWrites(
+  client: Querying,
+  table: CollectionTable,
+  keys: readonly AwaitedKey[],
+  { flushes }: { readonly flushes: boolean },
+): Promise<Arrived> {
+  const { rows } = await runPrepared<{ others: Readonly<Record<number, WinnerColumns | null>> | null }>(
+    client,
+    {
+      ...statement(foundSql(table, flushes)),
+      values: valuesOf(keys),
+    },
+  );
+  const others = rows[0]!.others ?? {};
+  const arrived = new Map<AwaitedKey, Winner | null>();
+  let place = 0;
+  for (const key of keys) {
+    const found = key.dots.map(() => others[(place += 1)]);
+    if (!found.includes(null)) arrived.set(key, found[0] == null ? null : winnerFrom(found[0]));
+  }
+  return arrived;
+}
+
+const winnerFrom = ({ fields, seen, ...version }: WinnerColumns): Winner => ({
+  version: versionFrom(fields, { ...version, crdt: null }),
+  seen: seen ?? version.clock,
+});

@@ -3,17 +3,13 @@
  * caller must know that the identity of the nodes that committed them was confirmed.
  */
 import type { Node } from '../../cluster/nodes/node.pg.ts';
-import { livenessNamed } from '../../cluster/topology/topology.ts';
-import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
 import { pause } from '../../platform/loops.ts';
 import { isOver, remainingMs } from '../../postgres/session.pg.ts';
-import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { CommittedWrite, LevelContext, PendingKey } from './acknowledgement.ts';
-import type { Patient } from './arrivals.pg.ts';
-import { keyOf } from './item.ts';
+import { roundTripTo, type Patient } from './arrivals.pg.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 
 interface Parts {
@@ -23,8 +19,9 @@ interface Parts {
 
 type Awaited = PendingKey & Pick<CommittedWrite, 'coordinator'>;
 
-/** After this time the replicas are chosen again. The primary of a shard is only waited for in the first round. */
+/** After this time and these round trips, the replicas are chosen again. */
 const roundMs = 500;
+const roundTrips = 4;
 const refusedPauseMs = 50;
 
 /** Returns the keys with their holders, by id. */
@@ -40,8 +37,8 @@ export async function awaitLog(
     const holders = new Set(fresh ? [coordinator] : []);
     return { id, shard, dots, coordinator, holders, sets: replicaSets(collection, shard, nodes) };
   });
-  for (let isFirst = true; !isOver(deadline); isFirst = false) {
-    await round(parts, { ...context, collection }, keys, isFirst && level !== 'one');
+  while (!isOver(deadline)) {
+    await round(parts, { ...context, collection }, keys);
     if (keys.every(({ sets, holders }) => isMet(level, sets, holders))) break;
     await pause(Math.min(refusedPauseMs, remainingMs(deadline)), deadline.signal);
     // The replicas refuse to answer if they have another shard map. If no node can be asked, the old one must do.
@@ -52,43 +49,34 @@ export async function awaitLog(
   return new Map(keys.map((key) => [key.id, key]));
 }
 
-/** Patches trust that the primary of a shard has all acknowledged writes (`catchUp` in quorum-replicator.pg.ts). */
-function primaryOf({ nodes, placement }: ReplicaRouter, collection: CollectionRow, { shard }: Awaited) {
-  const node = nodes.byName(placement.replicasOf(collection, shard)[0] ?? '');
-  const isUp = node?.isUp === true && (livenessNamed(nodes.topology, node.name)?.state ?? 'up') === 'up';
-  return isUp && nodes.isSteady(node) ? node.name : undefined;
-}
-
 async function round(
   { router, states }: Parts,
   { collection, level, deadline }: LevelContext,
   keys: readonly Awaited[],
-  wantsPrimary: boolean,
 ): Promise<void> {
   const { nodes } = router;
-  const isDone = (key: Awaited): boolean => {
-    const primary = wantsPrimary ? primaryOf(router, collection, key) : undefined;
-    return isMet(level, key.sets, key.holders) && (primary === undefined || key.holders.has(primary));
-  };
+  const isDone = ({ sets, holders }: Awaited): boolean => isMet(level, sets, holders);
   const left = new Set(keys.filter((key) => !isDone(key)));
   if (left.size === 0) return;
   const over = Promise.withResolvers<unknown>();
   const patient: Patient = new Set();
-  const wait = async (key: Awaited, node: Node): Promise<void> => {
-    const { id, shard, dots, coordinator } = key;
-    const write = { collection, key: keyOf(collection, id), shard, dots };
-    if (!(await states.arrived(node, nodes.byName(coordinator) ?? node, write, patient))) return;
-    key.holders.add(node.name);
-    if (isDone(key) && left.delete(key) && left.size === 0) over.resolve(null);
+  const wait = async (node: Node, some: readonly Awaited[]): Promise<void> => {
+    const source = nodes.byName(some[0]!.coordinator) ?? node;
+    const arrived = await states.arrived(node, source, { collection, keys: some }, patient);
+    for (const key of some) {
+      if (arrived.has(key)) key.holders.add(node.name);
+      if (isDone(key)) left.delete(key);
+    }
+    if (left.size === 0) over.resolve(null);
   };
-  const waits = [...left].flatMap((key) =>
-    everyReplica(key.sets).flatMap((name) => {
-      const node = nodes.byName(name);
-      return node?.isUp === true && !key.holders.has(name) ? [wait(key, node)] : [];
-    }),
-  );
+  const waits = nodes.all.flatMap((node) => {
+    const lacks = ({ sets, holders }: Awaited): boolean =>
+      node.isUp && everyReplica(sets).includes(node.name) && !holders.has(node.name);
+    const byOrigin = Map.groupBy([...left].filter(lacks), ({ coordinator }) => coordinator);
+    return [...byOrigin.values()].map((some) => wait(node, some));
+  });
   void Promise.all(waits).then(over.resolve);
-  const withinMs = Math.max(...nodes.all.map(({ address }) => 2 * answerTimeoutMs(address, roundMs / 2)));
+  const withinMs = roundMs + roundTrips * Math.max(...nodes.all.map(roundTripTo));
   const timer = setTimeout(over.resolve, Math.min(withinMs, remainingMs(deadline)));
   await over.promise;
   clearTimeout(timer);

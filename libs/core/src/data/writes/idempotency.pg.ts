@@ -1,31 +1,34 @@
 /**
  * Requests with an idempotency key.
  *
- * The first use of a key is recorded on the request's home node before anything is written. So a request with the same
- * key and another body is refused, whichever gateway it reaches. The nodes that write record it too, in case the home
- * node is down later.
+ * A first try looks its key up only on its coordinator, in the transaction that writes (transaction.pg.ts). So a key
+ * costs no round trip. A retry may have another coordinator, which has not received the first write yet. It would
+ * write again, and could undo a later write. So a request that is marked as a retry first asks all nodes, here.
  *
- * What the request wrote before is looked up on every node that answers. If a node that wrote does not answer, the
- * write is done again under the same request id, and both count as one write.
+ * If a node that wrote does not answer, the write is done again under the same request id, and both count as one write.
+ * That id includes the hash of the body. Two bodies under one key are refused where a node sees both. Otherwise they
+ * are two writes.
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { isMet, type ReplicaSets } from '../../model/consistency.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { uuidArray } from '../../postgres/binary-array.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
-import { requestError } from '../../postgres/request-error.ts';
+import { keyReused, requestError } from '../../postgres/request-error.ts';
 import { settled } from '../../postgres/settled.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { isNodeFailure, isOverloaded, type Node } from '../../cluster/nodes/node.pg.ts';
 import { requestStatement, statement } from '../../collections/write-statements.ts';
 import { GroupQueue, lastDeadline, type Grouped } from './group-queue.ts';
 import { cheapGroups, classifyGroupFailure } from './shared-writes.pg.ts';
-import { recordRequests, run, type RecordedKey, type RequestIdentity } from './transaction.pg.ts';
+import { keyIdOf, run, type RecordedKey, type RequestIdentity } from './transaction.pg.ts';
 
 export interface AskOptions<R> {
-  /** The home node first. */
   readonly nodes: readonly Node[];
+  /** A majority of each set must answer, unless everything is found. */
+  readonly sets?: ReplicaSets;
   readonly table: CollectionTable;
   readonly request: RequestIdentity;
   readonly deadline: Deadline;
@@ -37,8 +40,6 @@ export interface AskOptions<R> {
 
 interface Answer<R> {
   readonly bodyHash: string | null;
-  /** The hash was recorded just now, so it says nothing about an earlier request. */
-  readonly isNew: boolean;
   readonly recorded: readonly R[];
 }
 
@@ -61,43 +62,37 @@ export async function recallRequest({ keys, ...options }: RecallOptions): Promis
 }
 
 /**
- * Records the request on its home node, and collects what the nodes have recorded of it. Stops waiting as soon as
- * everything is known. Until then it waits for a node that is silent, until that node is found to be down: that node
- * alone may have recorded a write which others have replaced since, and the write would be done twice.
+ * Collects what the nodes have recorded of the request. Stops waiting as soon as everything is known. Until then it
+ * waits for a node that is silent, until that node is found to be down: that node alone may have recorded a write which
+ * others have replaced since, and the write would be done twice.
  */
 export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
   const recorded: R[] = [];
-  // Replicas have what the request wrote, but only its home and its coordinators have the hash of its body. Until the
-  // hash is compared, this may be a different request.
-  let compared = false;
-  const take = (answer: Answer<R> | null): void => {
+  const hashes = new Set<string | null>();
+  const answered = new Set<string>();
+  const take = async (node: Node): Promise<void> => {
+    const answer = await ask(options, node);
     if (answer === null) return;
-    compared ||= answer.bodyHash !== null && !answer.isNew;
-    if (answer.bodyHash !== null && answer.bodyHash !== options.request.bodyHash)
-      throw new PgquorumError(
-        'idempotency_key_reused',
-        'the first request with this Idempotency-Key had another body',
-      );
+    answered.add(node.name);
+    hashes.add(answer.bodyHash);
     recorded.push(...answer.recorded);
   };
-  const others = options.nodes.slice(1).filter((node) => node.isUp);
-  const asked = [recordAtHome(options), ...others.map((node) => ask(options, node, false))].map((answer) =>
-    answer.then(take),
-  );
+  const up = options.nodes.filter((node) => node.isUp);
+  const asked = (up.length > 0 ? up : options.nodes).map(take);
   await new Promise<void>((resolve, reject) => {
-    for (const one of asked) one.then(() => compared && options.isAll(recorded) && resolve(), reject);
+    for (const one of asked) one.then(() => options.isAll(recorded) && resolve(), reject);
     Promise.all(asked).then(() => resolve(), reject);
   });
+  if (answered.size === 0 || !(isMet('quorum', options.sets ?? [], answered) || options.isAll(recorded)))
+    throw new PgquorumError(
+      'replicas_unavailable',
+      'too few nodes could look up the idempotency key of the request',
+    );
+  hashes.delete(null);
+  // Two bodies may both have been written, on different nodes. The repeat of each gets its own answer.
+  if (recorded.length === 0 && hashes.size > 0 && !hashes.has(options.request.bodyHash))
+    throw new PgquorumError(...keyReused);
   return recorded;
-}
-
-/** Uses the first node that answers. */
-async function recordAtHome<R>(options: AskOptions<R>): Promise<Answer<R>> {
-  for (const home of options.nodes) {
-    const answer = await ask(options, home, true);
-    if (answer !== null) return answer;
-  }
-  throw new PgquorumError('replicas_unavailable', 'no node could store the idempotency key of the request');
 }
 
 /**
@@ -107,18 +102,16 @@ async function recordAtHome<R>(options: AskOptions<R>): Promise<Answer<R>> {
 async function ask<R>(
   { table, request, deadline, read }: AskOptions<R>,
   node: Node,
-  note: boolean,
 ): Promise<Answer<R> | null> {
   let queue = queues.get(node);
   if (queue === undefined) queues.set(node, (queue = queueFor(node)));
   const question: Lookup = {
     request,
-    note,
     read,
     deadline,
     keys: [request.id],
     bytes: 0,
-    inDoubt: () => undefined, // nothing depends on whether the request was noted
+    inDoubt: () => undefined, // a lookup writes nothing
   };
   // Waits even for a locked table: this node alone may have recorded the request.
   let busy: PgquorumError | undefined;
@@ -137,19 +130,16 @@ async function ask<R>(
 }
 
 /** One request's lookup on a node. Lookups that wait at the same time share a transaction. */
-interface Lookup extends Grouped, Pick<AskOptions<unknown>, 'request' | 'read'> {
-  readonly note: boolean;
-}
+type Lookup = Grouped & Pick<AskOptions<unknown>, 'request' | 'read'>;
 type Answers = ReadonlyMap<string, Answer<unknown>>;
 
 const queues = new WeakMap<Node, GroupQueue<Lookup, Answers>>();
 
-/** A repeat waits here for a lock while the first request is being written. */
 const queueFor = (node: Node): GroupQueue<Lookup, Answers> =>
   new GroupQueue({
     ...cheapGroups,
     aloneMax: cheapGroups.groupsMax,
-    mayShare: (one, other) => one.note === other.note,
+    mayShare: () => true,
     runGroup: (group, lockTimeoutMs) =>
       node.run(lastDeadline(group), (client) => answer(client, group, lockTimeoutMs)),
     runAlone: (one, lockTimeoutMs) =>
@@ -169,7 +159,7 @@ async function answer(
   lockTimeoutMs: number,
 ): Promise<Answers> {
   const requests = group.map(({ request }) => request);
-  const [, noted, bodies, ...recorded] = await inOneAnswer(client, () =>
+  const [, bodies, ...recorded] = await inOneAnswer(client, () =>
     settled([
       run(
         client,
@@ -178,25 +168,27 @@ async function answer(
         ),
         [String(lockTimeoutMs)],
       ),
-      group[0]!.note ? recordRequests(client, requests) : undefined,
       run<{ request: string; body_hash: string }>(client, bodiesStatement, [
-        uuidArray(requests.map(({ id }) => id)),
+        uuidArray(requests.map(keyIdOf)),
       ]),
       ...group.map(({ read }) => read(client)),
     ]),
   );
-  const isNew = new Set(noted?.rows.map(({ request }) => request));
   const hashes = new Map(bodies.rows.map((row) => [row.request, row.body_hash]));
   return new Map(
-    requests.map(({ id }, at) => [
-      id,
-      { bodyHash: hashes.get(id) ?? null, isNew: isNew.has(id), recorded: recorded[at]! },
+    requests.map((request, at) => [
+      request.id,
+      { bodyHash: hashes.get(keyIdOf(request)) ?? null, recorded: recorded[at]! },
     ]),
   );
 }
 
-/** A record whose write is still the current version of the key (with an hlc) is better than one without. */
+/**
+ * A record whose write is still the current version of the key (with an hlc) is better than one without. The second
+ * write of a request is better than the first one (beaten-writes.pg.ts).
+ */
 const isBetter = (one: RecordedKey, than: RecordedKey | undefined): boolean =>
   than === undefined ||
-  (one.hlc !== null && than.hlc === null) ||
-  (one.hlc !== null && than.hlc !== null && BigInt(one.hlc) > BigInt(than.hlc));
+  (one.origin === than.origin && one.counter !== than.counter
+    ? BigInt(one.counter) > BigInt(than.counter)
+    : one.hlc !== null && (than.hlc === null || BigInt(one.hlc) > BigInt(than.hlc)));

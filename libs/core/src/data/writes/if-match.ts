@@ -11,15 +11,18 @@ export function parseIfMatch(text: string | null): string | null {
 }
 
 export function checkIfMatch(ifMatch: string | null, current: VersionColumns | null): void {
-  if (ifMatch === null) return;
-  const now = current === null ? null : versionText(current.origin, current.counter);
-  if (now !== ifMatch)
-    throw new PgquorumError(
-      'version_mismatch',
-      now === null ? 'the key has no version' : `the current version is ${now}`,
-      current === null ? {} : { cause: current },
-    );
+  if (ifMatch !== null && (current === null || versionText(current.origin, current.counter) !== ifMatch))
+    throw versionMismatch(current);
 }
+
+export const versionMismatch = (current: VersionColumns | null): PgquorumError =>
+  current === null
+    ? new PgquorumError('version_mismatch', 'the key has no version')
+    : new PgquorumError(
+        'version_mismatch',
+        `the current version is ${versionText(current.origin, current.counter)}`,
+        { cause: current },
+      );
 
 /** The version that was found instead of the expected one. Undefined for any other error. */
 export const foundInstead = (error: unknown): VersionColumns | undefined =>

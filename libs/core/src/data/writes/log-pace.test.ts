@@ -2,7 +2,7 @@ import { expect, test } from '@jest/globals';
 import { LogPace } from './log-pace.ts';
 
 test('a write waits for the log as long as the log is about as fast as sending', () => {
-  const pace = new LogPace();
+  const pace = new LogPace(() => 0);
   for (let atMs = 0; atMs < 1000; atMs += 10) {
     expect(pace.isFast(atMs)).toBe(true);
     pace.arrived({ atMs, tookMs: 4 });
@@ -11,22 +11,22 @@ test('a write waits for the log as long as the log is about as fast as sending',
 });
 
 test('on a machine where everything is slow, writes still wait for the log', () => {
-  const pace = new LogPace();
+  const pace = new LogPace(() => 0);
   for (let atMs = 0; atMs < 20_000; atMs += 500) {
     if (pace.isFast(atMs)) pace.arrived({ atMs, tookMs: 150 });
     else pace.sent(150);
   }
   expect(pace.isFast(20_000)).toBe(true);
-  expect(pace.timeoutMs).toBeGreaterThan(300);
+  expect(pace.patienceMs).toBeGreaterThan(300);
 });
 
 test('a log that stands still is asked ever more rarely, and used again when it goes on', () => {
-  const pace = new LogPace();
+  const pace = new LogPace(() => 0);
   let waited = 0;
   for (let atMs = 0; atMs < 60_000; atMs += 10) {
     if (!pace.isFast(atMs)) continue;
     waited += 1;
-    pace.timedOut({ atMs, tookMs: pace.timeoutMs });
+    pace.timedOut({ atMs, tookMs: pace.patienceMs });
   }
   expect(waited).toBeGreaterThan(3);
   expect(waited).toBeLessThan(10);
@@ -36,7 +36,7 @@ test('a log that stands still is asked ever more rarely, and used again when it 
 });
 
 test('a log that takes much longer than sending is not waited for', () => {
-  const pace = new LogPace();
+  const pace = new LogPace(() => 0);
   let waited = 0;
   for (let atMs = 0; atMs < 60_000; atMs += 100) {
     if (pace.isFast(atMs)) {
@@ -48,7 +48,7 @@ test('a log that takes much longer than sending is not waited for', () => {
 });
 
 test('one write that is held up says nothing about the log', () => {
-  const pace = new LogPace();
+  const pace = new LogPace(() => 0);
   pace.arrived({ atMs: 1000, tookMs: 4 });
   pace.timedOut({ atMs: 1010, tookMs: 20 });
   expect(pace.isFast(1010)).toBe(true);
@@ -56,15 +56,11 @@ test('one write that is held up says nothing about the log', () => {
   expect(pace.isFast(1100)).toBe(false);
 });
 
-test('the usual time follows a log that becomes faster, though a write is only found when somebody looks', () => {
-  const pace = new LogPace();
-  const write = (atMs: number, visibleMs: number): void => {
-    let tookMs = pace.firstPollMs;
-    while (tookMs < visibleMs) tookMs += pace.usualMs / 4;
-    pace.arrived({ atMs, tookMs: tookMs + 0.5 });
-  };
-  for (let atMs = 0; atMs < 1000; atMs += 10) write(atMs, 30);
-  expect(pace.usualMs).toBeGreaterThan(30);
-  for (let atMs = 1000; atMs < 2000; atMs += 10) write(atMs, 3);
-  expect(pace.usualMs).toBeLessThan(6);
+test('distance alone does not make the log slow', () => {
+  const pace = new LogPace(() => 300);
+  for (let atMs = 0; atMs < 60_000; atMs += 500) {
+    expect(pace.isFast(atMs)).toBe(true);
+    pace.arrived({ atMs, tookMs: atMs % 1000 === 0 ? 305 : 605 });
+  }
+  expect(pace.patienceMs).toBeGreaterThan(600);
 });

@@ -7,52 +7,55 @@
 
 /** The weight of the last write in the smoothed times. */
 const weight = 1 / 8;
-/** The delay before the first poll, as a fraction of the usual time. */
-const firstPoll = 0.6;
-const timeout = { times: 3, minMs: 20, maxMs: 1000 };
-/** The log is too slow if it takes this many times as long as sending, and a little more. */
+const patience = { times: 3, minMs: 50, maxMs: 1000, roundTrips: 2 };
+/** The log is too slow if it is later than this many times the time for sending, and a little more. */
 const slow = { times: 2, moreMs: 20 };
+/** Sending takes at least this many round trips. */
+const sendRoundTrips = 2;
 /** How long writes bypass the log before one of them tries it again. The time doubles after each failure. */
 const bypassMs = { first: 1000, max: 16_000 };
 
 export class LogPace {
-  /** The smoothed times for a write to arrive by the log, and to be sent directly. */
-  #logMs = 5;
+  readonly #roundTripMs: () => number;
+  /** The smoothed time that a write needs by the log, beyond the round trip of the question. */
+  #lagMs = 5;
+  /** The smoothed time for sending a write directly. */
   #sendMs = 10;
   #arrivedAtMs = -Infinity;
   #bypassedUntilMs = -Infinity;
   #bypassMs = bypassMs.first;
+
+  /** `roundTripMs` returns the round trip from this process to the node that receives the writes. */
+  constructor(roundTripMs: () => number) {
+    this.#roundTripMs = roundTripMs;
+  }
 
   /** Whether a write should wait for the log. */
   isFast(nowMs: number): boolean {
     return nowMs >= this.#bypassedUntilMs;
   }
 
-  /** How long the log usually takes. */
+  /** How long a write usually waits for the answer that it has arrived. */
   get usualMs(): number {
-    return this.#logMs;
+    return this.#roundTripMs() + this.#lagMs;
   }
 
-  /**
-   * The delay between a commit and the first poll. Only a poll finds a write, so this must be less than the usual time:
-   * otherwise that time could only grow.
-   */
-  get firstPollMs(): number {
-    return this.#logMs * firstPoll;
-  }
-
-  /** How long a write waits for the log before it is sent directly. */
-  get timeoutMs(): number {
-    const longerMs = Math.max(this.#logMs, this.#sendMs);
-    return Math.min(Math.max(timeout.times * longerMs, timeout.minMs), timeout.maxMs);
+  /** How long the question waits on the node. A large write may need more round trips than the question. */
+  get patienceMs(): number {
+    const { times, minMs, maxMs, roundTrips } = patience;
+    const workMs = Math.min(Math.max(times * this.#lagMs, times * this.#sendMs, minMs), maxMs);
+    return workMs + roundTrips * this.#roundTripMs();
   }
 
   /** Records that a write has arrived by the log. */
   arrived({ atMs, tookMs }: { readonly atMs: number; readonly tookMs: number }): void {
+    const roundTripMs = this.#roundTripMs();
     this.#arrivedAtMs = atMs;
     // After a bypass, the earlier times are out of date.
-    this.#logMs += (tookMs - this.#logMs) * (this.#bypassMs > bypassMs.first ? 1 : weight);
-    if (this.#logMs > slow.times * this.#sendMs + slow.moreMs) this.#bypass(atMs);
+    const share = this.#bypassMs > bypassMs.first ? 1 : weight;
+    this.#lagMs += (Math.max(0, tookMs - roundTripMs) - this.#lagMs) * share;
+    const sendMs = Math.max(this.#sendMs, sendRoundTrips * roundTripMs);
+    if (this.#lagMs > slow.times * sendMs + slow.moreMs) this.#bypass(atMs);
     else this.#bypassMs = bypassMs.first;
   }
 

@@ -18,7 +18,8 @@ export interface LevelCallOptions {
 }
 
 export interface WriteOptions extends LevelCallOptions {
-  readonly coordinator: 'primary' | 'nearest';
+  /** Undefined if the request names none. */
+  readonly coordinator: 'primary' | 'nearest' | undefined;
 }
 
 export interface ReadOptions {
@@ -64,7 +65,7 @@ export const parseWriteOptions = (query: QueryParameters): WriteOptions => ({
   ...parseLevelOptions(query, ['coordinator']),
   coordinator:
     query['coordinator'] === undefined
-      ? 'primary'
+      ? undefined
       : oneOf('coordinator', query['coordinator'], ['primary', 'nearest']),
 });
 

@@ -2,8 +2,13 @@
  * Applies patches on one node: rows and their CRDT fields, in one transaction. The rows are locked before anything is
  * read. So the version that If-Match compares, the metadata to merge into and the rank of the model do not change
  * before the commit. A refused patch changes nothing.
+ *
+ * All statements of a patch leave together. One of them decides whether the patch is allowed, and notes that in the
+ * setting `pgquorum.patch`. Those that write do nothing otherwise. Usually the commit leaves with them too, as in
+ * transaction.pg.ts.
  */
 import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import {
   castSql,
   embeddingColumn,
@@ -13,21 +18,28 @@ import {
   type CollectionTable,
   type VectorType,
 } from '../../collections/definition.ts';
-import { columnTextSql, hasIdSql, idSql } from '../../collections/row-address.ts';
+import { columnTextSql, hasIdSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import { checkIfMatch } from './if-match.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { versionMismatch } from './if-match.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
 import { metadataBytesMax } from './item.ts';
 import { modelOutdated, type Models } from './model.ts';
 import type { Unchanged } from './patch-delta.ts';
 import { patchesRow, type PatchItem } from './patch-item.ts';
-import { statement, versionsStatement, type NamedStatement } from '../../collections/write-statements.ts';
-import { committing } from '../../postgres/transaction.pg.ts';
+import {
+  statement,
+  unprovenCondition,
+  versionsStatement,
+  type NamedStatement,
+} from '../../collections/write-statements.ts';
+import { committing, committingAtOnce } from '../../postgres/transaction.pg.ts';
 import {
   beginWrite,
   checkVersioned,
@@ -35,6 +47,7 @@ import {
   lockRequests,
   requestSetting,
   nameModel,
+  proveNew,
   run,
   writeName,
   type RequestIdentity,
@@ -58,16 +71,27 @@ interface WrittenPatch {
   readonly version: VersionColumns;
   readonly operation: DotColumns | null;
   readonly unchanged: Unchanged | undefined;
+  /** The number of the node, if the transaction has found that its identity is confirmed. */
+  readonly confirmed: number | null;
 }
 
-export type PatchOutcome =
+type FirstOutcome =
   | WrittenPatch
-  | { readonly kind: 'recorded'; readonly records: readonly PatchRecord[] }
-  | { readonly kind: 'refused'; readonly error: PgquorumError };
+  | { readonly kind: 'refused'; readonly error: PgquorumError }
+  /** The node has not seen all that the patch `needs`. Nothing was written. */
+  | { readonly kind: 'behind' };
+
+export type PatchOutcome =
+  FirstOutcome | { readonly kind: 'recorded'; readonly records: readonly PatchRecord[] };
+
+export interface BasedPatch extends PatchItem {
+  /** Writes of the key that the node must have seen (patch-base.pg.ts). */
+  readonly needs?: Clock;
+}
 
 export interface Patch {
   readonly request: RequestIdentity;
-  readonly item: PatchItem;
+  readonly item: BasedPatch;
 }
 
 export interface PatchOptions extends TransactionOptions {
@@ -104,15 +128,55 @@ export async function patchRecords(
   return found.rows;
 }
 
-/** Resolves with the outcomes by key. Throws the reason if the only patch is refused. */
-export function patchOn(options: PatchOptions): Promise<ReadonlyMap<string, PatchOutcome>> {
-  const { client, progress } = options;
-  const patches = options.patches.toSorted((a, b) => byBytes(a.item.id, b.item.id));
-  return committing(client, progress, async () => {
-    const begun = beginWrite(
-      options,
-      requestSetting(patches.map(({ request, item }) => ({ request, items: [item] }))),
+/** Resolves with the outcomes by key. */
+export async function patchOn(given: PatchOptions): Promise<ReadonlyMap<string, PatchOutcome>> {
+  const options = { ...given, patches: given.patches.toSorted((a, b) => byBytes(a.item.id, b.item.id)) };
+  const { beginsBeforeMs, patches } = options;
+  const isAtOnce = beginsBeforeMs !== undefined && patches.every(mayCommitAtOnce);
+  return (isAtOnce ? await patchAtOnce(options, beginsBeforeMs) : null) ?? patchInSteps(options);
+}
+
+/**
+ * If the commit leaves with the writes, every lost connection leaves the outcome unknown. Operations on CRDT fields
+ * without an idempotency key could then not go on to another node.
+ */
+const mayCommitAtOnce = ({ request, item }: Patch): boolean =>
+  request.mayBeCommitted !== true && (item.operations === null || request.bodyHash !== null);
+
+const partsOf = ({ patches }: PatchOptions) =>
+  patches.map(({ request, item }) => ({ request, items: [item] }));
+
+/** Returns null if a verifying statement failed. In that case nothing was written. */
+async function patchAtOnce(
+  options: PatchOptions,
+  beginsBeforeMs: number,
+): Promise<ReadonlyMap<string, PatchOutcome> | null> {
+  const { client, table, progress, patches } = options;
+  const parts = partsOf(options);
+  const sendProven = (patch: Patch) =>
+    settled([
+      sendPatch(options, patch),
+      run(client, proofStatement(table), [patch.item.id, String(beginsBeforeMs), patchesRow(patch.item)]),
+    ]);
+  try {
+    const [, , answers] = await committingAtOnce(client, progress, () =>
+      settled([
+        beginWrite(options, requestSetting(parts)),
+        proveNew({ ...options, parts }),
+        settled(patches.map(sendProven)),
+      ]),
     );
+    return new Map(patches.map(({ item }, at) => [item.id, outcomeOf(options, item, answers[at]![0])]));
+  } catch (cause) {
+    if (hasCondition(cause, unprovenCondition)) return null;
+    throw cause;
+  }
+}
+
+function patchInSteps(options: PatchOptions): Promise<ReadonlyMap<string, PatchOutcome>> {
+  const { client, progress, patches } = options;
+  return committing(client, progress, async () => {
+    const begun = beginWrite(options, requestSetting(partsOf(options)));
     const outcomes = new Map<string, PatchOutcome>();
     const repeated = patches.filter(
       ({ request }) => request.bodyHash !== null || request.mayBeCommitted === true,
@@ -123,28 +187,22 @@ export function patchOn(options: PatchOptions): Promise<ReadonlyMap<string, Patc
         if (records.length > 0) outcomes.set(repeated[at]!.item.id, { kind: 'recorded', records });
     }
     const left = patches.filter(({ item }) => !outcomes.has(item.id));
-    const [, found] = await settled([begun, settled(left.map(({ item }) => lockAndRead(options, item)))]);
-    const writable = left.flatMap((patch, at) => {
-      try {
-        return [{ ...patch, bytesBefore: check(options, patch.item, found[at]!), base: found[at]!.version }];
-      } catch (error) {
-        // The commit is not sent yet, so a refused patch is never in doubt.
-        if (patches.length === 1 || !isPgquorumError(error)) throw error;
-        outcomes.set(patch.item.id, { kind: 'refused', error });
-        return [];
-      }
-    });
-    const written = await settled(writable.map((patch) => write(options, patch)));
-    for (const [at, { item }] of writable.entries()) outcomes.set(item.id, written[at]!);
+    const [, done] = await settled([begun, settled(left.map((patch) => patchChecked(options, patch)))]);
+    // The commit is not sent yet, so a refused patch is never in doubt.
+    if (patches.length === 1 && done[0]?.kind === 'refused') throw done[0].error;
+    for (const [at, { item }] of left.entries()) outcomes.set(item.id, done[at]!);
     return outcomes;
   });
 }
 
 /** Applies one patch in a transaction that has begun. Throws if the patch is refused. */
-export async function patchOne(given: Omit<PatchOptions, 'patches'>, patch: Patch): Promise<WrittenPatch> {
-  const options = { ...given, patches: [patch] };
-  const found = await lockAndRead(options, patch.item);
-  return write(options, { ...patch, bytesBefore: check(options, patch.item, found), base: found.version });
+export async function patchOne(
+  given: Omit<PatchOptions, 'patches'>,
+  patch: Patch & { readonly item: { readonly needs?: never } },
+): Promise<WrittenPatch> {
+  const outcome = await patchChecked({ ...given, patches: [patch] }, patch);
+  if (outcome.kind === 'refused') throw outcome.error;
+  return outcome as WrittenPatch;
 }
 
 /** Reads what earlier attempts of these requests wrote. */
@@ -163,19 +221,54 @@ async function recall({ client, table }: PatchOptions, repeated: readonly Patch[
   });
 }
 
-interface Found {
-  /** The size of the metadata. Undefined: there is no such row. */
-  readonly bytes: number | undefined;
-  readonly version: (WrittenKey & { readonly rank: number }) | undefined;
+/** The version of the key before the patch. Its columns are null if the key has none. */
+type Verdict = (VersionColumns | { readonly origin: null }) & {
+  readonly rank: number;
+  readonly confirmed: WrittenPatch['confirmed'];
+  readonly verdict: 'allowed' | 'behind' | 'missing' | 'mismatch' | 'outdated';
+};
+
+interface WrittenRow {
+  readonly verdict: 'written' | 'too large';
+  readonly plain: boolean;
 }
 
-async function lockAndRead({ client, table }: PatchOptions, { id }: PatchItem): Promise<Found> {
-  const [row, version] = await settled([
-    run<{ bytes: number }>(client, lockStatement(table), [id]),
+/** The answers to the statements of one patch. */
+interface Answers {
+  readonly before: Verdict;
+  readonly row: WrittenRow | undefined;
+  readonly operation: DotColumns | undefined;
+  readonly version: WrittenKey | undefined;
+}
+
+/** The row is written first. If it had no version, this creates the one that the operations need. */
+async function sendPatch(options: PatchOptions, { request, item }: Patch): Promise<Answers> {
+  const { client, table, patches } = options;
+  const { id, needs = {}, ifMatch, model, operations } = item;
+  const namesModel = patches.some((patch) => patch.item.model !== null);
+  const [, before, , row, operated, versions] = await settled([
+    run(client, lockStatement(table), [id]),
     // A separate statement after the lock: its snapshot includes the writes that the lock waited for.
-    run<WrittenKey & { rank: number }>(client, rankedVersionStatement(table), [id]),
+    run<Verdict>(client, verdictStatement(table), [id, JSON.stringify(needs), ifMatch, model?.rank ?? null]),
+    namesModel ? nameModel(client, model?.name ?? '') : undefined,
+    patchesRow(item) ? writeRow(options, item) : undefined,
+    operations === null
+      ? undefined
+      : // Without an idempotency key nobody repeats the request, so the state need not remember its id.
+        run<DotColumns>(client, operationsStatement, [
+          table.collection,
+          id,
+          operations,
+          request.bodyHash === null ? null : request.id,
+        ]),
+    run<WrittenKey>(client, versionsStatement(table), [textArray([id])]),
   ]);
-  return { bytes: row.rows[0]?.bytes, version: version.rows[0] };
+  return {
+    before: before.rows[0]!,
+    row: row?.rows[0],
+    operation: operated?.rows[0],
+    version: versions.rows[0],
+  };
 }
 
 const isPatchedSql = (table: CollectionTable, alias: string): string => hasIdSql(table, alias, '$1::text');
@@ -183,69 +276,88 @@ const isPatchedSql = (table: CollectionTable, alias: string): string => hasIdSql
 const metadataBytesSql = (table: CollectionTable): string =>
   `coalesce(octet_length(${columnTextSql('t', metadataColumn(table))}), 0)`;
 
+const verdictSql = `current_setting('pgquorum.patch')`;
+
+/** Notes the size of the metadata, or an empty text if there is no such row. */
 const lockStatement = (table: CollectionTable): NamedStatement =>
   statement(
-    `select ${metadataBytesSql(table)} as bytes from ${rowsOf(table)} t
-      where ${isPatchedSql(table, 't')} for no key update`,
+    `select set_config('pgquorum.patch_bytes', coalesce((select ${metadataBytesSql(table)} from ${rowsOf(table)} t
+      where ${isPatchedSql(table, 't')} for no key update)::text, ''), true)`,
   );
 
-const rankedVersionStatement = (table: CollectionTable): NamedStatement =>
+/** $2: the clock that the node must have seen. $3: the version of If-Match. $4: the rank of the model. */
+const verdictStatement = (table: CollectionTable): NamedStatement =>
   statement(
-    `select ${idSql(table, 'v')} as id, v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock, v.rank
-      from ${versionTable(table)} v where ${isPatchedSql(table, 'v')}`,
+    `select v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock, coalesce(v.rank, 0) as rank,
+       (select n.number from pgquorum.node n where ${confirmedSql}) as confirmed,
+       set_config('pgquorum.patch', case
+         when exists (select from jsonb_each_text($2::jsonb) n
+           where n.value::bigint > coalesce((coalesce(v.seen, v.clock) ->> n.key)::bigint, 0)) then 'behind'
+         when current_setting('pgquorum.patch_bytes') = '' then 'missing'
+         when $3::text <> coalesce(v.origin || '.' || v.counter, '') then 'mismatch'
+         when v.rank > $4::int then 'outdated'
+         else 'allowed' end, true) as verdict
+     from (select) one left join ${versionTable(table)} v on ${isPatchedSql(table, 'v')}`,
   );
 
-/** Throws if the patch must be refused. Returns the size of the metadata. */
-function check({ models }: PatchOptions, item: PatchItem, { bytes, version }: Found): number {
-  if (bytes === undefined) throw new PgquorumError('vector_not_found', `vector ${JSON.stringify(item.id)}`);
-  checkIfMatch(item.ifMatch, version ?? null);
-  const rank = version?.rank ?? 0;
-  if (item.model !== null && rank > item.model.rank) throw modelOutdated(item.model, rank, models);
-  return bytes;
-}
+const operationsStatement = statement(
+  `select c.origin, c.counter::text as counter from pgquorum.crdt_change($1, $2, $3, $4) c
+    where ${verdictSql} in ('allowed', 'written')`,
+);
 
-/** The row is written first. If it had no version, this creates the one that the operations need. */
-async function write(
-  options: PatchOptions,
-  {
-    request,
-    item,
-    bytesBefore,
-    base,
-  }: Patch & { readonly bytesBefore: number; readonly base: DotColumns | undefined },
-): Promise<WrittenPatch> {
-  const { client, table, patches } = options;
-  const namesModel = patches.some((patch) => patch.item.model !== null);
-  const [, row, operated, versions] = await settled([
-    namesModel ? nameModel(client, item.model?.name ?? '') : undefined,
-    patchesRow(item) ? writeRow(options, item) : undefined,
-    item.operations === null
-      ? undefined
-      : run<DotColumns>(
-          client,
-          statement(
-            'select c.origin, c.counter::text as counter from pgquorum.crdt_change($1, $2, $3, $4) c',
-          ),
-          // Without an idempotency key nobody repeats the request, so the state need not remember its id.
-          [table.collection, item.id, item.operations, request.bodyHash === null ? null : request.id],
-        ),
-    run<WrittenKey>(client, versionsStatement(table), [textArray([item.id])]),
-  ]);
-  if (row !== undefined) {
-    const [written] = row.rows;
-    if (written === undefined)
+/**
+ * Fails with `unprovenCondition` if `patchChecked` may have a reason to throw, or if the transaction began after the
+ * time $2, in ms. $3: whether the patch changes the row.
+ */
+const proofStatement = (table: CollectionTable): NamedStatement =>
+  statement(
+    `select 1 / (transaction_timestamp() < to_timestamp($2::float8 / 1000) and case ${verdictSql}
+       when 'allowed' then not $3::boolean
+       when 'too large' then false
+       when 'written' then exists (select from ${versionTable(table)} v
+         where ${isPatchedSql(table, 'v')} and v.xmin = pg_current_xact_id()::xid)
+       else true end)::int`,
+  );
+
+/** Throws if the patch was allowed, but its transaction must not be committed. */
+async function patchChecked(options: PatchOptions, patch: Patch): Promise<FirstOutcome> {
+  const { item } = patch;
+  const answers = await sendPatch(options, patch);
+  const { before, row, version } = answers;
+  if (before.verdict === 'allowed' && patchesRow(item)) {
+    if (row === undefined)
       throw new PgquorumError('constraint_violated', 'a trigger of the table prevents the write of the row');
-    if (written.bytes > metadataBytesMax && written.bytes > bytesBefore)
+    if (row.verdict === 'too large')
       throw new PgquorumError(
         'invalid_metadata',
         `metadata: this patch would make the metadata larger than ${metadataBytesMax} bytes`,
       );
+    await checkVersioned(options, [item.id], version === undefined ? [] : [version]);
   }
-  if (row !== undefined) await checkVersioned(options, [item.id], versions.rows);
-  const [version] = versions.rows;
-  if (version === undefined) throw new PgquorumError('version_missing', 'the row has no version');
-  const unchanged = unchangedBy(table, item, { base, version, isPlain: row?.rows[0]!.plain === true });
-  return { kind: 'written', version, operation: operated?.rows[0] ?? null, unchanged };
+  return outcomeOf(options, item, answers);
+}
+
+function outcomeOf({ table, models }: PatchOptions, item: PatchItem, answers: Answers): FirstOutcome {
+  const { before, row, operation = null, version } = answers;
+  const base = before.origin === null ? undefined : before;
+  switch (before.verdict) {
+    case 'behind':
+      return { kind: 'behind' };
+    case 'missing':
+      return {
+        kind: 'refused',
+        error: new PgquorumError('vector_not_found', `vector ${JSON.stringify(item.id)}`),
+      };
+    case 'mismatch':
+      return { kind: 'refused', error: versionMismatch(base ?? null) };
+    case 'outdated':
+      return { kind: 'refused', error: modelOutdated(item.model!, before.rank, models) };
+    case 'allowed': {
+      if (version === undefined) throw new PgquorumError('version_missing', 'the row has no version');
+      const unchanged = unchangedBy(table, item, { base, version, isPlain: row?.plain === true });
+      return { kind: 'written', version, operation, unchanged, confirmed: before.confirmed };
+    }
+  }
 }
 
 /** Only in a plain table does the statement show what has changed: a trigger or a rule may write the vector too. */
@@ -269,7 +381,7 @@ function unchangedBy(
 function writeRow(
   { client, table, vectorType }: PatchOptions,
   item: PatchItem,
-): Promise<pg.QueryResult<{ bytes: number; plain: boolean }>> {
+): Promise<pg.QueryResult<WrittenRow>> {
   const values: unknown[] = [item.id];
   const sets: string[] = [];
   const [metadata, embedding] = [metadataColumn(table), embeddingColumn(table)].map((name) =>
@@ -286,8 +398,12 @@ function writeRow(
   return run(
     client,
     statement(
-      `update ${rowsOf(table)} t set ${sets.join(', ')} where ${isPatchedSql(table, 't')}
-        returning ${metadataBytesSql(table)} as bytes,
+      `update ${rowsOf(table)} t set ${sets.join(', ')}
+        where ${isPatchedSql(table, 't')} and (select ${verdictSql} = 'allowed')
+        returning set_config('pgquorum.patch', case
+            when ${metadataBytesSql(table)}
+              <= greatest(${metadataBytesMax}, current_setting('pgquorum.patch_bytes')::int)
+            then 'written' else 'too large' end, true) as verdict,
           pgquorum.is_planned_plain(${quoteText(rowsOf(table))}::regclass, null) as plain`,
     ),
     values,

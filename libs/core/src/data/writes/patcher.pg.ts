@@ -24,14 +24,17 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { foundInstead } from './if-match.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { withAcks, type Acknowledgement } from './acknowledgement.ts';
+import { withAcks, type Acknowledgement, type CommittedWrite } from './acknowledgement.ts';
+import { afterEarlierTries, replicasToAsk } from './earlier-tries.ts';
 import { askAboutRequest } from './idempotency.pg.ts';
 import { earlierOutcomes } from './lost-writes.pg.ts';
+import { baseReplicas, seenByOthers } from './patch-base.pg.ts';
 import type { Unchanged } from './patch-delta.ts';
 import { patchesRow, type PatchItem } from './patch-item.ts';
 import {
   patchOn,
   patchRecords,
+  type BasedPatch,
   type DotColumns,
   type PatchOutcome,
   type PatchRecord,
@@ -40,8 +43,9 @@ import type { QuorumReplicator } from './quorum-replicator.pg.ts';
 import { encodeToken } from './token.ts';
 import type { SharedWrites, WriteKind } from './shared-writes.pg.ts';
 import { writeName, type RequestIdentity } from './transaction.pg.ts';
-import { homesOf, writeOrder } from './write-order.pg.ts';
+import { writeOrder } from './write-order.pg.ts';
 import {
+  countsAsRetry,
   identify,
   outcomeUnknown,
   writeError,
@@ -51,7 +55,7 @@ import {
 } from './writer.pg.ts';
 
 /** Each patch is a request of its own. */
-const patching: WriteKind<PatchItem, ReadonlyMap<string, PatchOutcome>> = {
+const patching: WriteKind<BasedPatch, ReadonlyMap<string, PatchOutcome>> = {
   writeOn: (_node, { table, definition }, { parts, ...options }) =>
     patchOn({
       ...options,
@@ -63,9 +67,12 @@ const patching: WriteKind<PatchItem, ReadonlyMap<string, PatchOutcome>> = {
   bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
 };
 
-type DonePatch = Exclude<PatchOutcome, { kind: 'refused' }>;
+type DonePatch = Exclude<PatchOutcome, { kind: 'refused' | 'behind' }>;
 type Patched = Exclude<ItemResult, { error: unknown }>;
 export type PatchResult = Patched & { readonly token: string };
+
+/** How often a patch is tried on a node that lacks a write of its key, before the gateway brings that write there. */
+const triesBeforeCatchUp = 2;
 
 export class Patcher {
   readonly #router: ReplicaRouter;
@@ -84,7 +91,10 @@ export class Patcher {
     const unreachable = await this.#replicator.unreachable(context, item.shard);
     if (unreachable !== null) throw unreachable;
     const lost = new Set<string>();
-    let records = request.bodyHash === null ? [] : await this.#recall(context, item, request);
+    // A restored node may not know a folded increment yet, and a repeat with If-Match could get 412 for its own write.
+    const isDelicate = item.operations !== null || item.ifMatch !== null;
+    const isRetry = countsAsRetry(context, this.#router.nodes, isDelicate);
+    let records = isRetry ? await this.#recall(context, item, request) : [];
     for (let current = context; ;) {
       const repeated = records.length === 0 ? null : await this.#repeat(current, item, records);
       if (repeated !== null) return repeated;
@@ -103,7 +113,8 @@ export class Patcher {
   #recall(context: WriteContext, item: PatchItem, request: RequestIdentity): Promise<PatchRecord[]> {
     const { collection, deadline } = context;
     return askAboutRequest({
-      nodes: homesOf(this.#router, collection, request),
+      nodes: this.#router.nodes.serving,
+      sets: replicasToAsk(context, this.#router.nodes, [item]),
       table: collection.table,
       request,
       deadline,
@@ -162,6 +173,7 @@ export class Patcher {
     ];
     const acknowledged = await this.#replicate(context, result, dots, {
       fresh: true,
+      isConfirmed: dots.every(({ origin }) => origin === outcome.confirmed),
       unchanged: outcome.unchanged,
     });
     return answerOf(context, item, { result, dots, acknowledged });
@@ -171,10 +183,13 @@ export class Patcher {
     context: WriteContext,
     { id, shard, coordinator }: Patched,
     dots: readonly DotColumns[],
-    { fresh, unchanged }: { readonly fresh: boolean; readonly unchanged?: Unchanged | undefined },
+    {
+      unchanged,
+      ...how
+    }: Pick<CommittedWrite, 'fresh' | 'isConfirmed'> & { readonly unchanged?: Unchanged | undefined },
   ): Promise<Acknowledgement> {
-    const line = fresh ? lineOf(context.collection, { shard }) : undefined;
-    const write = { id, shard, dots: dots.map(dotOf), coordinator, fresh, line };
+    const line = how.fresh ? lineOf(context.collection, { shard }) : undefined;
+    const write = { id, shard, dots: dots.map(dotOf), coordinator, line, ...how };
     return (await this.#replicator.replicate(context, [write], { unchanged })).get(id)!;
   }
 
@@ -231,11 +246,13 @@ export class Patcher {
         current = { ...context, collection: routing.collection };
         const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
         try {
-          const outcome = await this.#patchOn(node, current, {
-            item,
-            request: { ...request, mayBeCommitted: mayBeCommitted || request.lost !== undefined },
-            progress,
-          });
+          const asksAll = mayBeCommitted && request.bodyHash !== null && request.lost === undefined;
+          const records = asksAll ? await this.#recall(current, item, request) : [];
+          const again = { ...request, mayBeCommitted: mayBeCommitted || request.lost !== undefined };
+          const outcome: DonePatch =
+            records.length > 0
+              ? { kind: 'recorded', records }
+              : await this.#patchOn(node, current, { item, request: again, progress });
           done = { outcome, node, collection: routing.collection };
           return [];
         } catch (cause) {
@@ -266,22 +283,33 @@ export class Patcher {
       readonly progress: CommitProgress;
     },
   ): Promise<DonePatch> {
-    const { collection, deadline } = context;
+    const { collection, deadline, level } = context;
     const { item, request, progress } = attempt;
-    const isFirst = this.#router.placement.replicasOf(collection, item.shard)[0] === node.name;
     const { expected } = this.#replicator.committingOn(node, context, [item]);
-    await this.#replicator.catchUp(context, node, { id: item.id, shard: item.shard, isFirst });
-    const outcomes = await this.#shared.write(node, {
-      verb: patching,
-      collection,
-      part: { request, items: [item] },
-      expected,
-      deadline,
-      progress,
-    });
-    const outcome = outcomes.get(item.id)!;
-    if (outcome.kind === 'refused') throw outcome.error;
-    return outcome;
+    const send = async (based: BasedPatch): Promise<DonePatch | null> => {
+      const timed = afterEarlierTries(context, this.#router.nodes, request, request.mayBeCommitted === true);
+      const part = { request: timed, items: [based] };
+      const write = { verb: patching, collection, part, expected, deadline, progress };
+      const outcome = (await this.#shared.write(node, write)).get(item.id)!;
+      if (outcome.kind !== 'refused' && outcome.kind !== 'behind') return outcome;
+      // The transaction has ended, and has written nothing of this patch.
+      progress.commitSent = false;
+      if (outcome.kind === 'refused') throw outcome.error;
+      return null;
+    };
+    const sets = baseReplicas(this.#router, context, { node, item });
+    if (sets !== null && (level !== 'one' || request.mayBeCommitted !== true)) {
+      const needs = await seenByOthers(this.#router.nodes, context, { node, item, sets });
+      // The change log is usually a moment behind the first try.
+      for (let tries = 0; needs !== null && tries < triesBeforeCatchUp; tries++) {
+        const outcome = await send({ ...item, needs });
+        if (outcome !== null) return outcome;
+      }
+      const catchUp = () => this.#replicator.catchUp(context, node, [item], sets);
+      if (level !== 'one') await catchUp();
+      else if (needs !== null) await catchUp().catch(() => undefined); // ONE needs no other node
+    }
+    return (await send(item))!;
   }
 
   /**

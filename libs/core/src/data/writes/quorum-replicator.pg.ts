@@ -15,10 +15,11 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease } from '../../collections/writers.ts';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
 import { covers } from '../../model/clocks/clock.ts';
-import { dotText } from '../../model/clocks/dot.ts';
+import { dotText, sameDot } from '../../model/clocks/dot.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { dotOf } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pause, until } from '../../platform/loops.ts';
@@ -34,7 +35,9 @@ import {
   type CommittedWrite,
   type LevelContext,
   type PendingKey,
+  type Winner,
 } from './acknowledgement.ts';
+import type { Arrived } from './arrivals.pg.ts';
 import { awaitLog } from './await-log.pg.ts';
 import type { Fencing } from './fencing.ts';
 import { keyOf, type KeyItem } from './item.ts';
@@ -49,13 +52,20 @@ import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
 export type ReadBack = Map<string, ReadonlyMap<string, WriteChange>>;
 
 /** Sends the states of keys to a node, in one transaction. */
-type Send = (node: Node, collection: CollectionRow, keys: readonly PendingKey[]) => Promise<void>;
+type Send = (node: Node, collection: CollectionRow, keys: readonly PendingKey[]) => Promise<Arrived>;
 
 /** Knowledge about fresh writes, which saves reading all of their states or a part. */
 export interface Known {
   readonly readBack?: ReadBack | undefined;
   /** For a single patch. */
   readonly unchanged?: Unchanged | undefined;
+}
+
+/** Records that a node has the write, and its winner if that is another write. */
+function addHolder(key: PendingKey, { name }: Node, winner: Winner | null | undefined): void {
+  key.holders.add(name);
+  key.locks?.delete(name);
+  if (winner != null) key.winners?.set(name, winner);
 }
 
 /** Records a failure that is worth a retry. */
@@ -134,13 +144,11 @@ export class QuorumReplicator {
     if (level === 'one' || into === null) return { expected };
     const [first] = items;
     if (first !== undefined) {
-      const { shard } = first;
       const key = {
-        shard,
-        sets: replicaSets(collection, shard, this.#router.nodes),
+        sets: replicaSets(collection, first.shard, this.#router.nodes),
         holders: new Set([node.name]),
       };
-      if (this.#deliveredByLog(node, key, { collection, level }).length > 0) return { expected };
+      if (this.#deliveredByLog(node, key, level).length > 0) return { expected };
     }
     const readBack: ReadWritten = async (client, written) => {
       const states = await this.#states.readOn(client, node, {
@@ -156,41 +164,27 @@ export class QuorumReplicator {
   }
 
   /**
-   * Called beyond ONE before a row is changed on a node. Brings the node what a majority of the replicas has of the
-   * row. Otherwise the change could merge into an old row, and undo writes that were acknowledged since.
-   *
-   * The first replica of a shard has all of its writes, unless another node has stood in for it, because it was down or
-   * its table was locked. So has the writer of a leased collection. Any other node may lack the last ones.
+   * Called before rows are changed on a node. Beyond ONE, brings the node what a majority of the replicas has of them.
+   * Otherwise a change could merge into an old row, and undo writes that were acknowledged since. Any replica may lack
+   * the last writes, except the writer of a leased collection.
    */
-  async catchUp(
-    context: LevelContext,
-    node: Node,
-    item: KeyItem & { readonly isFirst: boolean },
-  ): Promise<void> {
-    const isCurrent =
-      item.isFirst && this.#router.nodes.isSteady(node) && !node.holdsBack(context.collection.name);
-    if (!isCurrent) await this.catchUpAll(context, node, [item]);
-  }
-
-  /** As `catchUp`, for many rows, and also on the first replica. */
   async catchUpAll(context: LevelContext, node: Node, items: readonly KeyItem[]): Promise<void> {
-    const { collection, level, deadline } = context;
+    const { collection, level } = context;
     if (level === 'one' || collection.writers !== undefined) return;
-    await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
-    const groups = Map.groupBy(items, ({ shard }) =>
-      JSON.stringify(replicaSets(collection, shard, this.#router.nodes)),
-    );
-    for (const group of groups.values()) await this.#bringMajority(context, node, group);
+    const setsOf = ({ shard }: KeyItem): ReplicaSets => replicaSets(collection, shard, this.#router.nodes);
+    for (const group of Map.groupBy(items, (item) => JSON.stringify(setsOf(item))).values())
+      await this.catchUp(context, node, group, setsOf(group[0]!));
   }
 
-  /** The shards of the items must have the same replicas. */
-  async #bringMajority(
+  /** Brings the node what a majority of these replicas has of the rows. */
+  async catchUp(
     { collection, deadline }: LevelContext,
     node: Node,
     items: readonly KeyItem[],
+    sets: ReplicaSets,
   ): Promise<void> {
     const { nodes } = this.#router;
-    const sets = replicaSets(collection, items[0]!.shard, nodes);
+    await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
     const answered = new Set([node.name]);
     let refusal: unknown;
     const isEnough = (): boolean => isMet('quorum', sets, answered);
@@ -232,31 +226,21 @@ export class QuorumReplicator {
   }
 
   /**
-   * Returns the replicas that the change log soon brings what `source` has written, as many as the level needs. Returns
-   * none if the log is not fast enough. The first replica of the shard is always among them if it is up, because
-   * `catchUp` expects it to have all writes. The log may be fast to one node, and far behind to another.
+   * Returns the nearest replicas that the change log soon brings what `source` has written, as many as the level needs.
+   * Returns none if the log is not fast enough. The log may be fast to one node, and far behind to another.
    */
   #deliveredByLog(
     source: Node,
-    { shard, sets, holders }: Pick<PendingKey, 'shard' | 'sets' | 'holders'>,
-    { collection, level }: Pick<LevelContext, 'collection' | 'level'>,
+    { sets, holders }: Pick<PendingKey, 'sets' | 'holders'>,
+    level: Consistency,
   ): Node[] {
-    const { nodes, placement } = this.#router;
-    const lacking = everyReplica(sets)
+    const coming = everyReplica(sets)
       .filter((name) => !holders.has(name))
-      .flatMap((name) => nodes.byName(name) ?? [])
-      .filter((node) => node.isUp);
-    const [preferred] = placement.replicasOf(collection, shard);
-    const first = lacking.find(({ name }) => name === preferred);
-    const coming = lacking.filter((node) => this.#states.comesByLog(source, node));
-    if (first !== undefined && !coming.includes(first)) return [];
-    const others = this.#states.bySpeed(
-      source,
-      coming.filter((node) => node !== first),
-    );
+      .flatMap((name) => this.#router.nodes.byName(name) ?? [])
+      .filter((node) => node.isUp && this.#states.comesByLog(source, node));
     const chosen: Node[] = [];
     const had = new Set(holders);
-    for (const node of first === undefined ? others : [first, ...others]) {
+    for (const node of this.#states.bySpeed(source, coming)) {
       if (isMet(level, sets, had)) break;
       chosen.push(node);
       had.add(node.name);
@@ -265,18 +249,25 @@ export class QuorumReplicator {
   }
 
   /** Waits for the change log to deliver writes to other replicas, and adds those replicas to the holders. */
-  async #waitForLog(source: Node, keys: readonly PendingKey[], context: LevelContext): Promise<void> {
-    const { collection, deadline } = context;
+  async #waitForLog(
+    source: Node,
+    keys: readonly PendingKey[],
+    { collection, deadline, level, isConfirmed }: LevelContext & { readonly isConfirmed: boolean },
+  ): Promise<void> {
     const waits = keys.flatMap((key) =>
-      this.#deliveredByLog(source, key, context).map((node) => ({ node, key })),
+      this.#deliveredByLog(source, key, level).map((node) => ({ node, key })),
     );
     if (waits.length === 0) return;
-    const confirmed = this.#states.confirmedNumber(source, deadline);
-    const arriving = waits.map(async ({ node, key }) => {
-      const { id, shard, dots } = key;
-      const write = { collection, key: keyOf(collection, id), shard, dots };
-      const [number, hasArrived] = await Promise.all([confirmed, this.#states.arrived(node, source, write)]);
-      if (hasArrived && dots.every(({ origin }) => origin === number)) key.holders.add(node.name);
+    const confirmed = isConfirmed ? undefined : this.#states.confirmedNumber(source, deadline);
+    const arriving = [...Map.groupBy(waits, ({ node }) => node)].map(async ([node, ofNode]) => {
+      const some = ofNode.map(({ key }) => key);
+      const [number, arrived] = await Promise.all([
+        confirmed,
+        this.#states.arrived(node, source, { collection, keys: some }),
+      ]);
+      for (const key of some)
+        if (arrived.has(key) && (isConfirmed || key.dots.every(({ origin }) => origin === number)))
+          addHolder(key, node, arrived.get(key));
     });
     await within(deadline, Promise.all(arriving)).catch(() => undefined); // the holders show what was reached
   }
@@ -285,7 +276,7 @@ export class QuorumReplicator {
   async replicate(
     context: LevelContext,
     writes: readonly CommittedWrite[],
-    known: Known = {},
+    { wantsWinners = false, ...known }: Known & { readonly wantsWinners?: boolean } = {},
   ): Promise<Map<string, Acknowledgement>> {
     const { collection, level } = context;
     const spreading = new Map(
@@ -293,7 +284,8 @@ export class QuorumReplicator {
         const { id, shard, dots, coordinator, fresh } = write;
         // For a repeated write beyond ONE, ask the nodes which of them have it. At ONE, one node's record is enough.
         const holders = new Set(fresh || level === 'one' ? [coordinator] : []);
-        return [id, { id, shard, dots, holders, sets: replicaSets(collection, shard, this.#router.nodes) }];
+        const sets = replicaSets(collection, shard, this.#router.nodes);
+        return [id, { id, shard, dots, holders, sets, winners: wantsWinners ? new Map() : undefined }];
       }),
     );
     if (level !== 'one') {
@@ -352,8 +344,9 @@ export class QuorumReplicator {
     const { coordinator, fresh } = writes[0]!;
     const source = this.#router.nodes.byName(coordinator);
     let known = fresh ? readBack?.get(coordinator) : undefined;
+    const isConfirmed = writes.every((write) => write.isConfirmed === true);
     if (source !== undefined && fresh && known === undefined)
-      await this.#waitForLog(source, spreading, context);
+      await this.#waitForLog(source, spreading, { ...context, isConfirmed });
     for (;;) {
       const left = spreading.filter(({ sets, holders }) => !isMet(level, sets, holders));
       if (left.length === 0 || isOver(deadline)) return;
@@ -413,27 +406,28 @@ export class QuorumReplicator {
   ): Promise<void> {
     const { deadline } = options;
     const states = await this.#statesOf(source, keys, options);
-    for (const key of states.keys()) {
-      key.holders.add(source.name);
-      key.locks?.delete(source.name);
+    for (const [key, { version, seen }] of states) {
+      const isOther = key.winners !== undefined && !sameDot(version.dot, key.dots[0]!);
+      addHolder(key, source, isOther ? { version, seen: seen ?? version.clock } : null);
     }
     let whole: Promise<typeof states> | undefined;
     // Each replica falls back by itself, so one that does not answer delays no other.
     const send: Send = async (node, collection, some) => {
-      const sendFrom = (from: typeof states): Promise<void> =>
+      const sendFrom = (from: typeof states): Promise<Arrived> =>
         this.#states.send(
           node,
           collection,
           some.map((key) => from.get(key)!),
           deadline,
+          some.filter(({ winners }) => winners !== undefined),
         );
       try {
-        await sendFrom(states);
+        return await sendFrom(states);
       } catch (cause) {
         if (!(cause instanceof RowsNeeded)) throw cause;
         const found = await (whole ??= this.#statesOf(source, keys, { ...options, unchanged: undefined }));
         if (!some.every((key) => found.has(key))) throw cause;
-        await sendFrom(found);
+        return sendFrom(found);
       }
     };
     // The holders show what was reached.
@@ -517,11 +511,8 @@ export class QuorumReplicator {
       let isRefused = false;
       const deliver = async (node: Node, some: readonly PendingKey[]): Promise<unknown> => {
         try {
-          await send(node, current, some);
-          for (const key of some) {
-            key.holders.add(node.name);
-            key.locks?.delete(node.name);
-          }
+          const arrived = await send(node, current, some);
+          for (const key of some) addHolder(key, node, arrived.get(key));
         } catch (cause) {
           // A row that the node can never accept must not keep the others out. The change log does the same.
           if (some.length > 1 && classifyFailure(cause).kind === 'poison')
@@ -556,8 +547,8 @@ const acknowledgements = (
 ): Map<string, Acknowledgement> =>
   new Map(
     writes.map(({ id, coordinator }) => {
-      const { holders, sets, locks } = spreading.get(id)!;
-      return [id, acknowledgedBy(holders, { level, sets, coordinator, locks })];
+      const { holders, sets, locks, winners } = spreading.get(id)!;
+      return [id, { ...acknowledgedBy(holders, { level, sets, coordinator, locks }), winners }];
     }),
   );
 

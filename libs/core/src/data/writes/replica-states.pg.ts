@@ -26,7 +26,15 @@ import { dotText, type NodeNumber } from '../../model/clocks/dot.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { expectHolders, readExpecting, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { ApplySessions } from './apply-sessions.pg.ts';
-import { ArrivalPoller, type AwaitedWrite, type Patient } from './arrivals.pg.ts';
+import {
+  ArrivalWatcher,
+  findWrites,
+  roundTripTo,
+  type Arrived,
+  type AwaitedKey,
+  type AwaitedWrites,
+  type Patient,
+} from './arrivals.pg.ts';
 import { LogPace } from './log-pace.ts';
 import { deltaOf, withoutUnchanged, type Unchanged } from './patch-delta.ts';
 import { StateDelivery } from './state-delivery.pg.ts';
@@ -66,15 +74,15 @@ export interface ReplicaStatesOptions {
 interface Link {
   readonly sessions: ApplySessions;
   readonly delivery: StateDelivery;
-  readonly arrivals: ArrivalPoller;
+  readonly arrivals: ArrivalWatcher;
   /** How fast the change log of each other node is. */
   readonly paces: Map<Node, LogPace>;
 }
 
 /** Closes the sessions first. That ends the work that waits for a server which does not answer. */
 async function closeLink({ sessions, delivery, arrivals }: Link): Promise<void> {
-  await sessions.close();
   arrivals.close();
+  await sessions.close();
   await delivery.close();
   await sessions.close();
 }
@@ -102,43 +110,50 @@ export class ReplicaStates {
   }
 
   /**
-   * Resolves with true when the change log has brought the node a write of `source`, and the node has it on disk.
-   * Resolves with false if the write has to be sent. This proves something only if the identity of `source` is
+   * Resolves when the change log has brought the node writes of `source`, and the node has them on disk. Keys that are
+   * not in the result have to be sent. This proves something only if the identity of `source` is
    * confirmed (`confirmedNumber`): otherwise the node may know another write by the same name.
    */
-  arrived(node: Node, source: Node, write: AwaitedWrite, patient?: Patient): Promise<boolean> {
-    return this.#linkTo(node).arrivals.wait(write, this.#paceOf(source, node), patient);
+  arrived(node: Node, source: Node, writes: AwaitedWrites, patient?: Patient): Promise<Arrived> {
+    return this.#linkTo(node).arrivals.wait(writes, this.#paceOf(source, node), patient);
   }
 
   #paceOf(source: Node, node: Node): LogPace {
     const { paces } = this.#linkTo(node);
     let pace = paces.get(source);
-    if (pace === undefined) paces.set(source, (pace = new LogPace()));
+    if (pace === undefined) paces.set(source, (pace = new LogPace(() => roundTripTo(node))));
     return pace;
   }
 
   /**
    * Resolves when the node has merged the states and has them on disk. Does not wait for a locked table. Throws
-   * RowsNeeded if the node lacks values that a state has left out.
+   * RowsNeeded if the node lacks values that a state has left out. Returns the node's winners of the keys `asked`.
    */
   async send(
     node: Node,
     collection: CollectionRow,
     states: readonly WriteChange[],
     deadline: Deadline,
-  ): Promise<void> {
+    asked: readonly AwaitedKey[] = [],
+  ): Promise<Arrived> {
     const use = { collection: collection.name, access: 'write' } as const;
     await node.locks.checkKnown(use, deadline);
     const expected = expectHolders(collection, states, this.#options.nodes);
     const { delivery, paces } = this.#linkTo(node);
     const beganMs = performance.now();
+    let arrived: Arrived = new Map();
+    const readWinners = async (client: pg.ClientBase): Promise<void> => {
+      arrived = await findWrites(client, collection.table, asked, { flushes: false });
+    };
     await delivery.send({
       changes: states,
       expected,
       deadline,
       onLock: () => node.locks.check(use, deadline),
+      read: asked.length > 0 ? readWinners : undefined,
     });
     for (const pace of paces.values()) pace.sent(performance.now() - beganMs);
+    return arrived;
   }
 
   #linkTo(node: Node): Link {
@@ -161,7 +176,7 @@ export class ReplicaStates {
           logger,
           onLost: () => node.noticeLoss(),
         }),
-        arrivals: new ArrivalPoller({ sessions, nodes, logger }),
+        arrivals: new ArrivalWatcher({ node, nodes, logger }),
         paces: new Map(),
       };
       this.#links.set(node, link);

@@ -37,8 +37,11 @@ export interface WriteKind<T extends KeyItem, R = NodeOutcome> {
     options: Omit<WriteOptions<T>, 'table'>,
   ) => Promise<R>;
   readonly bytesOf: (item: T) => number;
-  /** The write depends on the rows as they are. So the coordinator first gets what a majority has of them. */
-  readonly readsRows?: true;
+  /**
+   * Whether the write depends on the row as it is. Then the coordinator first gets what a majority has of the row.
+   * Other writes are checked afterwards (beaten-writes.pg.ts).
+   */
+  readonly readsRows?: (item: T) => boolean;
 }
 
 export const upserting: WriteKind<WriteItem> = {
@@ -48,6 +51,8 @@ export const upserting: WriteKind<WriteItem> = {
     return upsertOn({ ...options, table, vectorOid, vectorType, models: conflicts.models });
   },
   bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
+  // The values of CRDT fields become operations, which are the difference to the present values.
+  readsRows: ({ crdt }) => crdt !== undefined,
 };
 export const deleting: WriteKind<KeyItem> = {
   writeOn: (_node, { table }, options) => deleteOn({ ...options, table }),
@@ -176,6 +181,7 @@ async function runOn(
         timeoutMs: Math.min(remainingMs(deadline), isGroup ? groupStatementMs : Infinity),
         progress,
         lockTimeoutMs,
+        notBeforeMs: Math.max(...group.map(({ part }) => part.request.notBeforeMs ?? 0)),
         ...(isGroup ? beginsSoon(node) : {}),
       }),
     );

@@ -6,13 +6,14 @@
  * later, the appliers see that the node has them. A delivery is never divided, so its rows become visible together.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
 import { jittered } from '../../platform/loops.ts';
 import { applyInParts, halves } from '../../replication/apply/parking/apply-in-parts.pg.ts';
 import { classifyFailure, type Failure } from '../../replication/apply/parking/failure.ts';
 import type { ApplyCounts } from '../../replication/apply/target/outcomes.ts';
 import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
-import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
+import { applyTransaction, type ApplyRequest } from '../../replication/apply/transaction/transaction.pg.ts';
 import { changeBytes, type DataChange } from '../../model/changes/change.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -20,6 +21,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver } from '../../postgres/session.pg.ts';
+import { settled } from '../../postgres/settled.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { notUsed, type ApplySessions } from './apply-sessions.pg.ts';
@@ -30,6 +32,8 @@ export interface Delivery {
   readonly deadline: Deadline;
   /** Called after a lock timeout. Rejects if there should be no further attempt. */
   readonly onLock: () => Promise<void>;
+  /** Sends one statement, which runs in the transaction after its writes. It is called again for each attempt. */
+  readonly read?: ((client: pg.ClientBase) => Promise<void>) | undefined;
 }
 
 export interface DeliveryOptions {
@@ -182,14 +186,19 @@ export class StateDelivery {
 
 function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyCounts> {
   const topologies = new Map(batch.map(({ expected }) => [JSON.stringify(expected), expected]));
-  return applyTransaction(session, {
+  const request: ApplyRequest = {
     changes: batch.flatMap(({ changes }) => changes),
     progress: null,
     whole: true,
     refusesDropped: true,
     lockTimeoutMs,
-    also: ({ client }) => Promise.all([...topologies.values()].map((one) => assertTopology(client, one))),
-  });
+    also: ({ client }) =>
+      settled([
+        ...[...topologies.values()].map((one) => assertTopology(client, one)),
+        ...batch.map(({ read }) => read?.(client)),
+      ]),
+  };
+  return session.whileMarked(() => applyTransaction(session, request));
 }
 
 const givesUp = ({ onLock, failed }: Waiting): Promise<boolean> =>

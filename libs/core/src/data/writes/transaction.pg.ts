@@ -6,6 +6,7 @@
  * steps. If the connection is lost, `progress.commitSent` tells the caller whether the writes may have been committed.
  */
 import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import type { CollectionTable, VectorType } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -23,6 +24,7 @@ import {
 } from '../../postgres/transaction.pg.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
 import { dotText, type Dot } from '../../model/clocks/dot.ts';
+import { hlcFromMs } from '../../model/clocks/hlc.ts';
 import type { KeyItem, WriteItem } from './item.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { modelOutdated, type Models, type NamedModel } from './model.ts';
@@ -43,12 +45,16 @@ import {
 } from '../../collections/write-statements.ts';
 
 export interface RequestIdentity {
-  /** A uuid. */
+  /** A uuid. Writes of a key under the same id merge as one, so requests with different bodies never share it. */
   readonly id: string;
+  /** A uuid that stands for the idempotency key, whatever the body is. Default: `id`. */
+  readonly keyId?: string;
   /** Set if the user gave an idempotency key. The write is then done once, however often the request is repeated. */
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
   readonly mayBeCommitted?: boolean;
+  /** The earliest time that its versions may get, in ms since 1970 (earlier-tries.ts). */
+  readonly notBeforeMs?: number;
   /** Writes of earlier tries that have lost (lost-writes.pg.ts), by `writeName`. They do not count as done. */
   readonly lost?: ReadonlySet<string>;
 }
@@ -65,6 +71,8 @@ export interface WrittenKey extends VersionColumns, AlongWithRow {
   /** Whether this transaction wrote the version. */
   readonly own: boolean;
   readonly deleted: boolean;
+  /** True if the transaction has checked that the identity of the node is confirmed. */
+  readonly confirmed?: boolean | null;
 }
 
 /**
@@ -97,6 +105,8 @@ export interface TransactionOptions {
    * everything that was written on other nodes meanwhile.
    */
   readonly beginsBeforeMs?: number;
+  /** The earliest time that versions may get. 0: that of the node's clock. */
+  readonly notBeforeMs?: number;
   readonly progress: CommitProgress;
   /** The topology that the node must agree with. */
   readonly expected: readonly ExpectedTopology[];
@@ -138,7 +148,7 @@ export const run = <R extends pg.QueryResultRow>(
  * request, or that of each key as JSON. Plans are generic: for arrays the server would otherwise plan every time.
  */
 export function beginWrite(
-  { client, timeoutMs, lockTimeoutMs, expected }: TransactionOptions,
+  { client, timeoutMs, lockTimeoutMs, expected, notBeforeMs = 0 }: TransactionOptions,
   request: string,
 ): Promise<unknown> {
   const statementMs = Math.max(1, Math.ceil(timeoutMs));
@@ -149,6 +159,7 @@ export function beginWrite(
       idle_in_transaction_session_timeout: String(statementMs + 1000),
       plan_cache_mode: 'force_generic_plan',
       ...(lockTimeoutMs === undefined ? {} : { lock_timeout: String(lockTimeoutMs) }),
+      ...(notBeforeMs === 0 ? {} : { 'pgquorum.least_hlc': String(hlcFromMs(notBeforeMs)) }),
     }),
     ...expected.map((one) => assertTopology(client, one)),
   ]);
@@ -210,7 +221,7 @@ const keyedParts = <T extends KeyItem>(parts: readonly WritePart<T>[]): WritePar
   parts.filter(({ request }) => request.bodyHash !== null);
 
 /** Fails if a request with an idempotency key has written a key before. */
-function proveNew<T extends KeyItem>({
+export function proveNew<T extends KeyItem>({
   client,
   table,
   parts,
@@ -293,38 +304,26 @@ async function recall<T extends KeyItem>({
   return new Map(counting.map((row) => [row.id, row]));
 }
 
-/** The key of a request's advisory lock. */
-const lockOf = ({ id }: RequestIdentity): bigint =>
-  BigInt.asIntN(64, BigInt(`0x${id.replaceAll('-', '').slice(0, 16)}`));
+export const keyIdOf = ({ id, keyId = id }: RequestIdentity): string => keyId;
 
-/** Takes advisory locks, so that a concurrent repeat waits for the first request to end. */
+/** The key of a request's advisory lock. */
+const lockOf = (request: RequestIdentity): bigint =>
+  BigInt.asIntN(64, BigInt(`0x${keyIdOf(request).replaceAll('-', '').slice(0, 16)}`));
+
+/**
+ * Takes advisory locks, so that a concurrent repeat waits for the first request to end. Records the idempotency keys,
+ * and fails if this node knows one of them with another body.
+ */
 export async function lockRequests(
   client: pg.PoolClient,
   requests: readonly RequestIdentity[],
 ): Promise<void> {
-  const locks = requests.map(lockOf).toSorted((a, b) => (a < b ? -1 : a > b ? 1 : 0));
-  await settled([
-    run(client, statement('select pg_advisory_xact_lock(l.one) from unnest($1::bigint[]) l(one)'), [
-      int8Array(locks),
-    ]),
-    recordRequests(client, requests),
+  await run(client, statement('select pgquorum.claim_requests($1, $2, $3)'), [
+    uuidArray(requests.map(keyIdOf)),
+    textArray(requests.map(({ bodyHash }) => bodyHash)),
+    int8Array(requests.map(lockOf).toSorted((a, b) => (a < b ? -1 : a > b ? 1 : 0))),
   ]);
 }
-
-/** Inserts one row for each request that is not yet recorded on this node, and returns those. */
-export const recordRequests = (
-  client: pg.PoolClient,
-  requests: readonly RequestIdentity[],
-): Promise<pg.QueryResult<{ request: string }>> =>
-  run(
-    client,
-    statement(
-      `insert into pgquorum.gateway_request (request, body_hash)
-        select u.request, u.body_hash from unnest($1::uuid[], $2::text[]) u(request, body_hash) order by 1
-        on conflict do nothing returning request::text as request`,
-    ),
-    [uuidArray(requests.map(({ id }) => id)), textArray(requests.map(({ bodyHash }) => bodyHash))],
-  );
 
 export interface UpsertOptions extends WriteOptions<WriteItem> {
   readonly vectorType: VectorType;
@@ -350,7 +349,7 @@ export async function upsertOn(options: UpsertOptions): Promise<NodeOutcome> {
   const until = atOnceUntil(options);
   if (until !== null && parts.every(({ items }) => items.every(({ model }) => model === null))) {
     const done = await writeAtOnce(options, (items) =>
-      sendUpsert(options, items, writtenVersionsStatement(table), [until, items.length]),
+      sendUpsert(options, items, writtenVersionsStatement(table, confirmedSql), [until, items.length]),
     );
     if (done !== null) return done;
   }
@@ -526,7 +525,8 @@ export async function deleteOn(options: WriteOptions<KeyItem>): Promise<NodeOutc
       : await writeAtOnce(
           options,
           async (items) =>
-            (await sendDelete(options, items, deletedVersionsStatement(options.table), [until])).written,
+            (await sendDelete(options, items, deletedVersionsStatement(options.table, confirmedSql), [until]))
+              .written,
         );
   return done ?? writeInSteps(options, (items) => deleteItems(options, items));
 }

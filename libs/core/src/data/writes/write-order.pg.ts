@@ -29,7 +29,7 @@ export function writeOrder(
 const rank = (node: Node): number => (node.isUp ? Number(!node.takesWrites || node.commits.isStalled) : 2);
 
 /**
- * The nodes that record a request, its home first. All gateways choose the same home, whichever nodes hold the data.
+ * The nodes that may store the plan of a request, its home first. All gateways choose the same home.
  */
 export function homesOf(
   { nodes, placement }: ReplicaRouter,

@@ -4,16 +4,18 @@
  * 1. Each key goes to a node that holds its shard (routing/replica-router.pg.ts). Each node gets one transaction
  *    (transaction.pg.ts).
  * 2. Beyond ONE, the change log brings the writes to the other replicas (quorum-replicator.pg.ts).
- * 3. The caller is told which nodes have each key, and gets a token that names the writes.
+ * 3. If a write that the coordinator had not seen wins there, the key is written again (beaten-writes.pg.ts).
+ * 4. The caller is told which nodes have each key, and gets a token that names the writes.
  *
  * If a node fails, its keys go to the next node. That is safe even if the failed node has committed them: both writes
- * have the same request id and merge as one.
+ * have the same request id and merge as one. With an idempotency key, the nodes are first asked whether they have it.
  *
  * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
  * against the next writer (lost-writes.pg.ts). Then it was never done, and is done now.
  */
 import { createHash, randomUUID } from 'node:crypto';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import { lineOf } from '../../collections/writers.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
@@ -33,6 +35,14 @@ import { isStaleDefinition, requestError } from '../../postgres/request-error.ts
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type CommittedWrite, type LevelContext } from './acknowledgement.ts';
+import {
+  judge,
+  notWrittenAgain,
+  writingAgain,
+  type Contested,
+  type SecondWrite,
+} from './beaten-writes.pg.ts';
+import { afterEarlierTries, replicasToAsk } from './earlier-tries.ts';
 import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
 import { earlierOutcomes, type EarlierWrite } from './lost-writes.pg.ts';
@@ -46,7 +56,7 @@ import {
   type RequestIdentity,
   type WrittenKey,
 } from './transaction.pg.ts';
-import { homesOf, writeOrder, type WriteOrderOptions } from './write-order.pg.ts';
+import { writeOrder, type WriteOrderOptions } from './write-order.pg.ts';
 import { tokenOfWrites } from './write-token.pg.ts';
 
 export interface WriteContext extends LevelContext, WriteOrderOptions {
@@ -56,6 +66,8 @@ export interface WriteContext extends LevelContext, WriteOrderOptions {
     readonly idempotencyKey: string;
     readonly verb: string;
     readonly body: string | Uint8Array;
+    /** Whether the request may have been sent before. Undefined if the caller has not said so. */
+    readonly isRetry?: boolean | undefined;
   } | null;
   /** Set for a write without an idempotency key that is tried more than once. All tries then count as one write. */
   readonly requestId?: string;
@@ -95,7 +107,16 @@ interface Outcomes {
   readonly results: Map<string, ItemResult>;
   readonly committed: Map<string, CommittedWrite>;
   readonly readBack: ReadBack;
+  /** The acknowledged writes that have to be checked, by id. */
+  readonly contested: Map<string, Contested>;
 }
+
+const noOutcomes = (): Outcomes => ({
+  results: new Map(),
+  committed: new Map(),
+  readBack: new Map(),
+  contested: new Map(),
+});
 
 export class Writer {
   readonly #router: ReplicaRouter;
@@ -124,13 +145,13 @@ export class Writer {
     const lost = new Set<string>();
     const request = { ...identify(context), lost };
     await this.#replicator.checkFence(context);
-    const outcomes: Outcomes = { results: new Map(), committed: new Map(), readBack: new Map() };
+    const outcomes = noOutcomes();
     const items = parsed.flatMap((one) => (one.ok ? [one.item] : []));
     for (const { id, shard } of items) {
       const error = await this.#replicator.unreachable(context, shard);
       if (error !== null) outcomes.results.set(id, { id, error });
     }
-    if (request.bodyHash !== null) await this.#recall(context, request, { items, outcomes });
+    if (countsAsRetry(context, this.#router.nodes)) await this.#recall(context, request, { items, outcomes });
     for (let current = context, open = items; ;) {
       current = {
         ...current,
@@ -142,12 +163,16 @@ export class Writer {
         tokenOfWrites(current, [...outcomes.committed.values()], this.#router.nodes),
       ]);
       if (beaten.length === 0) {
-        const { results } = outcomes;
+        const { results, committed, contested } = outcomes;
+        const isChanged =
+          contested.size > 0 && (await this.#settle(current, request, { items, outcomes, verb }));
         return {
           results: parsed.map((one) =>
             one.ok ? results.get(one.item.id)! : { id: one.id, error: one.error },
           ),
-          token,
+          token: isChanged
+            ? await tokenOfWrites(current, [...committed.values()], this.#router.nodes)
+            : token,
         };
       }
       for (const { id, dot } of beaten) {
@@ -159,17 +184,72 @@ export class Writer {
     }
   }
 
+  /** Makes sure that no contested write loses to an earlier one. Returns whether a key was written again. */
+  async #settle<T extends KeyItem>(
+    context: WriteContext,
+    request: RequestIdentity,
+    {
+      items,
+      outcomes,
+      verb,
+    }: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: WriteKind<T> },
+  ): Promise<boolean> {
+    const { results, committed } = outcomes;
+    const blind = { id: request.id, deletes: verb === deleting };
+    const contested = items.flatMap((item) =>
+      verb.readsRows?.(item) === true ? [] : (outcomes.contested.get(item.id) ?? []),
+    );
+    const fail = (id: string, error: PgquorumError): void => {
+      const degrades = context.onTimeout === 'degrade' && error.entry.retry;
+      results.set(id, degrades ? { ...(results.get(id) as Written), reached: 'one' } : { id, error });
+    };
+    const { again, unknown } = await judge({ ...context, nodes: this.#router.nodes }, contested, blind);
+    for (const [id, error] of unknown) fail(id, error);
+    if (again.length === 0) return false;
+    const first = new Map(again.map((write) => [write.id, write]));
+    const found: SecondWrite['found'] = new Map();
+    const second = noOutcomes();
+    // Without the hash of its body, the request is not answered with the writes of its earlier tries.
+    const collection = await this.#commit(
+      context,
+      { id: request.id, bodyHash: null },
+      {
+        items: items.filter(({ id }) => first.has(id)),
+        outcomes: second,
+        verb: writingAgain(verb, { request: blind, first, found }),
+      },
+    );
+    // If a key needs no second write, enough replicas must get its winner instead.
+    const kept = again.flatMap(({ id, shard }): CommittedWrite[] => {
+      const [result, winner] = [second.results.get(id)!, found.get(id)];
+      if (!('error' in result) || result.error.code !== 'vector_not_found' || winner === undefined) return [];
+      second.results.set(id, results.get(id)!);
+      return [{ id, shard, dots: [winner.dot], coordinator: winner.node.name, fresh: false }];
+    });
+    const writes = [...second.committed.values(), ...kept];
+    await this.#replicate({ ...context, collection }, second, writes);
+    const replicated = new Set(writes.map(({ id }) => id));
+    for (const [id, result] of second.results)
+      if ('error' in result && !replicated.has(id)) fail(id, notWrittenAgain(result.error));
+      else results.set(id, result);
+    for (const [id, write] of second.committed) committed.set(id, write);
+    return second.committed.size > 0;
+  }
+
   /** Finds what an earlier request with the same idempotency key wrote. */
   async #recall(
-    { collection, deadline }: WriteContext,
+    context: WriteContext,
     request: RequestIdentity,
     { items, outcomes }: { readonly items: readonly KeyItem[]; readonly outcomes: Outcomes },
   ): Promise<void> {
     const open = items.filter(({ id }) => !outcomes.results.has(id));
-    if (open.length === 0) return;
-    const nodes = homesOf(this.#router, collection, request);
+    // If an earlier write has lost, the nodes would only report that one again.
+    if (open.length === 0 || request.bodyHash === null || (request.lost?.size ?? 0) > 0) return;
+    const nodes = this.#router.nodes.serving;
     const keys = open.map(({ id }) => id);
-    const recorded = await recallRequest({ nodes, table: collection.table, request, keys, deadline });
+    const { collection, deadline } = context;
+    const sets = replicasToAsk(context, this.#router.nodes, open);
+    const recorded = await recallRequest({ nodes, sets, table: collection.table, request, keys, deadline });
     for (const item of open)
       if (recorded.has(item.id)) this.#recordEarlier(outcomes, item, recorded.get(item.id)!);
   }
@@ -181,8 +261,7 @@ export class Writer {
     parts: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: WriteKind<T> },
   ): Promise<WriteContext['collection']> {
     const { outcomes } = parts;
-    const { readBack: states } = outcomes;
-    const { deadline } = context;
+    const [{ deadline }, states] = [context, outcomes.readBack];
     let { collection } = context;
     /** Items whose commit was sent to a node that did not answer. */
     const mayBeCommitted = new Set<KeyItem>();
@@ -193,17 +272,23 @@ export class Writer {
         deadline,
         writes: true,
         order: (item, routing) => writeOrder(this.#router, routing.collection, item, context),
-        work: async (node, items, routing) => {
+        work: async (node, routed, routing) => {
           collection = routing.collection;
           const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
           const current = { ...context, collection };
+          const doubtful = routed.filter((item) => mayBeCommitted.has(item));
+          if (doubtful.length > 0) await this.#recall(current, request, { items: doubtful, outcomes });
+          const items = routed.filter(({ id }) => !outcomes.results.has(id));
+          if (items.length === 0) return [];
           const { expected, readBack } = this.#replicator.committingOn(node, current, items, states);
-          if (parts.verb.readsRows) await this.#replicator.catchUpAll(current, node, items);
+          const reading = items.filter((item) => parts.verb.readsRows?.(item));
+          if (reading.length > 0) await this.#replicator.catchUpAll(current, node, reading);
+          const timed = afterEarlierTries(current, this.#router.nodes, request, doubtful.length > 0);
           try {
             const outcome = await this.#shared.write(node, {
               verb: parts.verb,
               collection,
-              part: { request, items, readBack },
+              part: { request: timed, items, readBack },
               expected,
               deadline,
               progress,
@@ -223,11 +308,8 @@ export class Writer {
         },
         failed: async (items, cause, node) => {
           const error = await writeError(cause, node, context);
-          for (const item of items)
-            outcomes.results.set(item.id, {
-              id: item.id,
-              error: mayBeCommitted.has(item) ? outcomeUnknown() : error,
-            });
+          const errorOf = (item: KeyItem) => (mayBeCommitted.has(item) ? outcomeUnknown() : error);
+          for (const item of items) outcomes.results.set(item.id, { id: item.id, error: errorOf(item) });
         },
       },
     );
@@ -237,11 +319,18 @@ export class Writer {
   /** Puts the acknowledgements into the results. Returns the writes of earlier tries that have to be done again. */
   async #replicate(
     context: WriteContext,
-    { results, readBack }: Outcomes,
+    { results, readBack, contested }: Outcomes,
     writes: readonly CommittedWrite[],
   ): Promise<EarlierWrite[]> {
-    const acknowledged = await this.#replicator.replicate(context, writes, { readBack });
+    // In a leased collection one node writes a shard, and it has all earlier writes.
+    const wantsWinners = context.level !== 'one' && context.collection.writers === undefined;
+    const acknowledged = await this.#replicator.replicate(context, writes, { readBack, wantsWinners });
     for (const [id, one] of acknowledged) results.set(id, withAcks(context, results.get(id) as Written, one));
+    for (const write of wantsWinners ? writes : []) {
+      const { winners, reached } = acknowledged.get(write.id)!;
+      if (winners!.size > 0 && reached !== 'one' && !('error' in results.get(write.id)!))
+        contested.set(write.id, { write, winners: winners! });
+    }
     if (context.collection.writers === undefined) return [];
     const earlier = writes.flatMap(({ id, shard, dots, fresh }) =>
       fresh ? [] : { id, shard, dot: dots[0]! },
@@ -288,7 +377,8 @@ export class Writer {
   ): void {
     const version = versionView(row, (number) => this.#router.nodes.nameOf(number));
     results.set(id, { id, shard, version, coordinator: node.name, acks: [node.name] });
-    committed.set(id, { id, shard, dots: dotsOf(row), coordinator: node.name, fresh: true, line });
+    const proven = { clock: row.clock, isConfirmed: row.confirmed === true };
+    committed.set(id, { id, shard, dots: dotsOf(row), coordinator: node.name, fresh: true, line, ...proven });
   }
 
   #recordEarlier({ results, committed }: Outcomes, { id, shard }: KeyItem, row: RecordedKey): void {
@@ -334,18 +424,37 @@ export async function writeError(
     : new PgquorumError('internal', `the write failed on node ${node.name}`, { cause });
 }
 
-export function identify(context: WriteContext): RequestIdentity {
-  const { keyed, collection, requestId } = context;
+/**
+ * Whether all nodes are asked about the idempotency key before anything is written. A request that is not marked either
+ * way counts as a retry in a process without a zone, and where a second write would break a promise: in a
+ * leased collection, and if it `isDelicate`.
+ */
+export const countsAsRetry = (
+  { keyed, collection }: WriteContext,
+  nodes: Nodes,
+  isDelicate = false,
+): boolean =>
+  keyed !== null && (keyed.isRetry ?? (!nodes.hasZone || collection.writers !== undefined || isDelicate));
+
+/** The context for another try of the same request. */
+export const asRetry = (context: WriteContext): WriteContext => ({
+  ...context,
+  keyed: context.keyed && { ...context.keyed, isRetry: true },
+});
+
+/** Each repeat has the same id, whichever node takes it. The same key from two callers means two requests. */
+export function identify({ keyed, collection, requestId }: WriteContext): RequestIdentity {
   if (keyed === null) return { id: requestId ?? randomUUID(), bodyHash: null };
-  return {
-    id: requestIdOf({
-      principal: keyed.principal,
-      collection: collection.name,
-      idempotencyKey: keyed.idempotencyKey,
-    }),
-    bodyHash: bodyHash(keyed.verb, keyed.body),
-  };
+  const keyId = keyedRequestId(hashOf([keyed.principal, collection.name].join('\0'), keyed.idempotencyKey));
+  const bodyHash = hashOf(keyed.verb, keyed.body).toString('hex');
+  return { id: idWithBody(keyId, bodyHash), keyId, bodyHash };
 }
+
+export const idWithBody = (keyId: string, bodyHash: string): string =>
+  keyedRequestId(hashOf(keyId, bodyHash));
+
+const hashOf = (first: string, second: string | Uint8Array): Buffer =>
+  createHash('sha256').update(first).update('\0').update(second).digest();
 
 /*
  * Explains why a statement found no table or column that the collection should have: checks whether the table was
@@ -364,21 +473,3 @@ async function explainStale(
   // If this fails, the caller still reports the statement's own error.
   return node.run(deadline, (client) => findChange(client, name)).catch(() => null);
 }
-
-/* Makes the id of a request. Each repeat has the same id, whichever node takes it. */
-
-export interface KeyedRequest {
-  /** The caller. The same key from two callers means two requests. */
-  readonly principal: string;
-  readonly collection: string;
-  readonly idempotencyKey: string;
-}
-
-/** From sha256(principal, collection, key). */
-const requestIdOf = ({ principal, collection, idempotencyKey }: KeyedRequest): string =>
-  keyedRequestId(
-    createHash('sha256').update([principal, collection, idempotencyKey].join('\0'), 'utf8').digest(),
-  );
-
-const bodyHash = (verb: string, body: string | Uint8Array): string =>
-  createHash('sha256').update(verb).update('\0').update(body).digest('hex');

@@ -1,11 +1,13 @@
 /**
- * Reads the report of a node (report.ts), in one statement. A caller names the sections that it needs, because they
- * differ in cost: replicators read `facts` all the time, so it must not scan the locks or the sessions of the server.
+ * Reads the report of a node (report.ts). Replicators read its facts all the time, so these must not scan the locks or
+ * the sessions of the server, and only what has changed is sent. A caller of the other sections names those that it
+ * needs, and gets them in one statement.
  */
 import type pg from 'pg';
 import { archiveFactsSql } from '../../backup/archive/state.ts';
 import { memberStatusSql } from '../../cluster/control/tables.pg.ts';
-import { nodeStateSql, parseState, type StateJson } from '../../cluster/nodes/probe.pg.ts';
+import { nodeStateSql, parseState } from '../../cluster/nodes/probe.pg.ts';
+import { isKnownSql, questionSql, RepeatedQuestion } from '../../cluster/nodes/repeated-question.pg.ts';
 import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
 import { backupRunsSql, backupScheduleSql } from '../../cluster/topology/backup-schedule.ts';
 import { lastFailureSql } from '../../cluster/transactions/events.pg.ts';
@@ -13,6 +15,7 @@ import { brokenIndexesSql } from '../../collections/broken-index.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
 import { unconfirmed } from '../../membership/identity/identity.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { msSql } from '../../postgres/time.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
@@ -36,30 +39,21 @@ export const inDoubtSql = (partsMax: number, { withCollections = false } = {}): 
     from (select * from doubted order by "sinceMs", id limit ${partsMax}) f) o))
   from doubted a having count(*) > 0)`;
 
-const factsSql = `select json_build_object(${nodeStateSql},
+/** The view of the slots is read once, so that both parts of the answer have the same slots. */
+const head = `with slot as materialized (select s.slot_name, s.active, s.restart_lsn from pg_replication_slots s
+  where s.database = current_database())`;
+
+const steady = `${nodeStateSql},
   'identity', case when n.started is distinct from pg_postmaster_start_time()
     then coalesce(n.identity_problem, ${quoteText(unconfirmed.restarted)}) end,
-  'flushPosition', case when pg_is_in_recovery() then null else (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text end,
-  'heartbeatMs', (select ${msSql('h.at')} from pgquorum.heartbeat h where h.number = n.number),
-  'dot', (select last_value::float8 from pgquorum.dot),
-  'pulses', (select coalesce(json_agg(json_build_array(${msSql('p.at')}, p.dot, p.position) order by p.position), '[]')
-     from pgquorum.pulse p),
   'sources', (select coalesce(json_agg(json_build_object(
        'origin', s.origin, 'log', s.log, 'state', s.state, 'slot', s.slot,
        'sinceMs', ${msSql('coalesce(r.started_at, s.problem_since)')},
        'problem', coalesce('resync: ' || r.reason || coalesce('; it waits: ' || s.problem, ''), s.problem))), '[]')
      from pgquorum.source s
      left join pgquorum.resync r on r.origin = s.origin and r.log = s.log and s.state = 'resync'),
-  'progress', (select coalesce(json_agg(json_build_object(
-       'origin', p.origin, 'log', p.log, 'reached', p.reached, 'commitTimeMs', p.commit_time_ms,
-       'changes', p.changes)), '[]')
-     from (select origin, log, min(${reachedSql('g')})::float8 as reached, sum(changes)::text as changes,
-             case when bool_or(commit_time is null) then null else ${msSql('min(commit_time)')} end as commit_time_ms
-           from pgquorum.progress g group by origin, log) p),
-  'slots', (select coalesce(json_agg(json_build_object('name', slot_name, 'active', active, 'kept',
-       case when pg_is_in_recovery() then null
-         else greatest(0, pg_current_wal_lsn() - restart_lsn)::float8 end)), '[]')
-     from pg_replication_slots where database = current_database()),
+  'slots', (select coalesce(json_agg(json_build_object('name', slot_name, 'active', active) order by slot_name), '[]')
+     from slot),
   'pauses', (select coalesce(json_agg(json_build_object(
        'origin', origin, 'collection', collection, 'code', code, 'reason', reason, 'sqlstate', sqlstate,
        'sinceMs', ${msSql('since')})), '[]') from pgquorum.pause),
@@ -76,9 +70,61 @@ const factsSql = `select json_build_object(${nodeStateSql},
   'openConflicts', (select count(*) from (select from pgquorum.conflict where state = 'open' limit ${countedMax}) c),
   'deadLetters', (select count(*) from (select from pgquorum.dead_letter limit ${countedMax}) d),
   'inDoubt', ${inDoubtSql(5)},
-  'limits', (${limitsSql}),
-  'clocks', (select json_build_object('atMs', ${msSql('c.at')}, 'found', c.found) from pgquorum.clock_view c)
-) from pgquorum.node n`;
+  'limits', (${limitsSql})`;
+
+/** $2 is the position of the last pulse that the client has. */
+const moving = `${msSql('clock_timestamp()')},
+  case when pg_is_in_recovery() then null else (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text end,
+  (select ${msSql('h.at')} from pgquorum.heartbeat h where h.number = n.number),
+  (select last_value::float8 from pgquorum.dot),
+  (select coalesce(json_agg(json_build_array(${msSql('p.at')}, p.dot, p.position) order by p.position), '[]')
+    from pgquorum.pulse p where p.position > case when ${isKnownSql} then $2::bigint else -1 end),
+  (select coalesce(json_agg(json_build_array(p.origin, p.log, p.reached, p.commit_time_ms, p.changes)), '[]')
+    from (select origin, log, min(${reachedSql('g')})::float8 as reached, sum(changes)::text as changes,
+        case when bool_or(commit_time is null) then null else ${msSql('min(commit_time)')} end as commit_time_ms
+      from pgquorum.progress g group by origin, log) p),
+  array(select case when pg_is_in_recovery() then null else greatest(0, pg_current_wal_lsn() - restart_lsn)::float8 end
+    from slot order by slot_name),
+  (select json_build_object('atMs', ${msSql('c.at')}, 'found', c.found) from pgquorum.clock_view c)`;
+
+type Steady = Omit<
+  NodeFacts,
+  'nowMs' | 'flushPosition' | 'heartbeatMs' | 'dot' | 'pulses' | 'progress' | 'slots' | 'clocks'
+> & { readonly slots: readonly Omit<NodeFacts['slots'][number], 'kept'>[] };
+type Moving = [
+  nowMs: number,
+  flushPosition: string | null,
+  heartbeatMs: number | null,
+  dot: number,
+  pulses: NodeFacts['pulses'],
+  progress: [origin: number, log: string, reached: number, commitTimeMs: number | null, changes: string][],
+  kept: (number | null)[],
+  clocks: NodeFacts['clocks'],
+];
+
+const question = { name: 'facts', text: questionSql({ head, steady, moving }) };
+
+/** The node thins out its old pulses. A reader that has collected this many takes those of the node again. */
+const pulsesMax = 500;
+
+/** Reads the facts of one node, one call after the other. */
+export class FactsReader {
+  readonly #question = new RepeatedQuestion<Steady, Moving>(question, parseState<Steady>);
+  #pulses: NodeFacts['pulses'] = [];
+
+  async read(client: Querying): Promise<NodeFacts> {
+    const had = this.#pulses.length < pulsesMax ? this.#pulses : [];
+    const found = await this.#question.ask(client, had.at(-1)?.[2] ?? -1);
+    const [nowMs, flushPosition, heartbeatMs, dot, added, edges, kept, clocks] = found.moving;
+    // A restart changes the steady part, and only a restart can take the WAL back.
+    const pulses = (this.#pulses = found.hasChanged ? added : [...had, ...added]);
+    const progress = edges.map(([origin, log, reached, commitTimeMs, changes]) => {
+      return { origin, log, reached, commitTimeMs, changes };
+    });
+    const slots = found.steady.slots.map((slot, at) => ({ ...slot, kept: kept[at]! }));
+    return { ...found.steady, nowMs, flushPosition, heartbeatMs, dot, pulses, progress, slots, clocks };
+  }
+}
 
 const rowsSql = (select: string): string => `(select coalesce(json_agg(found), '[]') from (${select}) found)`;
 const sinceSql = (time: string): string => `${msSql(time)} as "sinceMs"`;
@@ -117,7 +163,6 @@ const jobKinds = [addReplicaJob, removeReplicaJob, moveJob, takeShardsJob, rebal
 );
 
 const sectionsSql: Readonly<Record<keyof Report, string>> = {
-  facts: `(${factsSql})`,
   member: memberStatusSql,
   details: `(select to_json(details) from (${detailsSql}) details)`,
   jobs: rowsSql(`select j.id, j.kind from pgquorum.job j
@@ -129,10 +174,9 @@ export async function readReport<S extends keyof Report>(
   client: Pick<pg.ClientBase, 'query'>,
   ...sections: S[]
 ): Promise<Pick<Report, S>> {
-  const { rows } = await client.query<Pick<Report, S> & { facts?: StateJson<NodeFacts> | null }>({
+  const { rows } = await client.query<Pick<Report, S>>({
     name: `report ${sections.join(' ')}`,
     text: `select ${sections.map((section) => `${sectionsSql[section]} as ${section}`).join(', ')}`,
   });
-  const row = rows[0]!;
-  return row.facts === undefined ? row : { ...row, facts: parseState<NodeFacts>(row.facts) };
+  return rows[0]!;
 }

@@ -11,9 +11,8 @@ import type { BackupRuns, BackupSchedule } from '../../cluster/topology/backup-s
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
 import type { InDoubtFacts } from './in-doubt.ts';
 
-/** A witness has only `member`. */
+/** The sections besides the facts. A witness has only `member`. */
 export interface Report {
-  readonly facts: NodeFacts;
   /** Null if the database has no topology yet. */
   readonly member: MemberStatus | null;
   readonly details: NodeDetails;

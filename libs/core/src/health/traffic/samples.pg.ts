@@ -3,18 +3,23 @@ import type pg from 'pg';
 import { askEach } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { samplesKeptMs, type Sample } from './samples.ts';
 
 const pointsMax = 360;
 const answerWithinMs = 5000;
 
-/** Samples in the future exist if a clock was set back. A period may have been sampled by the replicator before. */
-const storeSql = `with forgotten as (
+/**
+ * Samples in the future exist if a clock was set back. A period may have been sampled by the replicator before. A crash
+ * may lose the last sample.
+ */
+const storeSql = `with later as materialized (select set_config('synchronous_commit', 'off', true)), forgotten as (
     delete from pgquorum.sample where at_ms < $1::bigint - ${samplesKeptMs} or at_ms > $1::bigint + 3600000
   )
-  insert into pgquorum.sample (at_ms, origins, targets, figures) values ($1, $2, $3, $4) on conflict do nothing`;
+  insert into pgquorum.sample (at_ms, origins, targets, figures) select $1, $2, $3, $4 from later
+  on conflict do nothing`;
 
-export async function storeSample(client: pg.Client, { atMs, figures }: Sample): Promise<void> {
+export async function storeSample(client: Querying, { atMs, figures }: Sample): Promise<void> {
   const columns = (['origin', 'target', 'value'] as const).map((name) => figures.map((one) => one[name]));
   await client.query({ name: 'sample', text: storeSql, values: [atMs, ...columns] });
 }

@@ -7,10 +7,12 @@
 import type pg from 'pg';
 import { emitTransactionEvents } from '../../cluster/transactions/events.pg.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
-import { withConnection } from '../../postgres/connect.pg.ts';
+import { withConnection, type Server } from '../../postgres/connect.pg.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { msSql } from '../../postgres/time.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { transactionsInDoubt } from '../status/in-doubt.ts';
@@ -32,22 +34,23 @@ export interface WatchOptions {
 /** Runs until the signal aborts or the node is lost. */
 export async function watchReplication(options: WatchOptions, schedule: Schedule): Promise<void> {
   const { address } = options.node;
-  const connection = { application: 'pgquorum watch', answerWithinMs: 10_000 };
-  await NodeLock.hold(address, 'watch', schedule, (lock) =>
-    withConnection(address, connection, (client) => {
-      const seen = new Map<string, string>();
-      const sampler = new Sampler(options.node.name, options.samplePeriodMs);
-      return every(schedule, async () => {
-        await lock.check();
-        const status = await options.board.read();
-        const emitted = await readEmitted(client);
-        await sample(client, sampler, { status, emitted, node: options.node.name });
-        await poll(client, { status, emitted, seen, lagExceededMs: options.lagExceededMs });
-        await emitInDoubt(client, status, options.inDoubtMaxMs);
-      });
-    }),
-  );
+  await NodeLock.hold(address, 'watch', schedule, async (lock) => {
+    await using checks = WorkChecks.on(address);
+    const seen = new Map<string, string>();
+    const sampler = new Sampler(options.node.name, options.samplePeriodMs);
+    await every(schedule, async () => {
+      await lock.check();
+      const status = await options.board.readRarely();
+      const emitted = await checks.use(readEmitted);
+      await sample(checks, sampler, { status, emitted, node: options.node.name });
+      await poll(address, { status, emitted, seen, lagExceededMs: options.lagExceededMs });
+      await emitInDoubt(address, status, options.inDoubtMaxMs);
+    });
+  });
 }
+
+/** Events are rare, so no session stays open for them. */
+const connection = { application: 'pgquorum watch', answerWithinMs: 10_000 };
 
 /** The states that were reported last, and for how long they have lasted, by keyOf. */
 type Emitted = ReadonlyMap<string, { readonly state: string; readonly forMs: number }>;
@@ -57,17 +60,18 @@ interface Round {
   readonly emitted: Emitted;
 }
 
-async function sample(client: pg.Client, sampler: Sampler, round: Round & { readonly node: string }) {
+async function sample(checks: WorkChecks, sampler: Sampler, round: Round & { readonly node: string }) {
   const own = round.status.reports.find(({ name }) => name === round.node);
   const ended = sampler.add(round.status, (target) => {
     const edge = round.emitted.get(keyOf({ kind: 'edge', origin: own!.number, target }));
     return edge?.state === 'down' ? edge.forMs : 0;
   });
-  if (ended !== null && own?.facts?.unwritable === null) await storeSample(client, ended);
+  if (ended !== null && own?.facts?.unwritable === null)
+    await checks.use((client) => storeSample(client, ended));
 }
 
 async function poll(
-  client: pg.Client,
+  node: Server,
   round: Round & { readonly seen: Map<string, string>; readonly lagExceededMs: number },
 ): Promise<void> {
   const { reports, edges, readAtMs } = round.status;
@@ -81,17 +85,18 @@ async function poll(
     emitted,
   });
   const changed = debounced(observations, round.seen, emitted);
-  if (changed.length > 0) await emit(client, changed);
+  if (changed.length > 0) await withConnection(node, connection, (client) => emit(client, changed));
 }
 
-async function emitInDoubt(client: pg.Client, { reports }: ClusterStatus, maxMs: number): Promise<void> {
+async function emitInDoubt(node: Server, { reports }: ClusterStatus, maxMs: number): Promise<void> {
   const events = transactionsInDoubt(reports)
     .filter(({ ageMs }) => ageMs > maxMs)
     .map(({ id }) => ({ happened: 'in-doubt', transaction: id }) as const);
-  if (events.length > 0) await emitTransactionEvents(client, events);
+  if (events.length > 0)
+    await withConnection(node, connection, (client) => emitTransactionEvents(client, events));
 }
 
-async function readEmitted(client: pg.Client): Promise<Emitted> {
+async function readEmitted(client: Querying): Promise<Emitted> {
   const { rows } = await client.query<Omit<Observation, 'facts'> & { forMs: number }>({
     name: 'emitted',
     text: `select kind, origin, target, state, ${msSql('clock_timestamp() - since')} as "forMs" from pgquorum.watched`,

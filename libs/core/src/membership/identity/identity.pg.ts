@@ -2,6 +2,10 @@
  * Checks regularly that the database of a node is the one that its peers remember. Each round asks the node and all
  * peers that can be reached, and judges the answers (identity.ts). If it is the same database, the round confirms the
  * start of its server and sends a new token to the peers. Otherwise the node changes its number (renumber.pg.ts).
+ *
+ * If a peer is far and the rounds have found nothing new, short rounds follow. Each peer then gets one statement, on
+ * the status session of the process. It takes the new token only if the peer would answer as before. Otherwise a whole
+ * round follows at once.
  */
 import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
@@ -11,6 +15,8 @@ import { pauseTogether, type Schedule } from '../../platform/loops.ts';
 import { closeReturned } from './returned.pg.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import type { StatusSession } from '../../postgres/status-session.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { dropPurged } from '../../replication/purging/drop-purged.pg.ts';
 import { TopologyStore, newestTopology } from '../../cluster/control/store.pg.ts';
@@ -29,6 +35,8 @@ export interface IdentityOptions {
   /** A database that sent a token to the peers within this time counts as alive. */
   readonly aliveMs: number;
   readonly logger: Logger;
+  /** Without it, all rounds are whole rounds. */
+  readonly statusOf?: (peer: string) => StatusSession | undefined;
   /**
    * Called if a node has another number than this process knows. The loops that use that number must
    * start again.
@@ -59,6 +67,14 @@ interface PeerFacts extends PeerIdentity {
   readonly spare_used: boolean;
   readonly numbers: readonly number[];
   readonly removed: boolean;
+  readonly mark: string;
+}
+
+/** The last whole round has found this, and short rounds check that it still holds. */
+interface Settled {
+  readonly own: string;
+  /** Peer -> the mark of its answer. */
+  readonly marks: ReadonlyMap<string, string>;
 }
 
 const answerWithinMs = 10_000;
@@ -77,6 +93,8 @@ const peerConnection = { application, patience: 'brief', answerWithinMs } as con
 const forgetEveryMs = 10_000;
 /** The pause after the connection to the node or to a peer was lost. */
 const againMs = 200;
+/** So many whole rounds must find nothing new before short ones follow. Each change of the kind opens connections. */
+const calmRounds = { first: 2, again: 20 };
 
 const isNotedSql =
   `pg_sequence_last_value('pgquorum.number_cache') is not distinct from ` +
@@ -91,6 +109,10 @@ const ownSql = `select n.name, n.number, n.spare, n.zone, n.former,
     array(select m.number from pgquorum.member m where m.retired) as left
   from pgquorum.node n, pgquorum.unconfirmed_us u, pgquorum.unconfirmed_lsn l`;
 
+/** SQL: a hash of all that a peer answers, except for the token and the positions. */
+const markSql = `to_hex(hashtextextended(concat_ws(' ', n.name, n.number, n.spare, n.zone, pg_postmaster_start_time(),
+  array(select (m.number, m.name, m.spare, m.retired, m.change) from pgquorum.member m order by m.number)), 0))`;
+
 /** Reads what a peer knows about the node with this name, number and spare number, and the identity of the peer. */
 const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembered_number, r.token::text, r.lsn::text,
     (extract(epoch from clock_timestamp() - r.at) * 1000)::float8 as ago_ms,
@@ -99,7 +121,7 @@ const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembe
     exists (select from pgquorum.member m where m.number = $3 and not m.spare) as spare_used,
     array(select m.number from pgquorum.member m where m.name = $1 and not m.spare) as numbers,
     coalesce((select bool_and(m.retired) or bool_or(m.number = $2 and m.retired and m.change is not null)
-    from pgquorum.member m where m.name = $1), false) as removed
+    from pgquorum.member m where m.name = $1), false) as removed, ${markSql} as mark
   from pgquorum.node n left join pgquorum.remembered r on r.name = $1`;
 
 /**
@@ -113,6 +135,14 @@ export const rememberSql = `insert into pgquorum.remembered as r (name, number, 
   on conflict (name) do update set number = excluded.number, token = excluded.token, lsn = excluded.lsn,
   at = clock_timestamp()
     where r.number <> excluded.number or r.lsn <= excluded.lsn`;
+
+/** $4 is the token that the peer must have, and $5 the mark of its last answer. */
+const renewSql = `update pgquorum.remembered r set token = $2::uuid, lsn = $3::bigint, at = clock_timestamp()
+  from pgquorum.node n where r.name = $1 and r.token = $4::uuid and ${markSql} = $5
+    and ${unwritableSql} is distinct from 'commits_hang'`;
+
+const bytesOf = (uuid: string): Buffer => Buffer.from(uuid.replaceAll('-', ''), 'hex');
+const textOf = (own: OwnFacts): string => JSON.stringify({ ...own, since: null });
 
 /**
  * Runs until the signal aborts or an error occurs that is not a lost connection. Reports itself as healthy whenever the
@@ -149,6 +179,10 @@ class IdentityWatch {
   readonly #reached = new Map<string, pg.Client>();
   #problem: string | null = null;
   #forgotMs = -Infinity;
+  /** The last token, if all peers have it. */
+  #token: string | null = null;
+  #settled: Settled | null = null;
+  #calm = { rounds: 0, needed: calmRounds.first };
 
   constructor(options: IdentityOptions, schedule: Schedule) {
     this.#options = options;
@@ -166,7 +200,11 @@ class IdentityWatch {
     const client = await this.#client();
     const own = (await client.query<OwnFacts>({ name: 'own', text: ownSql })).rows[0];
     if (own === undefined) throw new PgquorumError('not_ready', `node ${node.name} is not set up yet`);
+    if (await this.#shortRound(client, own)) return this.#schedule.healthy?.();
     const known = await this.#ask(own);
+    const isCalm = peers.every(({ name }) => known.get(name)?.token === this.#token);
+    const calm = isCalm ? this.#calm.rounds + 1 : 0;
+    this.#calm.rounds = 0;
     await this.#adopt([...known.values()].filter(({ number }) => !own.known.includes(number)));
     if (own.former !== null) return this.#finish(client, own, signal);
     const removers = [...known.values()].filter(({ removed }) => removed);
@@ -176,7 +214,9 @@ class IdentityWatch {
     const verdict = judge(local, memories, { peers: peers.length, aliveMs });
     switch (verdict.kind) {
       case 'same':
-        return this.#same(client, own);
+        await this.#same(client, own);
+        this.#calm.rounds = calm;
+        return this.#settleIfCalm(own, known);
       case 'unknown':
         return this.#trouble(client, unconfirmed.alone);
       case 'other-alive':
@@ -195,6 +235,39 @@ class IdentityWatch {
         return this.#finish(client, now, signal);
       }
     }
+  }
+
+  async #settleIfCalm(own: OwnFacts, known: ReadonlyMap<string, PeerFacts>): Promise<void> {
+    const { peers, statusOf } = this.#options;
+    const isDue = this.#calm.rounds >= this.#calm.needed && this.#token !== null;
+    if (!isDue || !own.confirmed || !own.noted || this.#isOutdated(own)) return;
+    if ([...known.values()].some(({ number }) => !own.known.includes(number))) return;
+    if (!peers.some(({ name }) => statusOf?.(name)?.isResting)) return;
+    this.#settled = { own: textOf(own), marks: new Map([...known].map(([peer, { mark }]) => [peer, mark])) };
+    this.#reached.clear();
+    await this.#peers.close();
+  }
+
+  /** Returns false if a whole round is needed. */
+  async #shortRound(client: pg.Client, own: OwnFacts): Promise<boolean> {
+    const [settled, before] = [this.#settled, this.#token];
+    if (settled === null) return false;
+    this.#settled = null;
+    this.#calm = { rounds: 0, needed: calmRounds.again };
+    if (before === null || settled.own !== textOf(own)) return false;
+    const { token, lsn } = await this.#drawToken(client);
+    const renewing = [...settled.marks].map(async ([peer, mark]) => {
+      const values = [own.name, bytesOf(token), lsn, bytesOf(before), mark];
+      const renewed = await this.#options
+        .statusOf?.(peer)
+        ?.useStatus((session) => runPrepared(session, { name: 'renew', text: renewSql, values }))
+        .catch(() => undefined); // the whole round meets the cause, and handles it
+      return renewed?.rowCount === 1;
+    });
+    if ((await Promise.all(renewing)).includes(false)) return false;
+    await this.#allHave(client, token);
+    this.#settled = settled;
+    return true;
   }
 
   /** For a node whose spare number was used. This needs a majority of the voters. */
@@ -238,10 +311,13 @@ class IdentityWatch {
     await this.#sendToken(client, own);
     this.#schedule.healthy?.();
     if (!own.confirmed || !own.noted) await noteOwn(client);
+    if (this.#isOutdated(own)) this.#options.onRenumbered();
+  }
+
+  /** This process knows the node or a peer by a number that is retired. */
+  #isOutdated(own: OwnFacts): boolean {
     const { node, peers } = this.#options;
-    // Restart also if this process knows a peer by a number that is retired.
-    if (own.number !== (node.number as number) || peers.some(({ number }) => own.left.includes(number)))
-      this.#options.onRenumbered();
+    return own.number !== (node.number as number) || peers.some(({ number }) => own.left.includes(number));
   }
 
   async #trouble(client: pg.Client, problem: string): Promise<void> {
@@ -301,10 +377,9 @@ class IdentityWatch {
     });
   }
 
-  /**
-   * Sends a new token to the peers. The node stores it first, because it must never lack a token that a peer remembers.
-   */
-  async #sendToken(client: pg.Client, own: PeerIdentity): Promise<void> {
+  /** The node stores a token before it is sent, because it must never lack a token that a peer remembers. */
+  async #drawToken(client: pg.Client): Promise<{ token: string; lsn: string }> {
+    this.#token = null;
     const token = randomUUID();
     const { rows } = await client.query<{ lsn: string }>({
       name: 'sendToken',
@@ -314,13 +389,18 @@ class IdentityWatch {
         select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn`,
       values: [token],
     });
+    return { token, lsn: rows[0]!.lsn };
+  }
+
+  async #sendToken(client: pg.Client, own: PeerIdentity): Promise<void> {
+    const { token, lsn } = await this.#drawToken(client);
     let sent = 0;
     for (const [name, peer] of this.#reached) {
       try {
         const remembered = await peer.query({
           name: 'remember',
           text: rememberSql,
-          values: [own.name, own.number, token, rows[0]!.lsn],
+          values: [own.name, own.number, token, lsn],
         });
         sent += remembered.rowCount ?? 0;
       } catch (cause) {
@@ -330,10 +410,16 @@ class IdentityWatch {
         await this.#drop(name);
       }
     }
-    // Delete old tokens only after all peers have received the new one, because a peer that cannot be reached may
-    // remember any old token. Keep the tokens of the last minute, because another replicator may be about to send its
-    // own.
-    if (sent === this.#options.peers.length && performance.now() - this.#forgotMs > forgetEveryMs) {
+    if (sent === this.#options.peers.length) await this.#allHave(client, token);
+  }
+
+  /**
+   * Deletes old tokens. That must wait until all peers have the new one, because a peer that cannot be reached may
+   * remember any old token. Those of the last minute stay, because another replicator may be about to send its own.
+   */
+  async #allHave(client: pg.Client, token: string): Promise<void> {
+    this.#token = token;
+    if (performance.now() - this.#forgotMs > forgetEveryMs) {
       this.#forgotMs = performance.now();
       await client.query(
         `delete from pgquorum.token t using pgquorum.token last where last.token = $1
@@ -394,6 +480,7 @@ class IdentityWatch {
 
   async close(): Promise<void> {
     const own = this.#own;
+    this.#settled = this.#token = null;
     [this.#own, this.#lost] = [null, new AbortController()];
     if (own !== null) await closeClient(own);
     this.#reached.clear();

@@ -104,6 +104,12 @@ export interface ServerFacts {
   /** Counted on the whole server. `ours` belong to this cluster, and count as free. */
   readonly slots: { readonly used: number; readonly ours: number };
   readonly walSenders: { readonly used: number; readonly ours: number };
+  readonly origins: {
+    /** The replication origins of the server that are not pgquorum's. */
+    readonly others: number;
+    /** Whether one of them may mark writes in this database. */
+    readonly areForeign: boolean;
+  };
   /** Connections that do not belong to pgquorum. */
   readonly connections: number;
   readonly founded: { readonly cluster: string; readonly name: string; readonly log: string } | null;
@@ -143,6 +149,8 @@ export interface PreflightNeeds {
   readonly connectionsPerNode: number;
   /** The number of transactions that may be open in one gateway. */
   readonly openTransactionsMax: number;
+  /** The number of appliers of each edge. Default: 2. */
+  readonly applyLanes?: number;
 }
 
 /** The settings that preflight reads. */
@@ -153,6 +161,7 @@ export const inspectedSettings = [
   'full_page_writes',
   'idle_replication_slot_timeout',
   'idle_session_timeout',
+  'max_active_replication_origins',
   'max_connections',
   'max_parallel_maintenance_workers',
   'max_prepared_transactions',

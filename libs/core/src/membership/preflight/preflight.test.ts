@@ -38,6 +38,7 @@ const facts: ServerFacts = {
   vector: { installed: '0.8.4', available: '0.8.4' },
   slots: { used: 0, ours: 0 },
   walSenders: { used: 0, ours: 0 },
+  origins: { others: 0, areForeign: false },
   connections: 5,
   founded: null,
   collections: [],
@@ -144,6 +145,23 @@ test('a node without two more slots and senders for the archive of backups gets 
   expect(said([node(1, used(7)), node(2), node(3)])).toEqual(warnings);
   expect(said([node(1, used(9)), node(2), node(3)], 'kafka')).toEqual(warnings);
   expect(said([node(1, used(6)), node(2), node(3)])).toEqual([]);
+});
+
+test('a node that sends on the rows that it has received gets advice, with the cost and the cause', () => {
+  const old = [1, 2].map((at) => node(at, { version: 150008 }));
+  expect(said(old)).toEqual(['advice n1 rows_sent_again', 'advice n2 rows_sent_again']);
+  expect(said([old[0]!])).toEqual([]);
+  const subscribed = [node(1, { origins: { others: 1, areForeign: true } }), node(2)];
+  expect(report(subscribed).findings).toMatchObject([
+    { check: 'rows_sent_again', why: expect.stringContaining('n times as many bytes') },
+  ]);
+  const settings = { ...facts.settings, max_active_replication_origins: { value: '10', source: 'default' } };
+  const nodes = (count: number) => Array.from({ length: count }, (_, at) => node(at + 1, { settings }));
+  expect(said(nodes(4))).toEqual([]);
+  expect(report(nodes(5)).findings[0]).toMatchObject({
+    check: 'max_replication_origins',
+    fix: { statements: [`alter system set max_active_replication_origins = '17'`], restart: true },
+  });
 });
 
 test('a large table that is read as a whole again and again gets advice to index its metadata', () => {

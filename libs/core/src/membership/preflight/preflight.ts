@@ -199,6 +199,10 @@ function foreignTables(inspection: Reached): Finding[] {
   );
 }
 
+const sentAgain =
+  'the node sends every row that it has received to all other nodes again, which discard it: with n nodes, the links ' +
+  'carry n times as many bytes as needed';
+
 function usefulRights({ role, may }: ServerFacts): Right[] {
   const name = quoteName(role.name);
   return [
@@ -223,7 +227,7 @@ function usefulRights({ role, may }: ServerFacts): Right[] {
       severity: 'advice',
       lacks: may.originsRefused.length > 0,
       seen: `role ${role.name} may not use replication origins`,
-      why: 'replicators then also read the changes that other nodes have sent from the WAL, and discard them',
+      why: sentAgain,
       fix: bySuperuser(
         `grant execute on function ${may.originsRefused.join(', ')} to ${name}`,
         `grant select on pg_catalog.pg_replication_origin_status to ${name}`,
@@ -786,11 +790,44 @@ const server: Rule = (inspection) => {
   return found;
 };
 
+/** Besides the appliers, these need an origin each: parked changes, a copy, and two deliveries of gateways. */
+const otherOrigins = 4;
+
+/** Finds the reasons, other than the role's rights, why a node cannot leave out the rows that it has applied. */
+const origins: Rule = (inspection, { applyLanes = 2 }, nodes) => {
+  const { version, settings, origins: found } = inspection.facts;
+  if (nodes === 1) return [];
+  const advice = (seen: string, remedy: string): Finding[] => [
+    finding(inspection, 'rows_sent_again', 'advice', { seen, why: `${sentAgain}. ${remedy}` }),
+  ];
+  if (version < 160000)
+    return advice('Postgres 15 cannot leave out changes by their replication origin', 'Upgrade to Postgres 16');
+  if (found.areForeign)
+    return advice(
+      'a subscription, or another user of replication origins, may write to this database',
+      'Move it to another database, or drop the origin if nothing uses it (see pg_replication_origin)',
+    );
+  const setting = version >= 180000 ? 'max_active_replication_origins' : 'max_replication_slots';
+  const max = Number(settings[setting]?.value ?? Infinity);
+  const need = (nodes - 1) * applyLanes + otherOrigins;
+  if (max - found.others >= need) return [];
+  // The value must not undo the fix for too few slots.
+  const enough = Math.max(found.others, inspection.facts.slots.used) + need + 5;
+  return [
+    finding(inspection, 'max_replication_origins', 'advice', {
+      seen: `${max} replication origins: others use ${found.others}, and pgquorum needs ${need}`,
+      why: `for appliers that get none, ${sentAgain}`,
+      fix: afterRestart(`alter system set ${setting} = '${enough}'`),
+    }),
+  ];
+};
+
 const serverRules: readonly Rule[] = [
   server,
   ...settingRules,
   room('max_replication_slots', 'slots', 'replication slots'),
   room('max_wal_senders', 'walSenders', 'WAL senders'),
+  origins,
   connections,
   prepared,
   disk,

@@ -35,6 +35,7 @@ const alsoFixed = new Set([
   'create_temporary',
   'session_replication_role',
   'replication_origins',
+  'max_replication_origins',
   'table_owner',
 ]);
 

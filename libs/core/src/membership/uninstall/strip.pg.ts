@@ -6,7 +6,7 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { every, until } from '../../platform/loops.ts';
-import { slotPrefix } from '../../model/names.ts';
+import { originPrefix, slotPrefix } from '../../model/names.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
@@ -129,7 +129,7 @@ async function withPrecedence(
  * Drops what belongs to the server and not to the schema: slots and replication origins. Runs after `strip`, and may be
  * repeated. Returns the origins that this role may not drop.
  */
-export async function sweep(client: pg.Client, cluster: string): Promise<string[]> {
+export async function sweep(client: pg.Client, cluster: string, node: string): Promise<string[]> {
   // A session that has seen the schema may be about to create a slot.
   const ended = await client.query<{ pid: number }>(
     `select a.pid, pg_terminate_backend(a.pid) ${ownSessionsSql}`,
@@ -140,15 +140,14 @@ export async function sweep(client: pg.Client, cluster: string): Promise<string[
   await until(areGone, { everyMs: 10, withinMs: 10_000 });
   await dropSlots(client, `^${slotPrefix(cluster)}`);
   const { rows } = await client.query<{ name: string }>(
-    'select o.roname as name from pg_replication_origin o where o.roname ~ $1 order by 1',
-    [`^pgquorum_${cluster}_(wal|kafka)(_[0-9]+){3}$`],
+    'select o.roname as name from pg_replication_origin o where starts_with(o.roname, $1) order by 1',
+    [originPrefix(cluster, node)],
   );
   const left: string[] = [];
   for (const { name } of rows)
     try {
       await client.query('select pg_replication_origin_drop($1)', [name]);
     } catch (cause) {
-      // An origin is in use if another node of the same server still has its schema.
       if (!hasCondition(cause, 'insufficient_privilege', 'object_in_use')) throw cause;
       left.push(name);
     }

@@ -257,12 +257,12 @@ class Uninstall {
       const wasInstalled = this.#found.all[at]!.kind !== 'plain';
       if (wasInstalled) await onStep?.(`removing pgquorum from ${one.name}`);
       const kept = wasInstalled ? await patiently(this.#options, () => strip(one)) : [];
-      await sweep(one.client, cluster);
+      await sweep(one.client, cluster, one.name);
       databases.push({ name: one.name, wasInstalled, kept, originsLeft: [] });
     }
     // Only now can no process have work for any node.
-    for (const [at, { client }] of open.entries())
-      databases[at] = { ...databases[at]!, originsLeft: await sweep(client, cluster) };
+    for (const [at, { client, name }] of open.entries())
+      databases[at] = { ...databases[at]!, originsLeft: await sweep(client, cluster, name) };
     return { databases, written };
   }
 

@@ -192,13 +192,13 @@ export function recordToJson(record: ConflictRecord): ConflictJson {
 }
 
 /**
- * Closes open records, as a write on this node does, and publishes that. $1 the collection; `which` is a further
- * condition.
+ * Closes open records, as a write on this node does, and publishes that. `which` is a further condition, and
+ * `collection` is an SQL expression.
  */
-export const supersedeOpenSql = (which: string): string =>
+export const supersedeOpenSql = (which: string, collection = '$1'): string =>
   `update pgquorum.conflict c set state = 'superseded', state_hlc = pgquorum.now_hlc(), state_origin = n.number,
     applied = false
-   from pgquorum.identity n where c.collection = $1 and c.state = 'open' and ${which}`;
+   from pgquorum.identity n where c.collection = ${collection} and c.state = 'open' and ${which}`;
 
 /**
  * The id of a conflict record. It is derived from the record's collection, key and loser, so that every node gives the

@@ -604,7 +604,12 @@ export const settingsTable = {
     '127.0.0.1',
     'Address on which to listen. Any address except loopback needs PGQUORUM_API_KEYS or tokens (PGQUORUM_JWT_…).',
   ),
-  zone: setting('PGQUORUM_ZONE', text(), undefined, 'Zone in which this process runs.'),
+  zone: setting(
+    'PGQUORUM_ZONE',
+    text(),
+    undefined,
+    'Zone in which this process runs. A gateway writes and reads on a replica in its zone, if there is one.',
+  ),
   httpPort: setting(
     'PGQUORUM_HTTP_PORT',
     integer(0, 65535),

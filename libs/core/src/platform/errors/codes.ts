@@ -401,8 +401,8 @@ export const errorCodes = {
     true,
     'Too few replicas confirmed the write in time',
     'The write is stored on the nodes that the receipt names, and will reach the other nodes. To wait for ' +
-      'the missing confirmations, send the write again with the same Idempotency-Key, to any gateway. If the error ' +
-      'names a transaction, repeat only its commit.',
+      'the missing confirmations, send the write to any gateway again, with the same Idempotency-Key and with ' +
+      'Idempotency-Retry: true. If the error names a transaction, repeat only its commit.',
   ),
   invalid_token: entry(
     400,
@@ -747,8 +747,8 @@ export const errorCodes = {
     'DEADLINE_EXCEEDED',
     true,
     'The outcome of the write is not known',
-    'The write may or may not have been committed. Repeat it with the same Idempotency-Key: that is safe. ' +
-      'If the error names a transaction, repeat only its commit.',
+    'The write may or may not have been committed. Repeat it with the same Idempotency-Key, and with ' +
+      'Idempotency-Retry: true. That is safe. If the error names a transaction, repeat only its commit.',
   ),
   overloaded: entry(
     503,

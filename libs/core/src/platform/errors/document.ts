@@ -23,7 +23,7 @@ Every error has a stable code. HTTP answers \`application/problem+json\`:
 
 A failed item of a batch has the same fields, without \`requestId\`. gRPC answers with a status. Its details contain a
 \`google.rpc.ErrorInfo\` of the domain \`pgquorum\` whose \`reason\` is the code. Repeating a write with its
-\`Idempotency-Key\` is always safe.
+\`Idempotency-Key\` and with \`Idempotency-Retry: true\` is always safe.
 
 This page is generated from \`libs/core/src/platform/errors/codes.ts\`. A test compares the two.
 

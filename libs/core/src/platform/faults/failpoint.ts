@@ -84,6 +84,19 @@ export function failpoint(name: Failpoint): void {
   if (armed === name) reach(name);
 }
 
+/** Runs `work` for all items at once. If the point is armed, the first item runs alone, and the point follows it. */
+export async function withFailpointAfterFirst<T>(
+  name: Failpoint,
+  items: readonly T[],
+  work: (item: T) => Promise<void>,
+): Promise<void> {
+  if (armed !== name) return void (await Promise.all(items.map(work)));
+  for (const item of items) {
+    await work(item);
+    reach(name);
+  }
+}
+
 function reach(name: Failpoint): void {
   passesLeft -= 1;
   if (passesLeft > 0) return;

@@ -1,4 +1,4 @@
-/** Reads `copy ... to stdout` as a stream. The driver itself drops the rows of such a statement. */
+/** Reads `copy ... to stdout` as a stream, or as rows. The driver itself drops the rows of such a statement. */
 import { Readable } from 'node:stream';
 import pg from 'pg';
 import { destroySocket, socketOf } from './fields.pg.ts';
@@ -54,4 +54,41 @@ export function copyOut(client: pg.Client, text: string, onRow: (row: Buffer) =>
   };
   client.query(new CopyOutStatement(text, take, end));
   return stream;
+}
+
+/** The signature, the flags and the length of the extension area, which is empty. */
+const binaryHeaderBytes = 19;
+
+/**
+ * Runs a query without parameters, and returns its values in binary format. The driver would read those of an ordinary
+ * result as text. Each row arrives in a message of its own. The first message begins with the header, and the last one
+ * is the trailer.
+ */
+export function selectBinary(client: Pick<pg.ClientBase, 'query'>, query: string): Promise<(Buffer | null)[][]> {
+  const rows: (Buffer | null)[][] = [];
+  let skipped = binaryHeaderBytes;
+  let block = Buffer.alloc(0);
+  let used = 0;
+  const take = (message: Buffer): void => {
+    // The driver uses its buffer again.
+    if (used + message.length > block.length)
+      [block, used] = [Buffer.allocUnsafe(Math.max(blockBytes, message.length)), 0];
+    const row = block.subarray(used + skipped, used + message.copy(block, used));
+    [used, skipped] = [used + message.length, 0];
+    if (row.readInt16BE(0) >= 0) rows.push(valuesOf(row));
+  };
+  return new Promise((resolve, reject) => {
+    const end = (error?: Error | null): void => (error ? reject(error) : resolve(rows));
+    client.query(new CopyOutStatement(`copy (${query}) to stdout (format binary)`, take, end));
+  });
+}
+
+function valuesOf(row: Buffer): (Buffer | null)[] {
+  const values: (Buffer | null)[] = [];
+  for (let at = 2; at < row.length; ) {
+    const bytes = row.readInt32BE(at);
+    at += 4;
+    values.push(bytes < 0 ? null : row.subarray(at, (at += bytes)));
+  }
+  return values;
 }

@@ -5,7 +5,7 @@
  *   status.
  * - Its `acknowledge(lsn)` confirms lsn + 1, so a commit that begins at lsn would be skipped. See `SendStatus`.
  * - For every message it converts LSNs to text and creates a promise, which takes longer than reading the message. So
- *   data messages bypass it.
+ *   messages bypass it.
  */
 import type pg from 'pg';
 import { LogicalReplicationService } from 'pg-logical-replication';
@@ -21,12 +21,14 @@ export interface ReplicationListener {
   started(sendStatus: SendStatus): void;
   /** `chunk` is valid only during the call. Its first `xLogDataHeaderBytes` are not part of the plugin's message. */
   data(chunk: Buffer): void;
-  keepalive(lsn: string, wantsReply: boolean): void;
+  keepalive(lsn: bigint, wantsReply: boolean): void;
 }
 
 /** https://www.postgresql.org/docs/current/protocol-replication.html#PROTOCOL-REPLICATION-XLOGDATA */
 const xLogData = 0x77;
 export const xLogDataHeaderBytes = 25;
+const keepalive = 0x6b;
+const statusUpdate = 0x72;
 
 type CopyData = Readonly<{ chunk: Buffer }>;
 
@@ -45,15 +47,28 @@ export async function startReplication(
   service.on('start', () =>
     listener.started((lastByte, wantsReply) => service.acknowledge(lastByte, wantsReply)),
   );
-  service.on('heartbeat', (lsn, _time, wantsReply) => listener.keepalive(lsn, wantsReply));
   // The library's own plugin cannot ask for binary values or for an origin filter.
   const start = (): Promise<unknown> => {
     const library = connection.listeners('copyData').at(-1) as (message: CopyData) => void;
     connection.off('copyData', library);
-    connection.on('copyData', (message: CopyData) =>
-      message.chunk[0] === xLogData ? listener.data(message.chunk) : library(message),
-    );
+    connection.on('copyData', ({ chunk }: CopyData) => {
+      if (chunk[0] === xLogData) listener.data(chunk);
+      else if (chunk[0] === keepalive) listener.keepalive(chunk.readBigUInt64BE(1), chunk[17] === 1);
+    });
     return client.query(command);
   };
   await service.subscribe({ name: 'pgoutput', options: {}, start, parse: (message) => message }, slot);
+}
+
+/**
+ * Makes the server send no keepalive of its own accord, until its WAL is beyond `lsn` or it gets another status. It
+ * sends one only while the position that is reported as written is behind its WAL. The flushed position is left
+ * invalid, so this status moves no slot, and the server does not count the sender as a synchronous standby.
+ */
+export function muteKeepalives(client: pg.Client, lsn: bigint, wantsReply: boolean): void {
+  const status = Buffer.alloc(34);
+  status[0] = statusUpdate;
+  status.writeBigUInt64BE(lsn, 1);
+  status[33] = wantsReply ? 1 : 0;
+  (client.connection as unknown as { sendCopyFromChunk(chunk: Buffer): void }).sendCopyFromChunk(status);
 }

@@ -21,7 +21,7 @@ import { NodeSink, type NodeSinkOptions } from './node-sink.pg.ts';
 import { NodeSource, type BatchLimit } from './node-source.pg.ts';
 import type { StateBatch, StateSink, SinkResult } from './port.ts';
 
-export interface CopyStep extends SinkResult, Pick<StateBatch, 'next'> {
+export interface CopyStep extends SinkResult, Pick<StateBatch, 'skipped' | 'next'> {
   /** The number of states that were read. */
   readonly read: number;
 }
@@ -41,13 +41,13 @@ export async function* copyStates(
   let done = 0;
   for await (const batch of batches) {
     signal.throwIfAborted();
-    const { collection, states: read, rowless, next } = batch;
+    const { collection, states: read, rowless, skipped, next } = batch;
     if (rowless.length > 0)
       logger.warn(
         { collection, keys: rowless.length },
         'the versions of some keys say that a row exists, but the row is missing: these keys are not copied',
       );
-    yield { read, next, ...(await sink.take(batch, signal)) };
+    yield { read, skipped, next, ...(await sink.take(batch, signal)) };
     done += read;
     if (perSecond !== undefined) await keepRate({ done, startedMs, perSecond }, signal);
   }
@@ -77,7 +77,7 @@ export class NodeCopy implements AsyncDisposable {
   static async open(options: NodeCopyOptions): Promise<NodeCopy> {
     const { source, target, signal } = options;
     const application = `pgquorum copy ${source.name} ${target.name}`;
-    const client = await connect(source.address, { application, answerWithinMs });
+    const client = await connect(source.address, { application, answerWithinMs, pipeline: true, byKey: true });
     try {
       await requireConfirmedOn(client, source, signal);
       return new NodeCopy(client, options, application);
@@ -92,15 +92,22 @@ export class NodeCopy implements AsyncDisposable {
     yield* copyStates((await this.#open(collection)).from(place, lastShard), this.#sink, this.#options);
   }
 
+  /** Like `from`, but reads only the states that the target lacks. It asks on this connection to the target. */
+  async *lacking(collection: string, place: StatePlace, target: pg.Client): AsyncGenerator<CopyStep> {
+    yield* copyStates((await this.#open(collection, target)).from(place), this.#sink, this.#options);
+  }
+
   async *keys(collection: string, keys: readonly KeyTexts[]): AsyncGenerator<CopyStep> {
     yield* copyStates((await this.#open(collection)).of(keys), this.#sink, this.#options);
   }
 
-  #open(collection: string): Promise<NodeSource> {
-    const { source, target, signal, paces, limit } = this.#options;
+  #open(collection: string, lackedBy?: pg.Client): Promise<NodeSource> {
+    const { source, target, signal, paces, limit, keysPerSecond } = this.#options;
     const pace = paces?.of(source.number, target.number);
     return NodeSource.open(this.client, collection, {
       limit,
+      keysPerSecond,
+      lackedBy,
       pacing: pace === undefined ? undefined : { pace, signal },
     });
   }

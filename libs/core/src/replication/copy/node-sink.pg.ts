@@ -9,6 +9,7 @@ import { storeDeadLetter, park, type ApplyItem } from '../apply/parking/parking.
 import { ApplySession } from '../apply/target/session.pg.ts';
 import { applyTransaction } from '../apply/transaction/transaction.pg.ts';
 import type { DataChange } from '../../model/changes/change.ts';
+import { originPrefix } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
@@ -176,7 +177,7 @@ export class NodeSink implements StateSink {
     return (this.#session ??= await ApplySession.open({
       node: target.address,
       application,
-      originName: `pgquorum_${cluster}_copy_${target.number}`,
+      originName: originPrefix(cluster, target.name),
     }));
   }
 

@@ -2,14 +2,17 @@
  * Reads the states of a collection from a node. It also reads closed conflict records, because a record that was
  * resolved here may still be open elsewhere. changelog/wal/reread.pg.ts explains why a state is read in one snapshot
  * and why the source then waits for the disk.
+ *
+ * The node may be far away. So the next list of keys and the next batches are asked for before the earlier ones have
+ * arrived. On a connection with `pipeline`, the link then stays full.
  */
 import type pg from 'pg';
 import { keepPace } from '../../platform/bandwidth/keep-pace.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import { OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
-import { isRowless, readStates } from '../../changelog/wal/reread.pg.ts';
-import { partsBySize, stateSizeSql } from '../../changelog/wal/state-size.pg.ts';
-import { waitFlushed } from '../../postgres/flush.pg.ts';
+import { copyOutStates, isRowless } from '../../changelog/wal/reread.pg.ts';
+import { partsBySize } from '../../changelog/wal/state-size.pg.ts';
+import { flushLocallyIfBehindSql } from '../../postgres/flush.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { bytesReadBy } from '../../postgres/session.pg.ts';
 import { keyText, type ConflictChange, type KeyTexts, type StatePlace } from '../../model/changes/change.ts';
@@ -21,7 +24,8 @@ import {
   type ConflictJson,
 } from '../../model/changes/conflict-record.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { settled } from '../../postgres/settled.ts';
+import { findNeedless, listKeys, type ListedKey } from './key-list.pg.ts';
 import type { StateBatch, StateSource } from './port.ts';
 
 /** The size limit of a batch. A row that is larger than `bytes` is a batch of its own. */
@@ -32,10 +36,20 @@ export interface BatchLimit {
 
 const usualLimit: BatchLimit = { rows: 500, bytes: 8 * 1024 * 1024 };
 
+/** So many batches are listed at once, and at most so many are read ahead. Together they keep the limit of bytes. */
+const batchesAhead = 20;
+/** About the bytes of one key in a list, and of one version in a batch. */
+const listedBytes = 100;
+const versionBytes = 150;
+
 export interface NodeSourceOptions {
   readonly limit?: BatchLimit | undefined;
   /** Each batch waits for the bandwidth limit, and all bytes received for it count. */
   readonly pacing?: { readonly pace: Pace; readonly signal: AbortSignal } | undefined;
+  /** No more keys than the consumer takes in a second are read ahead, so that states do not grow old. */
+  readonly keysPerSecond?: number | undefined;
+  /** A connection to the target. If set, `from` leaves out the states that this node does not need. */
+  readonly lackedBy?: pg.Client | undefined;
 }
 
 /**
@@ -44,37 +58,40 @@ export interface NodeSourceOptions {
  */
 const pacedBytesMin = 64 * 1024;
 
-interface KeyedBatch {
-  readonly batch: Omit<StateBatch, 'next'>;
-  readonly last: StatePlace | null;
-}
-
-interface SizedKey {
-  readonly shard: number;
-  readonly key: KeyTexts;
+/** A batch that is not read yet. */
+interface Planned extends Pick<StateBatch, 'skipped' | 'next'> {
+  readonly keys: readonly KeyTexts[];
   readonly bytes: number;
 }
+
+interface Listed {
+  readonly keys: readonly ListedKey[];
+  readonly isLast: boolean;
+}
+
+type Read = Omit<StateBatch, 'skipped' | 'next'>;
 
 /** Nothing else may use the connection while this reads. */
 export class NodeSource implements StateSource {
   readonly #client: pg.Client;
   readonly #catalog: OriginCatalog;
   readonly #limit: BatchLimit;
-  readonly #pacing: NodeSourceOptions['pacing'];
+  readonly #options: NodeSourceOptions;
   #source: PublishedCollection;
-  /** The next batch is not expected to hold more keys than this. */
-  #likelyMax = Infinity;
+  /** The bytes of the connection that count towards the bandwidth limit already. */
+  #spentBytes: number;
 
   private constructor(
     catalog: OriginCatalog,
     source: PublishedCollection,
-    { client, limit, pacing }: NodeSourceOptions & { readonly client: pg.Client },
+    { client, ...options }: NodeSourceOptions & { readonly client: pg.Client },
   ) {
     this.#client = client;
     this.#catalog = catalog;
     this.#source = source;
-    this.#limit = limit ?? usualLimit;
-    this.#pacing = pacing;
+    this.#limit = options.limit ?? usualLimit;
+    this.#options = options;
+    this.#spentBytes = bytesReadBy(client);
   }
 
   static async open(
@@ -90,91 +107,136 @@ export class NodeSource implements StateSource {
   }
 
   async *from(place: StatePlace, lastShard?: number): AsyncGenerator<StateBatch> {
-    for (let next: StatePlace | null = place; next !== null;) {
-      const { batch, last } = await this.#nextBatch(next, lastShard);
-      yield { ...batch, next: last };
-      next = last;
+    const ahead: { readonly planned: Planned; readonly batch: Promise<StateBatch> }[] = [];
+    const hasRoom = (next: Planned): boolean => {
+      const all = [next, ...ahead.map(({ planned }) => planned)];
+      return (
+        all.length <= batchesAhead &&
+        all.reduce((sum, { bytes }) => sum + bytes, 0) <= this.#bytesMax &&
+        all.reduce((sum, { keys }) => sum + keys.length, 0) <= (this.#options.keysPerSecond ?? Infinity)
+      );
+    };
+    for await (const planned of this.#plan(place, lastShard)) {
+      while (ahead.length > 0 && !hasRoom(planned)) yield await ahead.shift()!.batch;
+      await this.#keepPace();
+      ahead.push({ planned, batch: awaitedLater(this.#readPlanned(planned)) });
     }
-  }
-
-  /** Several small shards may share a batch. */
-  #nextBatch({ shard, after }: StatePlace, lastShard: number | undefined): Promise<KeyedBatch> {
-    const values: unknown[] = [shard];
-    const beyond =
-      after === null
-        ? 'v.shard >= $1'
-        : `(v.shard, ${this.#keyList}) > ($1, ${this.#bindKey(after, values)})`;
-    const upTo = lastShard === undefined ? '' : ` and v.shard <= $${values.push(lastShard)}`;
-    return this.#paced(() => this.#batchOf(`${beyond}${upTo}`, values, this.#limit.rows));
+    while (ahead.length > 0) yield await ahead.shift()!.batch;
   }
 
   async *of(keys: readonly KeyTexts[]): AsyncGenerator<StateBatch> {
     for (let at = 0; at < keys.length; at += this.#limit.rows) {
       const page = keys.slice(at, at + this.#limit.rows).map((key) => ({ key }));
-      const parts = await this.#paced(() => partsBySize(this.#client, this.#source, page, this.#bytesMax));
-      for (const part of parts)
-        yield { ...(await this.#paced(() => this.#read(part.map(({ key }) => key)))), next: null };
+      await this.#keepPace();
+      for (const part of await this.#counted(partsBySize(this.#client, this.#source, page, this.#bytesMax))) {
+        await this.#keepPace();
+        yield { ...(await this.#counted(this.#read(part.map(({ key }) => key)))), skipped: 0, next: null };
+      }
     }
   }
 
-  async #paced<T>(read: () => Promise<T>): Promise<T> {
-    if (this.#pacing === undefined) return read();
-    const { pace, signal } = this.#pacing;
-    await keepPace(pace, signal);
-    const before = bytesReadBy(this.#client);
-    try {
-      return await read();
-    } finally {
-      pace.spend(bytesReadBy(this.#client) - before);
+  /** Cuts the lists of keys into batches. Several small shards may share a batch. */
+  async *#plan(place: StatePlace, lastShard: number | undefined): AsyncGenerator<Planned> {
+    const { lackedBy } = this.#options;
+    await this.#keepPace();
+    for (let listing = this.#list(place, lastShard); ;) {
+      const { keys, isLast } = await listing;
+      if (!isLast) {
+        await this.#keepPace();
+        listing = awaitedLater(this.#list(placeOf(keys.at(-1)!), lastShard));
+      }
+      const needless = lackedBy === undefined ? new Set() : await findNeedless(lackedBy, this.#source, keys);
+      let open = { keys: [] as KeyTexts[], bytes: 0, skipped: 0 };
+      for (const [at, one] of keys.entries()) {
+        if (needless.has(one)) {
+          open.skipped += 1;
+          continue;
+        }
+        const bytes = one.bytes + versionBytes;
+        const isFull = open.keys.length === this.#limit.rows || open.bytes + bytes > this.#batchBytesMax;
+        if (isFull && open.keys.length > 0) {
+          yield { ...open, next: placeOf(keys[at - 1]!) };
+          open = { keys: [], bytes: 0, skipped: 0 };
+        }
+        open.keys.push(one.key);
+        open.bytes += bytes;
+      }
+      yield { ...open, next: isLast ? null : placeOf(keys.at(-1)!) };
+      if (isLast) return;
     }
   }
 
-  get #bytesMax(): number {
-    return Math.min(this.#limit.bytes, Math.max(pacedBytesMin, this.#pacing?.pace.askBytesMax ?? Infinity));
-  }
-
-  /**
-   * Returns the first states that match the condition. `last` is null if there are no more. A row that cannot be sent
-   * is found by halving the batch.
-   */
-  async #batchOf(where: string, values: unknown[], rowsMax: number): Promise<KeyedBatch> {
-    const rows = Math.min(rowsMax, this.#likelyMax);
-    try {
-      return await this.#sendable(where, values, rows);
-    } catch (cause) {
-      // The text would be longer than 1 GB, for example because JSON escapes many characters of a value.
-      if (!hasCondition(cause, 'program_limit_exceeded')) throw cause;
-      this.#likelyMax = Math.max(1, rows >> 1);
-      if (rows > 1) return this.#batchOf(where, values, rowsMax);
-      const [last] = await this.#pageOf(where, values, { rows, size: '0' });
-      return { batch: { ...this.#empty, unsendable: [last!.key] }, last: placeOf(last!) };
-    }
-  }
-
-  async #sendable(where: string, values: unknown[], rows: number): Promise<KeyedBatch> {
-    const page = await this.#pageOf(where, values, { rows, size: stateSizeSql(this.#source) });
-    const fitting = fit(page, this.#bytesMax);
-    const done = fitting.length === page.length && page.length < rows;
-    // The sizes of keys that do not fit are read again for the next batch, which costs time and bandwidth. So ask for
-    // fewer keys.
-    this.#likelyMax = fitting.length < page.length ? 2 * fitting.length : Infinity;
-    return {
-      batch: await this.#read(fitting.map((one) => one.key)),
-      last: done ? null : placeOf(fitting.at(-1)!),
+  async #list(place: StatePlace, lastShard: number | undefined): Promise<Listed> {
+    const { rows } = this.#limit;
+    const list = async (keysMax: number, withSizes: boolean): Promise<Listed> => {
+      const withDigests = this.#options.lackedBy !== undefined;
+      const keys = await this.#reading((source) =>
+        this.#counted(listKeys(this.#client, source, { place, lastShard, keysMax, withSizes, withDigests })),
+      );
+      return { keys, isLast: keys.length < keysMax };
     };
+    try {
+      return await list(Math.min(rows * batchesAhead, Math.ceil(this.#bytesMax / listedBytes)), true);
+    } catch (cause) {
+      // One of the rows may be too long to be sent. Without sizes each row is a batch of its own, which finds it.
+      if (!isTooLong(cause)) throw cause;
+    }
+    return list(rows, true).catch((cause: unknown) => {
+      if (!isTooLong(cause)) throw cause;
+      return list(rows, false);
+    });
   }
 
-  async #read(keys: readonly KeyTexts[]): Promise<Omit<StateBatch, 'next'>> {
-    if (keys.length === 0) return this.#empty;
-    const { collection } = this.#source;
-    const states = await this.#catalog.reading(collection, (source) => {
-      this.#source = source;
-      return readStates(this.#client, source, keys, { requests: 'all' });
+  async #keepPace(): Promise<void> {
+    const { pacing } = this.#options;
+    if (pacing !== undefined) await keepPace(pacing.pace, pacing.signal);
+  }
+
+  /** Counts the bytes that have arrived towards the bandwidth limit. */
+  #counted<T>(read: Promise<T>): Promise<T> {
+    return read.finally(() => {
+      const bytes = bytesReadBy(this.#client);
+      this.#options.pacing?.pace.spend(bytes - this.#spentBytes);
+      this.#spentBytes = bytes;
     });
-    if (states === undefined) throw notHere(collection);
+  }
+
+  /** The most bytes that are asked for at a time. */
+  get #bytesMax(): number {
+    const paced = this.#options.pacing?.pace.askBytesMax ?? Infinity;
+    return Math.min(this.#limit.bytes, Math.max(pacedBytesMin, paced));
+  }
+
+  /** Several batches must be under way together. */
+  get #batchBytesMax(): number {
+    return Math.min(this.#bytesMax, Math.max(pacedBytesMin, this.#limit.bytes / 4));
+  }
+
+  async #readPlanned({ keys, skipped, next }: Planned): Promise<StateBatch> {
+    try {
+      return { ...(await this.#counted(this.#read(keys))), skipped, next };
+    } catch (cause) {
+      // A row that is too long is alone in its batch, unless it has grown since it was listed.
+      if (!isTooLong(cause) || keys.length > 1) throw cause;
+      return { ...this.#empty, unsendable: keys, skipped, next };
+    }
+  }
+
+  async #reading<T>(read: (source: PublishedCollection) => Promise<T>): Promise<T> {
+    const { collection } = this.#source;
+    const found = await this.#catalog.reading(collection, (source) => read((this.#source = source)));
+    if (found === undefined) throw notHere(collection);
+    return found;
+  }
+
+  /** Usually this takes one round trip. */
+  async #read(keys: readonly KeyTexts[]): Promise<Read> {
+    if (keys.length === 0) return this.#empty;
+    const [states, usual] = await this.#reading((source) =>
+      settled([copyOutStates(this.#client, source, keys), this.#otherRecords(keys, [])]),
+    );
     const stateless = keys.filter((key) => !states.has(keyText(key)));
-    const records = await this.#otherRecords(keys, stateless);
-    await waitFlushed(this.#client);
+    const records = stateless.length === 0 ? usual : await this.#otherRecords(keys, stateless);
     const { rowless = [], whole = [] } = Object.groupBy(states.values(), (state) =>
       isRowless(this.#source, state) ? 'rowless' : 'whole',
     );
@@ -186,7 +248,7 @@ export class NodeSource implements StateSource {
     };
   }
 
-  get #empty(): Omit<StateBatch, 'next'> {
+  get #empty(): Read {
     return { collection: this.#source.collection, changes: [], states: 0, rowless: [], unsendable: [] };
   }
 
@@ -194,71 +256,30 @@ export class NodeSource implements StateSource {
    * Reads conflict records that no state carries: closed ones, and those of keys without a state (rows that returned
    * after a purge). Also siblings: they stay open after later writes, but a node that has such a write would regard
    * them as superseded if they came as part of a state.
+   *
+   * When this returns, the records and everything that was read before them are on the disk.
    */
   async #otherRecords(keys: readonly KeyTexts[], stateless: readonly KeyTexts[]): Promise<ConflictChange[]> {
-    const { rows } = await this.#client.query<{ record: ConflictJson }>(
+    const records = this.#client.query<{ record: ConflictJson }>(
       `select ${conflictJsonSql('c')} as record from pgquorum.conflict c where c.collection = $1
         and c.key = any($2::text[])
         and (c.state <> 'open' or c.key = any($3::text[]) or ${keepsSiblingsSql('c.collection')})`,
       [this.#source.collection, keys.map(keyText), stateless.map(keyText)],
     );
+    const [{ rows }] = await Promise.all([records, this.#client.query(flushLocallyIfBehindSql)]);
     return rows.map((row) => conflictChange(recordFromJson(row.record)));
-  }
-
-  async #pageOf(
-    where: string,
-    values: readonly unknown[],
-    { rows, size }: { readonly rows: number; readonly size: string },
-  ): Promise<SizedKey[]> {
-    const order = `v.shard, ${this.#keyList}`;
-    const result = await this.#client.query<unknown[]>({
-      text: `select v.shard, ${this.#keyTexts('v')}, ${size}
-        from (select v.* from ${this.#versions} v where ${where} order by ${order} limit $${values.length + 1}) v
-        left join ${this.#table} t on ${this.#sameKey} order by ${order}`,
-      values: [...values, rows],
-      rowMode: 'array',
-    });
-    return result.rows.map((row) => this.#sized(row));
-  }
-
-  #sized([shard, ...row]: unknown[]): SizedKey {
-    return { shard: Number(shard), key: row.slice(0, -1) as string[], bytes: Number(row.at(-1)) };
-  }
-
-  get #keyList(): string {
-    return this.#source.keyColumns.map((name) => `v.${quoteName(name)}`).join(', ');
-  }
-
-  /** Adds a key to `values` and returns its parameters. */
-  #bindKey(key: KeyTexts, values: unknown[]): string {
-    return key.map((text, at) => `$${values.push(text)}::text::${this.#source.keyTypes[at]}`).join(', ');
-  }
-
-  get #versions(): string {
-    return `pgquorum.${quoteName(`version_${this.#source.collection}`)}`;
-  }
-
-  get #table(): string {
-    return quoteTable({ schema: this.#source.schema, name: this.#source.table });
-  }
-
-  get #sameKey(): string {
-    return this.#source.keyColumns.map((name) => `t.${quoteName(name)} = v.${quoteName(name)}`).join(' and ');
-  }
-
-  #keyTexts(alias: string): string {
-    return this.#source.keyColumns.map((name) => `${alias}.${quoteName(name)}::text`).join(', ');
   }
 }
 
-const placeOf = ({ shard, key }: SizedKey): StatePlace => ({ shard, after: key });
+const placeOf = ({ shard, key }: ListedKey): StatePlace => ({ shard, after: key });
 
 const notHere = (collection: string): PgquorumError =>
   new PgquorumError('schema_drift', `this node has no collection ${collection}`);
 
-/** Returns the first keys that fit into one batch, at least one. */
-function fit(keys: readonly SizedKey[], bytesMax: number): readonly SizedKey[] {
-  let bytes = 0;
-  const end = keys.findIndex((one, at) => (bytes += one.bytes) > bytesMax && at > 0);
-  return end === -1 ? keys : keys.slice(0, end);
+/** The text would be longer than 1 GB, for example because JSON escapes many characters of a value. */
+const isTooLong = (cause: unknown): boolean => hasCondition(cause, 'program_limit_exceeded');
+
+function awaitedLater<T>(promise: Promise<T>): Promise<T> {
+  promise.catch(() => undefined); // it fails when it is awaited, unless the consumer has stopped before
+  return promise;
 }

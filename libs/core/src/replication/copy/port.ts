@@ -10,6 +10,8 @@ export interface StateBatch {
   readonly changes: readonly DataChange[];
   /** The number of keys whose state is in this batch. */
   readonly states: number;
+  /** The number of keys before `next` that were left out, because the sink does not need them. */
+  readonly skipped: number;
   /**
    * Keys whose version is alive but whose row is missing: it was deleted without firing the triggers. They are not
    * copied.
@@ -29,7 +31,7 @@ export interface StateBatch {
  * - Keys come in the order of shards and keys, each of them once. Reading can continue at any `next`, also later and in
  *   another process.
  * - A key that was already read is not read again if it is written later: that write must arrive by the change log.
- * - Memory is bounded: a batch holds few states (a large one alone), and the next batch is read only on demand.
+ * - Memory is bounded: a batch holds few states (a large one alone), and only a few batches are read ahead.
  */
 export interface StateSource {
   /** Reads from a place to the end of `lastShard`, or of the collection. */

@@ -13,8 +13,10 @@
  *   copies from an origin only after that origin has applied everything in the topic.
  * - Collections are copied in the order of their names. One that is created meanwhile needs no copy: all its writes
  *   come after the position.
- * - Load is bounded: one batch is held at a time (replication/copy), and keys per second and the edge's bandwidth are
- *   limited.
+ * - A joining node goes through the keys of every peer, so it does not depend on what one of them has. But the peers
+ *   take turns, and each sends only the states that the node lacks. So a row is sent once.
+ * - Load is bounded: few batches are held at a time (replication/copy), and keys per second and the edge's bandwidth
+ *   are limited.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
@@ -40,6 +42,7 @@ import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { recordMissed } from '../apply/parking/parking.pg.ts';
 import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
@@ -75,7 +78,7 @@ const missesSql = ({ origin, log }: SourceId): string =>
 export async function runCopier(options: CopierOptions, signal: AbortSignal): Promise<void> {
   const { origin, target, log } = options;
   const id = { origin: origin.number as number, log };
-  const control = await connect(target.address, {
+  await using sessions = new Sessions([target], {
     application: `pgquorum resync ${origin.name} ${target.name}`,
     answerWithinMs,
   });
@@ -85,22 +88,26 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
   try {
     options.onHealthy?.();
     while (!signal.aborted) {
-      if (log === 'kafka') await fed.poll(control, await readSourceState(control, id));
-      const isAny = log === 'kafka' || (await checks.isAny(missesSql(id)));
-      const state = isAny ? await readSourceState(control, id) : null;
-      options.onResync?.(state?.state === 'resync');
-      if (
-        state?.resync?.phase === 'copying' ||
-        (state?.missed === true && (await missed.due(control)).length > 0)
-      )
-        await copyUnderLock({ ...options, missed }, id, control, signal);
+      if (log === 'kafka' || (await checks.isAny(missesSql(id)))) {
+        const control = await sessions.on(target.name);
+        if (log === 'kafka') await fed.poll(control, await readSourceState(control, id));
+        const state = await readSourceState(control, id);
+        options.onResync?.(state?.state === 'resync');
+        if (
+          state?.resync?.phase === 'copying' ||
+          (state?.missed === true && (await missed.due(control)).length > 0)
+        )
+          await copyUnderLock({ ...options, missed }, id, control, signal);
+      } else {
+        options.onResync?.(false);
+        await sessions.close();
+      }
       await pauseTogether(pollEveryMs, signal);
     }
   } catch (cause) {
     if (!signal.aborted) throw cause;
   } finally {
     await fed.close();
-    await closeClient(control);
   }
 }
 
@@ -125,6 +132,13 @@ async function copyUnderLock(
 interface SourceCollection {
   readonly name: string;
   readonly shards: number;
+}
+
+/** One pass through the collections of the origin. */
+interface Pass {
+  readonly resync: Resync;
+  readonly copy: NodeCopy;
+  readonly isJoining: boolean;
 }
 
 type CopierParts = CopierOptions & { readonly missed: MissedCollections };
@@ -175,21 +189,17 @@ class Copier {
 
   /** Returns false if this resync was ended or restarted by somebody else. */
   async #copyAll(resync: Resync, copy: NodeCopy, signal: AbortSignal): Promise<boolean> {
-    const { cursor, startedAt } = resync;
-    for (const { name, shards } of await this.#collections(copy.client)) {
-      if (cursor !== null && name < cursor.collection) continue;
-      const from = cursor?.collection === name ? cursor : { shard: 0, after: null };
-      const reached: SaveProgress = ({ next, read, written, refused }) => {
-        const at = { collection: name, ...(next ?? { shard: shards, after: null }) };
-        const copied = { read, written, refused: refused.length };
-        return saveCursor(this.#control, this.#id, { startedAt, cursor: at, copied });
-      };
-      try {
-        if (!(await this.#copyCollection(copy.from(name, from), reached))) return false;
-      } catch (cause) {
-        const { reason } = ofCollection(cause, signal);
-        await recordMissed(this.#control, { collection: name, origin: this.#id.origin, reason });
-      }
+    const { startedAt } = resync;
+    const joining = await this.#control.query('select from pgquorum.node where joining_since is not null');
+    const isJoining = joining.rows.length > 0;
+    const collections = await this.#collections(copy.client);
+    // The lock only saves bytes: copies that overlap are correct too.
+    const turn = isJoining ? await NodeLock.take(this.#options.target.address, 'fill', signal) : null;
+    try {
+      signal.throwIfAborted();
+      if (!(await this.#copyEach(collections, { resync, copy, isJoining }, signal))) return false;
+    } finally {
+      await turn?.release();
     }
     for (;;) {
       await this.#copyMissed(copy, signal);
@@ -198,6 +208,30 @@ class Copier {
       if (!state.missed) return true;
       await sleep(pollEveryMs, undefined, { signal });
     }
+  }
+
+  async #copyEach(
+    collections: readonly SourceCollection[],
+    { resync: { cursor, startedAt }, copy, isJoining }: Pass,
+    signal: AbortSignal,
+  ): Promise<boolean> {
+    for (const { name, shards } of collections) {
+      if (cursor !== null && name < cursor.collection) continue;
+      const from = cursor?.collection === name ? cursor : { shard: 0, after: null };
+      const reached: SaveProgress = ({ next, read, skipped, written, refused }) => {
+        const at = { collection: name, ...(next ?? { shard: shards, after: null }) };
+        const copied = { read: read + skipped, written, refused: refused.length };
+        return saveCursor(this.#control, this.#id, { startedAt, cursor: at, copied });
+      };
+      try {
+        const steps = isJoining ? copy.lacking(name, from, this.#control) : copy.from(name, from);
+        if (!(await this.#copyCollection(steps, reached))) return false;
+      } catch (cause) {
+        const { reason } = ofCollection(cause, signal);
+        await recordMissed(this.#control, { collection: name, origin: this.#id.origin, reason });
+      }
+    }
+    return true;
   }
 
   #copyMissed(copy: NodeCopy, signal: AbortSignal): Promise<void> {

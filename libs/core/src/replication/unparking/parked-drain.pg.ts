@@ -30,6 +30,7 @@ import {
   type ParkedChange,
 } from '../apply/parking/parking.pg.ts';
 import { reachedSql } from '../apply/reached.ts';
+import { originPrefix } from '../../model/names.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';
 import { findNamed, matchColumns, valuesFor } from '../apply/target/target.pg.ts';
 import type { ApplyRequest } from '../apply/transaction/transaction.pg.ts';
@@ -71,8 +72,8 @@ const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log
 
 /** Runs until the signal aborts or something breaks. The caller starts it again. */
 export async function drainParked(options: ParkedDrainOptions, signal: AbortSignal): Promise<void> {
-  const standby = options.onHealthy === undefined ? {} : { onStandby: options.onHealthy };
-  const lock = await NodeLock.take(options.target.address, 'parked', signal, standby);
+  const taking = { beside: true, onStandby: options.onHealthy };
+  const lock = await NodeLock.take(options.target.address, 'parked', signal, taking);
   if (lock === null) return;
   try {
     await new ParkedDrain(options, (client) => lock.join(client)).run(signal);
@@ -135,7 +136,7 @@ class ParkedDrain {
       this.session ??= await ApplySession.open({
         node: target.address,
         application: `pgquorum parked ${target.name}`,
-        originName: `pgquorum_${cluster}_parked_${target.number}`,
+        originName: originPrefix(cluster, target.name),
         join: this.join,
       });
       const flows = await readFlows(this.session);

@@ -32,6 +32,8 @@ export interface ContinuousOptions {
    * Without it, connections are opened each time that any shard is due.
    */
   readonly openedMs?: Map<string, number>;
+  /** The caller knows that all nodes answer, so this node has no shards of others to take over. */
+  readonly areAllUp?: boolean;
   readonly paces?: Paces;
   readonly logger: Logger;
   readonly catchUpMs?: number;
@@ -107,8 +109,8 @@ async function verifySome(
   const asked = { collection, intervalMs };
   // Do not open connections to all nodes while nothing is due. Only these connections show whether this node must take
   // over shards of others.
-  const checksAllNodes =
-    goesOn || performance.now() - (openedMs?.get(collection) ?? -Infinity) >= othersEveryMs;
+  const sinceMs = performance.now() - (openedMs?.get(collection) ?? -Infinity);
+  const checksAllNodes = goesOn || sinceMs >= (options.areAllUp === true ? Infinity : othersEveryMs);
   const possible = checksAllNodes ? all : shareOf(all, options.nodes, me.name);
   if ((await dueShards(client, { ...asked, shards: possible, limit: 1 })).length === 0) return 0;
   openedMs?.set(collection, performance.now());

@@ -27,9 +27,9 @@ export async function dueShards(
   return rows.map((row) => row.shard);
 }
 
-/** SQL for WorkChecks: whether any shard of any collection is due. */
-export const anyDueSql = (intervalMs: number): string =>
-  `exists (select from pgquorum.collection c cross join lateral generate_series(0, c.shards - 1) s(shard)
+/** SQL for WorkChecks: whether a shard of any collection is due, of those that have this remainder. */
+export const anyDueSql = (intervalMs: number, { place, of }: { place: number; of: number }): string =>
+  `exists (select from pgquorum.collection c cross join lateral generate_series(${place}, c.shards - 1, ${of}) s(shard)
     left join pgquorum.verified v on v.collection = c.name and v.shard = s.shard
     where v.at is null or v.at <= clock_timestamp() - ${intervalMs} * interval '1 millisecond')`;
 

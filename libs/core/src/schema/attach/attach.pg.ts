@@ -18,7 +18,9 @@ import { quoteName, quoteTable, type TableName } from '../../postgres/identifier
 import { sqlStateOf, hasCondition, isCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
-import { dropEarlier, markReconciled } from '../create/reconcile-collection.pg.ts';
+import { markReconciledSql } from '../create/reconcile-collection.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { runAll } from '../tables/own-tables.pg.ts';
 import type { LiveCollection } from '../../cluster/topology/topology.ts';
 import { checkAttachable, type Refusal } from './attach-refusals.ts';
 import type { AttachRequest, Merge } from './attach-request.ts';
@@ -28,7 +30,7 @@ import { describeChange, type ChangedTable } from '../../collections/changed-tab
 import { compareRows, type ComparedNode } from './compare-rows.pg.ts';
 import { sameDefinition, tableNameOf, type CollectionDefinition } from '../../collections/definition.ts';
 import type { ExistingTable, NodeTable } from '../tables/existing-table.ts';
-import { resetCollection } from '../../collections/forget.pg.ts';
+import { resetStatements } from '../../collections/forget.ts';
 import { inspectTable, missingHere } from '../tables/inspect-table.pg.ts';
 import {
   createTableStatements,
@@ -78,6 +80,8 @@ interface Found {
   /** Set if the collection exists here, but its table was dropped, renamed or replaced. */
   readonly changed: ChangedTable | null;
   readonly inspected: NodeTable;
+  /** The role of the session. */
+  readonly role: string;
 }
 
 /** The wait for the table lock must be short, because new writes of users queue behind it. */
@@ -93,8 +97,7 @@ export async function attachCollection(options: AttachOptions): Promise<AttachOu
   const isDestructive = plan.mode !== 'begin' || request.merge?.kind === 'only';
   const lock = isDestructive ? 'access exclusive' : 'share row exclusive';
   return changing({ ...options, needsAll }, async (change) => {
-    for (const { client, node } of change.open)
-      await lockTable(client, { table: request.table, mode: lock }, node);
+    await change.onEach(({ client, node }) => lockTable(client, { table: request.table, mode: lock }, node));
     return install(options, change, await inspectAll(change, options));
   });
 }
@@ -145,14 +148,9 @@ function comparedNodes(found: readonly Found[]): ComparedNode[] {
 
 /** Keeps the order of the request's nodes. A node that still has a dropped collection of this name drops it first. */
 async function inspectAll(change: OpenChange, options: AttachOptions): Promise<Found[]> {
-  const { decided } = change;
-  const found: Found[] = [];
-  for (const { name } of options.nodes) {
-    const { client, node } = change.open.find((one) => one.name === name)!;
-    await dropEarlier(client, decided, 'late');
-    found.push(await inspect(client, node, options));
-  }
-  return found;
+  await change.dropEarlier();
+  const open = options.nodes.map(({ name }) => change.open.find((one) => one.name === name)!);
+  return settled(open.map(({ client, node }) => inspect(client, node, options)));
 }
 
 async function inspect(
@@ -160,14 +158,13 @@ async function inspect(
   node: NodeAddress,
   { name, request }: AttachOptions,
 ): Promise<Found> {
-  const existing = await readCollection(client, name);
-
-  const { rows } = await client.query<ChangedTable>(
-    'select t.* from pgquorum.changed_table t where t.collection = $1',
-    [name],
-  );
-  const inspected = await inspectTable(client, node.name, request.table);
-  return { client, node, existing, changed: rows[0] ?? null, inspected };
+  const [existing, { rows }, role, inspected] = await settled([
+    readCollection(client, name),
+    client.query<ChangedTable>('select t.* from pgquorum.changed_table t where t.collection = $1', [name]),
+    sessionRole(client),
+    inspectTable(client, node.name, request.table),
+  ]);
+  return { client, node, existing, changed: rows[0] ?? null, inspected, role };
 }
 
 async function lockTable(
@@ -194,8 +191,7 @@ export async function lockOutWriters(
   mode: LockMode,
 ): Promise<void> {
   try {
-    await client.query(`set local lock_timeout = ${lockTimeoutMs}`);
-    await client.query(`lock table ${target} in ${mode} mode`);
+    await client.query(`set local lock_timeout = ${lockTimeoutMs}; lock table ${target} in ${mode} mode`);
   } catch (cause) {
     if (!hasCondition(cause, 'lock_not_available')) throw cause;
     throw new PgquorumError('table_busy', `${target} on node ${node}`, { cause });
@@ -317,38 +313,42 @@ async function install(
   const { merge } = options.request;
   const table = attachedTable(options.name, like, definition);
   const epoch = mode === 'reset' ? change.nextEpoch : change.decided.epoch;
-  const created: string[] = [];
-  const notes = [...warnings];
-  let attached = false;
-  for (const one of found) {
-    const { client, node, existing, changed, inspected } = one;
-    if (existing !== null && changed === null && mode !== 'reset') continue;
-    attached = true;
-    if (inspected.table === null) {
-      notes.push(...(await createTable(one, plan)));
-      created.push(node.name);
-    } else if (merge?.kind === 'only' && merge.node !== node.name) await empty(client, like);
-    if (mode === 'reset' && existing !== null) {
-      for (const statement of detachStatements(existing.table)) await client.query(statement);
-      await resetCollection(client, options.name);
-    }
-    // Definitions from the catalog contain qualified names. Nothing must be found through the search path of this
-    // session.
-    await client.query('set local search_path = pg_catalog');
-    const role = await sessionRole(client);
-    const statements =
-      existing !== null && mode === 'refill'
+  const todo = found.filter(
+    ({ existing, changed }) => existing === null || changed !== null || mode === 'reset',
+  );
+  const notes = await settled(
+    todo.map(async (one) => {
+      if (one.inspected.table === null) return createTable(one, plan);
+      if (merge?.kind === 'only' && merge.node !== one.node.name) await empty(one.client, like);
+      return [];
+    }),
+  );
+  const statementsOn = (name: string): string[] => {
+    const one = todo.find(({ node }) => node.name === name);
+    if (one === undefined) return [];
+    const { existing, role } = one;
+    return [
+      ...(mode === 'reset' && existing !== null
+        ? [...detachStatements(existing.table), ...resetStatements(options.name)]
+        : []),
+      // Definitions from the catalog contain qualified names. Nothing must be found through the search path of this
+      // session.
+      'set local search_path = pg_catalog',
+      ...(existing !== null && mode === 'refill'
         ? // if the table was gone, its node did not know the types of the key
           reinstallStatements({ ...existing.table, key: table.key }, definition, role, epoch)
-        : installStatements(table, definition, role, epoch);
-    for (const statement of statements) await client.query(statement);
-  }
+        : installStatements(table, definition, role, epoch)),
+    ];
+  };
   // With a new epoch, changes of the old table that are still on their way do not get into the new one.
   if (mode === 'reset' || change.decided.live === null)
-    await change.decide({ kind: 'create-collection', table, definition, replicas: [], epoch });
-  else if (mode === 'begin' && attached)
-    await change.onEach(({ client }) => markReconciled(client, change.decided));
-  return { attached, definition, created, warnings: notes };
+    await change.decide({ kind: 'create-collection', table, definition, replicas: [], epoch }, statementsOn);
+  else if (todo.length > 0) {
+    const mark = mode === 'begin' ? [markReconciledSql(change.decided)] : [];
+    await change.onEach(({ client, name }) => runAll(client, [...statementsOn(name), ...mark]));
+  }
+  const created = todo.flatMap(({ node, inspected }) => (inspected.table === null ? [node.name] : []));
+  return { attached: todo.length > 0, definition, created, warnings: [...warnings, ...notes.flat()] };
 }
 
 /** Deletes all rows without writing versions, so that the other nodes do not receive the deletes. */
@@ -372,7 +372,7 @@ async function createTable(
   if (existing === null || existing.definition.attached !== undefined)
     return createLike(client, node, like, sequences);
   const { table } = existing;
-  for (const statement of createTableStatements(table, definition)) await client.query(statement);
+  await runAll(client, createTableStatements(table, definition));
   await reconcileIndexes(client, tableNameOf(table), wantedIndexes({ table, definition }, 0), {
     inTransaction: true,
   });
@@ -409,8 +409,7 @@ async function createLike(
   try {
     const schema = await client.query(`select from pg_namespace where nspname = $1`, [like.schema]);
     if (schema.rows.length === 0) await client.query(`create schema ${quoteName(like.schema)}`);
-    for (const statement of createLikeStatements({ table: like, sequences: starts, roles: names }))
-      await client.query(statement);
+    await runAll(client, createLikeStatements({ table: like, sequences: starts, roles: names }));
     await deferIndexes(client, like, vectorIndexesIn(like));
   } catch (cause) {
     const sqlstate = sqlStateOf(cause);

@@ -17,7 +17,8 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
-import { dropEarlier } from '../create/reconcile-collection.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { lockOutWriters, type LockMode } from './attach.pg.ts';
 import { detachWaitMsDefault, type DetachRequest } from './attach-request.ts';
 import { detachRefused, Drain } from './drain.pg.ts';
@@ -57,7 +58,9 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
     if (force) {
       await drain.trySettling(waitMs);
       await drain.wait(waitMs, { parked: true });
-      return void (await detachIf(options, epoch, () => Promise.resolve(true)));
+      return void (await detachIf(options, epoch, (change) =>
+        lockAll(change, 'access exclusive').then(() => true),
+      ));
     }
     await drain.requireApplied(waitMs);
     await refuseOpen(open, options);
@@ -67,7 +70,8 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
       const beganMs = performance.now();
       await drain.requireApplied(waitMs);
       const tookMs = performance.now() - beganMs;
-      const withinMs = Math.min(closed.mostMs, Math.max(closed.leastMs, closed.factor * tookMs));
+      const leastMs = spreadTimeoutMs(nodes, 'catchUp', closed.leastMs);
+      const withinMs = Math.min(closed.mostMs, Math.max(leastMs, closed.factor * tookMs));
       if (await detachIf(options, epoch, (change) => close(change, { drain, writer, mode, withinMs })))
         return;
     }
@@ -81,30 +85,58 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
   );
 }
 
-/** Detaches the table if `isReady` returns true. Otherwise its locks are released, and nothing is changed. */
+/**
+ * Detaches the table if `isClosed` has locked out its writers and returns true, and nobody reads it then. Otherwise its
+ * locks are released, and nothing is changed.
+ */
 function detachIf(
   options: DetachOptions,
   epoch: number,
-  isReady: (change: OpenChange) => Promise<boolean>,
+  isClosed: (change: OpenChange) => Promise<boolean>,
 ): Promise<boolean> {
   const { name, losers = null } = options;
   return changing({ ...options, needsAll }, async (change) => {
     const { table } = change.live;
     if (change.decided.epoch !== epoch)
       throw new PgquorumError('not_ready', `another request has just attached ${name} again: try again`);
-    for (const { client } of change.open) await dropEarlier(client, change.decided, 'late');
-    if (!(await isReady(change))) {
+    await change.dropEarlier();
+    const isReady = async (): Promise<boolean> => {
+      const [targets] = await settled([
+        settled(change.open.map(({ client }) => attachedHere(client, name))),
+        refuseOpen(change.open, options),
+        change.onEach(({ client }) =>
+          buildDeferredIfEmpty(client, { schema: table.schema, name: table.table }),
+        ),
+      ]);
+      return lockOutReaders(change, targets);
+    };
+    if (!(await isClosed(change)) || !(await isReady())) {
       change.discard();
       return false;
     }
-    // Dropping triggers needs the strongest lock.
-    for (const one of change.open) await lockAttached(one, name, 'access exclusive');
-    await refuseOpen(change.open, options);
     await change.make({ kind: 'drop-collection', epoch: change.nextEpoch, losers });
-    for (const { client } of change.open)
-      await buildDeferredIfEmpty(client, { schema: table.schema, name: table.table });
     return true;
   });
+}
+
+/**
+ * Dropping triggers needs the strongest lock. Returns false if a node has a reader. Waiting for it would cause a
+ * deadlock if it is about to write, and its transaction could be the one to fail.
+ */
+async function lockOutReaders({ open }: OpenChange, targets: readonly (string | null)[]): Promise<boolean> {
+  try {
+    await settled(
+      targets.map((target, at) =>
+        target === null
+          ? null
+          : open[at]!.client.query(`lock table ${target} in access exclusive mode nowait`),
+      ),
+    );
+    return true;
+  } catch (cause) {
+    if (!hasCondition(cause, 'lock_not_available')) throw cause;
+    return false;
+  }
 }
 
 interface Closing {
@@ -125,21 +157,14 @@ async function close(change: OpenChange, { drain, writer, mode, withinMs }: Clos
   const first = change.open.find((one) => one.name === writer)!;
   await lockAttached(first, name, mode);
   if ((await drain.wait(withinMs, { parked: false, origin: writer })).length > 0) return false;
-  for (const one of change.open) await lockAttached(one, name, mode);
+  await lockAll(change, mode);
   if ((await drain.wait(withinMs, { parked: true })).length > 0) return false;
   await drain.requireNoDeadLetters();
-  // Waiting for a reader would cause a deadlock if it is about to write, and its transaction could be the one to fail.
-  try {
-    for (const { client } of change.open) {
-      const target = await attachedHere(client, name);
-      if (target !== null) await client.query(`lock table ${target} in access exclusive mode nowait`);
-    }
-  } catch (cause) {
-    if (!hasCondition(cause, 'lock_not_available')) throw cause;
-    return false;
-  }
   return true;
 }
+
+const lockAll = (change: OpenChange, mode: LockMode): Promise<void> =>
+  change.onEach((one) => lockAttached(one, change.decided.name, mode));
 
 async function lockAttached(one: Session<NodeAddress>, name: string, mode: LockMode): Promise<void> {
   const target = await attachedHere(one.client, name);

@@ -3,18 +3,21 @@
  * reached. If a node refuses it, nothing has happened. Otherwise it is proposed, and the transactions commit when it is
  * decided. A node that is down, cannot write, has its table locked, or loses its commit catches up by itself
  * (schema/reconcile-node.pg.ts).
+ *
+ * All nodes work at once. On open connections, a creation takes one round trip for the locks and the state, one for the
+ * statements, those of the decision, and one for the commit.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { begin } from '../../postgres/transaction.pg.ts';
+import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import { type CollectionDefinition, sameDefinition, ownTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { isConnectionError, hasCondition, isTransient } from '../../postgres/sqlstate.ts';
-import { lockCollections } from '../../collections/catalog.pg.ts';
+import { lockCollections, tryLockCollections } from '../../collections/catalog.pg.ts';
 import { closeClient } from '../../postgres/connect.pg.ts';
-import { failpoint } from '../../platform/faults/failpoint.ts';
+import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { settled } from '../../postgres/settled.ts';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import {
@@ -23,21 +26,25 @@ import {
   type DecidedCollection,
   collectionNamed,
   type LiveCollection,
+  type Topology,
 } from '../../cluster/topology/topology.ts';
 import {
   type CollectionChange,
   changedCollection,
   type CollectionCommand,
 } from '../../cluster/topology/collection-commands.ts';
-import { storeTopology } from '../../cluster/control/tables.pg.ts';
+import { storedIndex, storeTopology } from '../../cluster/control/tables.pg.ts';
 import {
   takesCollections,
-  readReconciled,
+  readState,
   reconcileCollection,
-  markReconciled,
+  markReconciledSql,
+  prepareDrop,
+  type CollectionState,
 } from './reconcile-collection.pg.ts';
+import { runAll } from '../tables/own-tables.pg.ts';
 import { cannotWrite, isWriteRefused, readUnwritable } from '../../postgres/unwritable.pg.ts';
-import { answerTimeoutMs } from '../../postgres/timeouts.ts';
+import { answerTimeoutMs, spreadTimeoutMs } from '../../postgres/timeouts.ts';
 
 export interface CollectionRequest {
   readonly nodes: readonly NodeAddress[];
@@ -95,7 +102,7 @@ export function dropCollection(options: CollectionRequest): Promise<void> {
   return changing(options, async (change) => {
     if (change.live.definition.attached !== undefined)
       throw new PgquorumError('collection_attached', `collection ${options.name} is an attached table`);
-    await change.make({ kind: 'drop-collection', epoch: change.nextEpoch });
+    await change.drop();
   });
 }
 
@@ -117,19 +124,19 @@ export async function changing<T>(
   const { nodes, name, needsAll } = options;
   for (let tries = 1; ; tries += 1) {
     // When these connections close, the servers roll back all transactions that were not committed.
-    await using sessions = new Sessions(inLockOrder(nodes), {
+    const sessions = new Sessions(inLockOrder(nodes), {
       application: `pgquorum change ${name}`,
       patience: 'brief',
+      pipeline: true,
     });
-    await using store = new TopologyStore(nodes);
+    const store = new TopologyStore(nodes);
+    let isCommitted = false;
     try {
-      const [open] = await settled([
-        needsAll === undefined ? sessions.onLive() : sessions.onAll(needsAll),
-        store.read(),
-      ]);
-      const change = await OpenChange.begin(options, store, open);
+      const change = await OpenChange.begin(options, store, sessions);
       const result = await work(change);
-      await change.commit();
+      const closing = store.release();
+      await settled([change.commit(), closing]);
+      isCommitted = change.open.length > 0;
       return result;
     } catch (cause) {
       if (isConnectionError(cause))
@@ -139,6 +146,10 @@ export async function changing<T>(
           { cause },
         );
       if (!isTransient(cause) || tries === transientTries) throw cause;
+    } finally {
+      const closed = Promise.all([sessions.close(), store.release()]);
+      // After a commit the sessions hold nothing, so the caller does not wait another round trip for their end.
+      if (!isCommitted) await closed;
     }
   }
 }
@@ -148,52 +159,100 @@ type Open = Session<NodeAddress>;
 /** How long to wait for other changes of collections, and then for the transactions of users. */
 const collectionsLockWithinMs = 10_000;
 const tableWithinMs = 3000;
-/** The other nodes keep their tables locked while one commit hangs. */
+/** The wait for other changes grows with the distance, by the round trips of so many of them. */
+const changesAhead = 10;
+/** A node whose commit takes longer catches up by itself. */
 const commitWithinMs = 5000;
+
+/** A node answers with this when it gives its collections lock. */
+interface Locked {
+  readonly isReady: boolean;
+  /** The index of its topology. */
+  readonly index: number | null;
+  readonly state: CollectionState;
+}
 
 export class OpenChange {
   /** The nodes that still take part. */
-  open: readonly Open[];
+  open: readonly Open[] = [];
   readonly #options: ChangingOptions;
   readonly #store: TopologyStore;
+  readonly #locked = new Map<Open, Locked>();
+  /** The states of the nodes whose collection this has not changed yet. */
+  readonly #states = new Map<Open, CollectionState>();
+  /** The statements that a node runs with its commit. */
+  readonly #last = new Map<Open, readonly string[]>();
   #topology = noTopology;
+  /** The topology before the decision. */
+  #before: Topology | undefined;
 
-  private constructor(options: ChangingOptions, store: TopologyStore, open: readonly Open[]) {
+  private constructor(options: ChangingOptions, store: TopologyStore) {
     this.#options = options;
     this.#store = store;
-    this.open = open;
   }
 
   static async begin(
     options: ChangingOptions,
     store: TopologyStore,
-    open: readonly Open[],
+    sessions: Sessions<NodeAddress>,
   ): Promise<OpenChange> {
-    const change = new OpenChange(options, store, open);
-    const unready: Open[] = [];
-    // One node after the other, so that two changes wait for each other instead of causing a deadlock.
-    for (const one of open)
-      await change.onEach(
-        async ({ client, name }) => {
-          // A full disk may have the space for this change, and to drop a collection frees space.
-          const why = await readUnwritable(client);
-          if (why !== null && why !== 'disk_full') throw cannotWrite(name, why);
-          await begin(client, { settings: { lock_timeout: collectionsLockWithinMs } });
-          await lockCollections(client);
-          await client.query(`set local lock_timeout = ${tableWithinMs}`);
-          if (!(await takesCollections(client))) unready.push(one);
-        },
-        [one],
-      );
-    if (unready.length > 0 && options.needsAll !== undefined)
+    const { needsAll } = options;
+    const change = new OpenChange(options, store);
+    const lock = async (): Promise<boolean> => {
+      change.open = await (needsAll === undefined ? sessions.onLive() : sessions.onAll(needsAll));
+      return change.#lockAll();
+    };
+    const [hasWaited, topology] = await settled([lock(), store.read()]);
+    const locked = change.open.map((one) => ({ one, ...change.#locked.get(one)! }));
+    const unready = locked.find(({ isReady }) => !isReady);
+    if (unready !== undefined && needsAll !== undefined)
       throw new PgquorumError(
         'not_ready',
-        `node ${unready[0]!.name} does not receive the changes of the others yet`,
+        `node ${unready.one.name} does not receive the changes of the others yet`,
       );
-    change.open = change.open.filter((one) => !unready.includes(one));
-    change.#topology = await store.read();
-    if (options.needsAll !== undefined) change.#refuseMissing();
+    change.open = locked.flatMap(({ one, isReady }) => (isReady ? [one] : []));
+    for (const { one, state } of locked) change.#states.set(one, state);
+    // Another change may have ended between the read of the topology and the locks.
+    const { revision } = collectionNamed(topology, options.name);
+    const isOld = locked.some(
+      ({ index, state }) => (index ?? 0) > topology.index || state.done.revision > revision,
+    );
+    change.#topology = hasWaited || isOld ? await store.read() : topology;
+    if (needsAll !== undefined) change.#refuseMissing();
     return change;
+  }
+
+  /** Returns true if another session had one of the locks. */
+  async #lockAll(): Promise<boolean> {
+    await this.onEach((one) => this.#lock(one, tryLockCollections));
+    if (this.open.every((one) => this.#locked.has(one))) return false;
+    await Promise.all(this.open.map(({ client }) => rollBack(client)));
+    const wait = (client: pg.Client): Promise<boolean> => lockCollections(client).then(() => true);
+    // One node after the other, so that two changes wait for each other instead of causing a deadlock.
+    for (const next of this.open) await this.onEach((one) => this.#lock(one, wait), [next]);
+    return true;
+  }
+
+  /** Begins the transaction, and reads what the node has once `take` has the lock. */
+  async #lock(one: Open, take: (client: pg.Client) => Promise<boolean>): Promise<void> {
+    const { client, name } = one;
+    const { nodes, name: collection } = this.#options;
+    const requireWritable = async (): Promise<void> => {
+      // A full disk may have the space for this change, and to drop a collection frees space.
+      const why = await readUnwritable(client);
+      if (why !== null && why !== 'disk_full') throw cannotWrite(name, why);
+    };
+    const waitMs = collectionsLockWithinMs + changesAhead * spreadTimeoutMs(nodes, 'change', 0);
+    const [, , isHeld, , isReady, index, state] = await settled([
+      requireWritable(),
+      begin(client, { settings: { lock_timeout: waitMs } }),
+      take(client),
+      client.query(`set local lock_timeout = ${tableWithinMs}`),
+      takesCollections(client),
+      storedIndex(client),
+      readState(client, collection),
+    ]);
+    if (isHeld) this.#locked.set(one, { isReady, index, state });
   }
 
   /** A process that has not heard of a new node yet would leave it out. */
@@ -244,29 +303,68 @@ export class OpenChange {
     }
   }
 
+  /** Returns the state that was read with the lock, to the first caller only: that caller changes it. */
+  async #takeState(one: Open): Promise<CollectionState> {
+    const state = this.#states.get(one);
+    this.#states.delete(one);
+    return state ?? readState(one.client, this.#options.name);
+  }
+
   /** Brings nodes up to date that have missed earlier decisions. A node on which that fails takes no further part. */
   async catchUp(): Promise<void> {
     const { decided } = this;
-    const done = await settled(this.open.map(({ client }) => readReconciled(client, decided.name)));
-    const like = this.open.find((_, at) => done[at]!.revision === decided.revision)?.client;
-    for (const one of this.open.filter((_, at) => done[at]!.revision < decided.revision))
-      await this.onEach(
-        ({ client, name }) => reconcileCollection(client, decided, { node: name, when: 'late', like }),
-        [one],
-        () => true,
-      );
+    const revisionOf = (one: Open): number => this.#locked.get(one)!.state.done.revision;
+    const like = this.open.find((one) => revisionOf(one) === decided.revision)?.client;
+    const reconcile = async (one: Open): Promise<void> =>
+      reconcileCollection(one.client, decided, {
+        node: one.name,
+        when: 'late',
+        like,
+        state: await this.#takeState(one),
+      });
+    for (const behind of this.open.filter((one) => revisionOf(one) < decided.revision))
+      await this.onEach(reconcile, [behind], () => true);
+  }
+
+  /** Drops or detaches an earlier collection of the name on the nodes that still have it. */
+  dropEarlier(): Promise<void> {
+    return this.onEach(async (one) => {
+      const state = await this.#takeState(one);
+      const statements = await prepareDrop(one.client, this.decided, 'late', state);
+      if (statements.length === 0) this.#states.set(one, state);
+      await runAll(one.client, statements);
+    });
   }
 
   /** Makes the change on the nodes, and has it decided. */
   make(change: CollectionChange): Promise<void> {
-    return this.#decideAfter(change, ({ client, name }, next) =>
-      reconcileCollection(client, next, { node: name, when: 'now' }),
+    return this.#decideAfter(change, async (one, next) =>
+      reconcileCollection(one.client, next, {
+        node: one.name,
+        when: 'now',
+        state: await this.#takeState(one),
+      }),
     );
   }
 
-  /** For a caller that has made the change on the nodes itself. */
-  decide(change: CollectionChange): Promise<void> {
-    return this.#decideAfter(change, ({ client }, next) => markReconciled(client, next));
+  /**
+   * Like `make`, for dropping the collection. That locks out readers, and does not depend on the rows. So the nodes
+   * only try it before the decision, and do it with their commit.
+   */
+  drop(): Promise<void> {
+    return this.#decideAfter({ kind: 'drop-collection', epoch: this.nextEpoch }, async (one, next) => {
+      const dropping = await prepareDrop(one.client, next, 'now', await this.#takeState(one));
+      const statements = [...dropping, markReconciledSql(next)];
+      await runAll(one.client, ['savepoint trial', ...statements, 'rollback to savepoint trial']);
+      this.#last.set(one, statements);
+    });
+  }
+
+  /** For a caller that makes the change itself. `statementsOn` gives the rest of it for each node. */
+  decide(change: CollectionChange, statementsOn: (node: string) => readonly string[]): Promise<void> {
+    return this.#decideAfter(change, ({ client, name }, next) =>
+      runAll(client, [...statementsOn(name), markReconciledSql(next)]),
+    );
   }
 
   /** `work` gets the collection as it will be. Throws before that if the change is not allowed. */
@@ -277,7 +375,8 @@ export class OpenChange {
     const { name, revision } = this.decided;
     const command: CollectionCommand = { ...change, name, revision };
     const next = changedCollection(this.#topology, command);
-    await this.onEach((one) => work(one, next));
+    await settled([this.onEach((one) => work(one, next)), this.#store.prepare()]);
+    this.#before = this.#topology;
     this.#topology = await this.#store.propose(command, this.#options.by);
   }
 
@@ -289,19 +388,27 @@ export class OpenChange {
   /** A node that is lost now does not keep the others from committing what is decided. */
   async commit(): Promise<void> {
     const failures: unknown[] = [];
-    for (const { client, node } of this.open)
-      try {
-        const commit = { text: 'commit', query_timeout: answerTimeoutMs(node, commitWithinMs) };
-        await client.query(commit);
-        failpoint('collections-committed');
-        // With this the node knows of the decision, even if its Raft member does not run.
-        await storeTopology(client, this.#topology);
-      } catch (cause) {
-        if (!isConnectionError(cause) && !isWriteRefused(cause)) throw cause;
-        failures.push(cause);
-      }
+    await withFailpointAfterFirst('collections-committed', this.open, (one) =>
+      this.#commitOn(one).catch((cause: unknown) => void failures.push(cause)),
+    );
+    const unexpected = failures.find((cause) => !isConnectionError(cause) && !isWriteRefused(cause));
     const isEnough = this.#options.needsAll === undefined && failures.length < this.open.length;
-    if (failures.length > 0 && !isEnough) throw failures[0];
+    if (unexpected !== undefined || (failures.length > 0 && !isEnough)) throw unexpected ?? failures[0];
+  }
+
+  async #commitOn(one: Open): Promise<void> {
+    const { client, node } = one;
+    const last = this.#last.get(one) ?? [];
+    const withinMs = commitWithinMs + (last.length === 0 ? 0 : tableWithinMs);
+    const commit = { text: [...last, 'commit'].join(';'), query_timeout: answerTimeoutMs(node, withinMs) };
+    try {
+      // With the topology the node knows of the decision, even if its Raft member does not run.
+      await settled([client.query(commit), storeTopology(client, this.#topology, this.#before)]);
+    } catch (cause) {
+      // A user has locked the table since the trial. The change is decided, so the node makes it later.
+      if (last.length === 0 || !hasCondition(cause, 'lock_not_available', 'deadlock_detected')) throw cause;
+      await closeClient(client);
+    }
   }
 }
 

@@ -8,9 +8,10 @@
  */
 import type pg from 'pg';
 import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
-import { forgetCollection } from '../../collections/forget.pg.ts';
+import { forgetStatements } from '../../collections/forget.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
+import { runAll } from '../tables/own-tables.pg.ts';
 
 export interface Loaded {
   readonly restore: string;
@@ -57,6 +58,5 @@ export async function dropLoaded(client: pg.Client, collection: string, { table 
     [quoteTable(table), guard],
   );
   if (guarded.rows.length > 0) await client.query(`drop table ${quoteTable(table)} cascade`);
-  await client.query(`drop table ${versionsOf(collection)}`);
-  await forgetCollection(client, collection);
+  await runAll(client, [`drop table ${versionsOf(collection)}`, ...forgetStatements(collection)]);
 }

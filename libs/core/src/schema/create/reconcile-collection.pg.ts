@@ -3,13 +3,14 @@
  * table, changes the definition, and runs the statements that the node has missed. The caller has a transaction open
  * and holds the collections lock. pgquorum.reconciled records in the same transaction how far the node is.
  *
+ * The node may be far away. So its state is read in one round trip, and the usual changes are sent in another one.
+ *
  * Attached tables belong to their owner. They are never created or dropped here.
  */
 import type pg from 'pg';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import {
   sameDefinition,
-  tableNameOf,
   type CollectionDefinition,
   type CollectionTable,
   type TextSearch,
@@ -21,7 +22,7 @@ import {
   installStatements,
   createTableStatements,
 } from '../../collections/install.ts';
-import { forgetCollection, resetCollection } from '../../collections/forget.pg.ts';
+import { forgetStatements, resetStatements } from '../../collections/forget.ts';
 import { triggerFunctions } from '../../collections/trigger.ts';
 import { putMap } from '../../collections/shard-map.pg.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
@@ -30,10 +31,10 @@ import { sqlStateOf, isCondition, hasCondition, type Condition } from '../../pos
 import type { Logger } from '../../platform/observability/logger.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { DecidedCollection, LiveCollection } from '../../cluster/topology/topology.ts';
-import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
+import { settled } from '../../postgres/settled.ts';
 import { wantedIndexes } from '../indexes/wanted.ts';
 import { runAll, tableLike, additionsOf, createAddition } from '../tables/own-tables.pg.ts';
-import { dropLoaded, openLoaded, readLoaded } from './loaded.pg.ts';
+import { dropLoaded, openLoaded, readLoaded, type Loaded } from './loaded.pg.ts';
 import { keepLosers } from '../tables/losers-table.pg.ts';
 import { sessionRole } from '../../postgres/rights.pg.ts';
 import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
@@ -59,6 +60,29 @@ export interface ReconcileContext {
   /** A node that has the collection, in a transaction with its collections lock. A new table is made like its table. */
   readonly like?: pg.Client | undefined;
   readonly logger?: Logger;
+  /** Set if the caller has read it in this transaction, and has changed nothing since. */
+  readonly state?: CollectionState | undefined;
+}
+
+/** One collection on one node. */
+export interface CollectionState {
+  readonly done: Reconciled;
+  readonly here: CollectionRow | null;
+  readonly hasItsTable: boolean;
+  readonly loaded: Loaded | null;
+  /** The role of the session. */
+  readonly role: string;
+}
+
+export async function readState(client: pg.Client, name: string): Promise<CollectionState> {
+  const [done, here, hasTable, loaded, role] = await settled([
+    readReconciled(client, name),
+    readCollection(client, name),
+    hasItsTable(client, name),
+    readLoaded(client, name),
+    sessionRole(client),
+  ]);
+  return { done, here, hasItsTable: hasTable, loaded, role };
 }
 
 export async function readReconciled(client: pg.Client, name: string): Promise<Reconciled> {
@@ -69,14 +93,12 @@ export async function readReconciled(client: pg.Client, name: string): Promise<R
   return rows[0] ?? { epoch: 0, revision: 0, statements: 0 };
 }
 
-export async function markReconciled(client: pg.Client, decided: DecidedCollection): Promise<void> {
-  await client.query(
-    `insert into pgquorum.reconciled (collection, epoch, revision, statements) values ($1, $2, $3, $4)
-     on conflict (collection) do update set epoch = excluded.epoch, revision = excluded.revision,
-       statements = excluded.statements, problem = null, problem_since = null`,
-    [decided.name, decided.epoch, decided.revision, decided.live?.statements.length ?? 0],
-  );
-}
+/** SQL: records that the node has the collection as it is decided. */
+export const markReconciledSql = ({ name, epoch, revision, live }: DecidedCollection): string =>
+  `insert into pgquorum.reconciled (collection, epoch, revision, statements)
+   values (${quoteText(name)}, ${epoch}, ${revision}, ${live?.statements.length ?? 0})
+   on conflict (collection) do update set epoch = excluded.epoch, revision = excluded.revision,
+     statements = excluded.statements, problem = null, problem_since = null`;
 
 /** Does nothing if the node has this revision or a later one. */
 export async function reconcileCollection(
@@ -85,117 +107,140 @@ export async function reconcileCollection(
   context: ReconcileContext,
 ): Promise<void> {
   const { name, live } = decided;
-  const done = await readReconciled(client, name);
-  if (done.revision >= decided.revision) return;
-  await dropEarlier(client, decided, context.when);
-  const here = await readCollection(client, name);
-  if (live !== null) {
-    const ran = here === null ? await create(client, { ...decided, live }, context) : done.statements;
-    if (here !== null && !sameDefinition(here.definition, live.definition))
-      await redefine(client, here, live.definition);
-    const missed = live.statements.slice(ran);
-    if (missed.length > 0 && !(await hasItsTable(client, name)))
-      throw new PgquorumError(
-        'table_changed',
-        `the table of ${name} was dropped, renamed or replaced on node ${context.node}`,
-      );
-    for (const { sql } of missed) await client.query(sql);
-  }
-  await markReconciled(client, decided);
+  const state = context.state ?? (await readState(client, name));
+  if (state.done.revision >= decided.revision) return;
+  const dropping = await prepareDrop(client, decided, context.when, state);
+  if (live === null) return runAll(client, [...dropping, markReconciledSql(decided)]);
+  await runAll(client, dropping);
+  const here = dropping.length === 0 ? state.here : null;
+  let ran = state.done.statements;
+  if (here === null) {
+    ran = await create(client, { ...decided, live }, { ...context, state });
+    if (ran === live.statements.length) return;
+  } else if (!sameDefinition(here.definition, live.definition))
+    await redefine(client, here, live.definition, state.role);
+  const missed = live.statements.slice(ran);
+  if (missed.length > 0 && here !== null && !state.hasItsTable) throw tableChanged(name, context.node);
+  await runAll(client, [...missed.map(({ sql }) => sql), markReconciledSql(decided)]);
 }
 
+export const tableChanged = (collection: string, node: string): PgquorumError =>
+  new PgquorumError(
+    'table_changed',
+    `the table of ${collection} was dropped, renamed or replaced on node ${node}`,
+  );
+
 /**
- * Drops or detaches the collection of this node if it is an earlier one of the name. Any time may have passed since a
- * decision that is applied late. So a table is then dropped only if it is still ours, and not wanted again.
+ * Returns the statements that drop or detach the collection of this node if it is an earlier one of the name, and saves
+ * the losing rows first. Any time may have passed since a decision that is applied late. So a table is then dropped
+ * only if it is still ours, and not wanted again.
  */
-export async function dropEarlier(
+export async function prepareDrop(
   client: pg.Client,
   decided: DecidedCollection,
   when: ReconcileContext['when'],
-): Promise<void> {
+  { here, hasItsTable: isOurs }: CollectionState,
+): Promise<string[]> {
   const { name, epoch, live, losers = null } = decided;
-  const here = await readCollection(client, name);
-  if (here === null || here.epoch >= epoch) return;
+  if (here === null || here.epoch >= epoch) return [];
   const { table, definition } = here;
   const isAttachedAgain =
     live?.definition.attached !== undefined &&
     live.table.schema === table.schema &&
     live.table.table === table.table;
-  const isDropped =
-    definition.attached === undefined &&
-    !isAttachedAgain &&
-    (when === 'now' || (await hasItsTable(client, name)));
-  if (definition.attached !== undefined && losers !== null && !isAttachedAgain)
-    await keepLosers(client, table, losers);
-  await runAll(client, isDropped ? dropStatements(table) : detachStatements(table));
-  await (isAttachedAgain ? resetCollection(client, name) : forgetCollection(client, name));
+  if (isAttachedAgain) return [...detachStatements(table), ...resetStatements(name)];
+  if (definition.attached !== undefined && losers !== null) await keepLosers(client, table, losers);
+  const isDropped = definition.attached === undefined && (when === 'now' || isOurs);
+  return [...(isDropped ? dropStatements(table) : detachStatements(table)), ...forgetStatements(name)];
 }
 
-/** False if the name of the collection's table leads to another table, or to none. */
-async function hasItsTable(client: pg.Client, name: string): Promise<boolean> {
-  const { rowCount } = await client.query(
-    `select from pgquorum.collection c
-     where c.name = $1 and c.relation = to_regclass(format('%I.%I', c.table_schema, c.table_name))`,
-    [name],
-  );
-  return rowCount === 1;
-}
+/** SQL: false if the name of the collection's table leads to another table, or to none. */
+export const hasItsTableSql = (name: string): string => `exists (select from pgquorum.collection c
+  where c.name = ${quoteText(name)} and c.relation = to_regclass(format('%I.%I', c.table_schema, c.table_name)))`;
+
+const hasItsTable = async (client: pg.Client, name: string): Promise<boolean> =>
+  (await client.query(`select where ${hasItsTableSql(name)}`)).rowCount === 1;
 
 async function redefine(
   client: pg.Client,
   here: CollectionRow,
   definition: CollectionDefinition,
+  role: string,
 ): Promise<void> {
-  await checkTextSearch(client, here.table, definition);
-  await client.query('update pgquorum.collection set definition = $2 where name = $1', [
-    here.name,
-    JSON.stringify(definition),
+  const [, , changed] = await settled([
+    checkTextSearch(client, here.table, definition),
+    client.query('update pgquorum.collection set definition = $2 where name = $1', [
+      here.name,
+      JSON.stringify(definition),
+    ]),
+    readCollection(client, here.name),
   ]);
-  const { table } = (await readCollection(client, here.name))!;
-  await runAll(client, triggerFunctions(table, definition.conflicts, await sessionRole(client)));
+  await runAll(client, triggerFunctions(changed!.table, definition.conflicts, role));
 }
 
 type Live = DecidedCollection & { readonly live: LiveCollection };
 
-/** Returns how many statements of the collection the new table already reflects. */
-async function create(client: pg.Client, decided: Live, context: ReconcileContext): Promise<number> {
-  const { name, epoch, live } = decided;
-  const { table, definition, map } = live;
+type Creating = ReconcileContext & { readonly state: CollectionState };
+
+/**
+ * Returns how many statements of the collection the new table already reflects. If these are all, it also marks the
+ * collection as reconciled.
+ */
+async function create(client: pg.Client, decided: Live, context: Creating): Promise<number> {
+  const { name, live } = decided;
   const { node, when } = context;
-  let ran = live.statements.length;
   try {
-    const role = await sessionRole(client);
-    if (await takeLoaded(client, decided, context)) {
-      ran = 0;
-      await runAll(client, adoptStatements(table, definition, role));
-    } else {
-      if (definition.attached === undefined) ran = await createTable(client, decided, context);
-      else if (when !== 'joining') await refuseRows(client, decided, node);
-      await runAll(client, installStatements(table, definition, role, epoch));
-    }
+    const { ran, statements } = await prepareCreate(client, decided, context);
+    await settled([
+      runAll(client, statements),
+      putMap(client, node, live.map),
+      when === 'late' ? client.query(pauseSql, [name]) : undefined,
+      ran === live.statements.length ? client.query(markReconciledSql(decided)) : undefined,
+    ]);
+    return ran;
   } catch (cause) {
     throw explainFailure(cause, node, live);
   }
-  await putMap(client, node, map);
-  if (when === 'late')
-    await client.query(
-      `insert into pgquorum.pause as p (collection, origin, missed, code, reason)
-       select $1, s.origin, true, 'position_lost', ${quoteText(createdWhileAbsent)}
-       from pgquorum.source s where s.log <> 'capture'
-       on conflict (collection, origin, missed) do update set times = p.times + 1`,
-      [name],
-    );
-  return ran;
+}
+
+const pauseSql = `insert into pgquorum.pause as p (collection, origin, missed, code, reason)
+  select $1, s.origin, true, 'position_lost', ${quoteText(createdWhileAbsent)}
+  from pgquorum.source s where s.log <> 'capture'
+  on conflict (collection, origin, missed) do update set times = p.times + 1`;
+
+/** Does the part of the work that needs answers, and returns the statements of the rest. */
+async function prepareCreate(
+  client: pg.Client,
+  decided: Live,
+  context: Creating,
+): Promise<{ ran: number; statements: string[] }> {
+  const { epoch, live } = decided;
+  const { table, definition } = live;
+  const { node, when, state } = context;
+  if (await takeLoaded(client, decided, context))
+    return { ran: 0, statements: adoptStatements(table, definition, state.role) };
+  const install = installStatements(table, definition, state.role, epoch);
+  if (definition.attached !== undefined) {
+    if (when !== 'joining') await refuseRows(client, decided, node);
+    return { ran: live.statements.length, statements: install };
+  }
+  const indexes = when === 'joining' ? [] : wantedIndexes(live, 0).map(({ statement }) => statement);
+  const copied = await copyTable(client, decided, context);
+  // If the copy has failed, the rows of the collection wait later, and name the missing column.
+  if (copied === null)
+    return { ran: 0, statements: [...createTableStatements(table, definition), ...indexes, ...install] };
+  await runAll(client, indexes);
+  if (when === 'late') await copyAdditions(client, copied.model, context);
+  return { ran: copied.ran, statements: install };
 }
 
 /** Returns true if a restore has loaded the tables of this collection here. Drops those of any other restore. */
 async function takeLoaded(
   client: pg.Client,
   decided: Live,
-  { node, when }: ReconcileContext,
+  { node, when, state: { loaded } }: Creating,
 ): Promise<boolean> {
   const { name, epoch, live } = decided;
-  const loaded = await readLoaded(client, name);
   if (loaded !== null && loaded.restore === live.restore && loaded.epoch === epoch) {
     await openLoaded(client, loaded);
     return true;
@@ -207,24 +252,21 @@ async function takeLoaded(
   return false;
 }
 
-/** If it can, this copies the table of another node, because users may have added columns there. */
-async function createTable(client: pg.Client, decided: Live, context: ReconcileContext): Promise<number> {
-  const { table, definition } = decided.live;
-  const { like, when } = context;
-  const there = like === undefined ? undefined : await readReconciled(like, decided.name);
-  const isSame = there?.epoch === decided.epoch && there.revision <= decided.revision;
-  const model = isSame ? await readCollection(like!, decided.name) : null;
-  const isCopied =
-    model !== null &&
-    (await attempt(client, async () => runAll(client, await tableLike(like!, table)))) === null;
-  // If that failed, the copy of the collection waits later, and names the missing column.
-  if (!isCopied) await runAll(client, createTableStatements(table, definition));
-  if (when !== 'joining')
-    await reconcileIndexes(client, tableNameOf(table), wantedIndexes(decided.live, 0), {
-      inTransaction: true,
-    });
-  if (isCopied && when === 'late') await copyAdditions(client, model, context);
-  return isCopied ? there!.statements : 0;
+/** Copies the table of another node, because users may have added columns there. Returns null if it cannot. */
+async function copyTable(
+  client: pg.Client,
+  decided: Live,
+  { like }: ReconcileContext,
+): Promise<{ model: CollectionRow; ran: number } | null> {
+  if (like === undefined) return null;
+  const there = await readReconciled(like, decided.name);
+  const isSame = there.epoch === decided.epoch && there.revision <= decided.revision;
+  const model = isSame ? await readCollection(like, decided.name) : null;
+  if (model === null) return null;
+  const failure = await attempt(client, async () =>
+    runAll(client, await tableLike(like, decided.live.table)),
+  );
+  return failure === null ? { model, ran: there.statements } : null;
 }
 
 /** Foreign keys are left to the owner, because copied rows do not arrive in the order that they need. */

@@ -1,28 +1,40 @@
 /**
- * Runs `alter table` on all nodes that can be reached, at once. It locks the table on each of them and runs the
- * statement. If no node refuses it, the statement is decided, and the nodes commit. So users do not write to the new
- * form of the table on one of these nodes while another one has the old form.
+ * Runs `alter table` on all nodes that can be reached, at once. The statement is decided only if no node refuses it.
+ * The nodes commit when all of them have run it, so users do not write to the new form of the table on one of them
+ * while another one has the old form.
+ *
+ * Each node first tries the statement and rolls it back, in one message. If it has read no rows, later writes cannot
+ * make it fail. Then it is decided while the table is free, and readers wait for one round trip: from the statement to
+ * the commit. A statement that checks or rewrites rows keeps the table locked from its start until it is decided.
  *
  * A node that is down, or whose commit is lost, runs the statement later (schema/reconcile-node.pg.ts). Until
  * then its edges pause for this collection, as for any table that differs.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
 import { jittered } from '../../platform/loops.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { failpoint } from '../../platform/faults/failpoint.ts';
+import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import { waitForCatchUp, markNow } from '../../replication/verify/catch-up.pg.ts';
+import { quoteText } from '../../postgres/identifier.ts';
+import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import { newestOf, collectionNamed, type DecidedCollection } from '../../cluster/topology/topology.ts';
 import { changedCollection } from '../../cluster/topology/collection-commands.ts';
-import { reconcileCollection } from '../create/reconcile-collection.pg.ts';
+import {
+  hasItsTableSql,
+  markReconciledSql,
+  reconcileCollection,
+  tableChanged,
+} from '../create/reconcile-collection.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
 import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
@@ -32,6 +44,12 @@ const lockTimeoutMs = 1000;
 const lockBackoff = { firstMs: 200, maxMs: 3000 };
 /** How long one run of the job tries to get the locks. After that, the job pauses for a longer time. */
 const lockWithinMs = 120_000;
+/** The same after the decision. A node whose table is still busy then runs the statement later. */
+const decidedLockWithinMs = 10_000;
+/** A trial that takes longer is cancelled, and the statement counts as one that reads rows. */
+const trialWithinMs = 1000;
+/** After a statement that took longer, the connections may be lost. */
+const quickMs = 1000;
 const catchUpWithinMs = 30_000;
 /** A third of the time that our sessions may be idle in a transaction (postgres/connect.pg.ts). */
 const awakeEveryMs = 20_000;
@@ -47,7 +65,7 @@ export interface AlterOptions {
   readonly table: string;
   /** Changes that are still on their way can be applied after the statement too. */
   readonly additive: boolean;
-  /** How often to send a query to a node that is done while other nodes are not. */
+  /** How often to send a query to a node that waits for the others. */
   readonly awakeEveryMs?: number;
 }
 
@@ -63,32 +81,62 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
     // Do not wait for parked keys. They may be parked until the statement has run.
     await waitForCatchUp(await markNow(open), open, { collection: name, keys: [], ...patience });
   }
-  {
-    await using store = new TopologyStore(options.nodes);
-    await store.requireMajority();
-  }
-  await lockAll(inLockOrder(open), options);
-  const topology = newestOf(await settled(open.map(({ client }) => readTopology(client))));
-  const decided = collectionNamed(topology, name);
-  if (hasStatement(decided, job.id)) return void (await rollBackAll(open));
-  const statement = { job: job.id, sql: options.statement };
-  const command = { kind: 'alter-table', name, revision: decided.revision, statement } as const;
-  const next = changedCollection(topology, command);
-  const run = async ({ name: node, client }: OpenNode): Promise<void> => {
-    await reconcileCollection(client, decided, { node, when: 'late' });
-    await reconcileCollection(client, next, { node, when: 'late' });
-  };
-  await runAll(open, options, run, async () => {
-    job.signal.throwIfAborted();
-    place.committing = true;
-    await using store = new TopologyStore(options.nodes);
-    await store.propose(command, options.by);
-  });
-  for (const { client } of open) {
-    await client.query('commit').catch(() => undefined); // the statement is decided, so the node runs it again
-    failpoint('ddl-committed');
+  using _awake = stayAwake(open, options);
+  const deadline = performance.now() + lockWithinMs;
+  for (let tries = 0; ; tries++) {
+    try {
+      if (!(await alterOnce(place, options))) return;
+      break;
+    } catch (cause) {
+      if (!mustWait(cause)) throw cause;
+      if (performance.now() > deadline)
+        throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
+      await sleep(jittered(backoffMs(lockBackoff, tries)), undefined, { signal: job.signal });
+    }
   }
   await job.report({ done: open.length, total: open.length, unit: 'nodes' }, { altered: true });
+}
+
+/** Returns false if an earlier run has had the statement decided. It keeps no lock when it ends. */
+async function alterOnce(place: Place, options: AlterOptions): Promise<boolean> {
+  const { open } = place;
+  const { job, collection: name } = options;
+  await using store = new TopologyStore(options.nodes);
+  await store.requireMajority();
+  const uncommitted = new Set(open);
+  try {
+    for (const { client } of inLockOrder(open)) {
+      await begin(client, { settings: { lock_timeout: lockTimeoutMs } });
+      await lockCollections(client);
+    }
+    const topology = newestOf(await settled(open.map(({ client }) => readTopology(client))));
+    const decided = collectionNamed(topology, name);
+    if (hasStatement(decided, job.id)) return false;
+    const statement = { job: job.id, sql: options.statement };
+    const command = { kind: 'alter-table', name, revision: decided.revision, statement } as const;
+    const next = changedCollection(topology, command);
+    await onEach(open, ({ name: node, client }) =>
+      reconcileCollection(client, decided, { node, when: 'late' }),
+    );
+    const [trials] = await settled([onEach(open, (node) => readsRows(node, options)), store.prepare()]);
+    const needsRows = trials.includes(true);
+    if (needsRows) await runLocked(open, { ...options, next, store });
+    job.signal.throwIfAborted();
+    place.committing = true;
+    await store.propose(command, options.by);
+    await withFailpointAfterFirst(
+      'ddl-committed',
+      needsRows ? open : await runDecided(open, { ...options, next }),
+      // The statement is decided, so a node that loses its commit runs it again.
+      async (node) => {
+        uncommitted.delete(node);
+        await node.client.query('commit').catch(() => undefined);
+      },
+    );
+    return true;
+  } finally {
+    await rollBackAll([...uncommitted]);
+  }
 }
 
 export const hasStatement = ({ live }: DecidedCollection, job: string): boolean =>
@@ -97,62 +145,99 @@ export const hasStatement = ({ live }: DecidedCollection, job: string): boolean 
 const mustWait = (cause: unknown): boolean => hasCondition(cause, 'lock_not_available', 'deadlock_detected');
 
 /**
- * Takes the locks on all nodes or on none, and repeats that if necessary. While somebody else holds the table on one
- * node, this keeps no lock on another node.
+ * The server ends a session that is idle in a transaction, which is right if this process has frozen. These queries
+ * show that it has not. Some nodes may have to rewrite the table for hours after others are done.
  */
-async function lockAll(todo: readonly OpenNode[], { job, table }: AlterOptions): Promise<void> {
-  const deadline = performance.now() + lockWithinMs;
-  for (let tries = 0; ; tries++) {
-    try {
-      for (const { client } of todo) {
-        await begin(client, { settings: { lock_timeout: lockTimeoutMs } });
-        await lockCollections(client);
-        await client.query(`lock table ${table} in access exclusive mode`);
-      }
-      return;
-    } catch (cause) {
-      await rollBackAll(todo);
-      if (!mustWait(cause)) throw cause;
-      if (performance.now() > deadline)
-        throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
-      await sleep(jittered(backoffMs(lockBackoff, tries)), undefined, { signal: job.signal });
+function stayAwake(open: readonly OpenNode[], options: AlterOptions): Disposable {
+  const free = new Set(open);
+  const timer = setInterval(() => {
+    for (const node of free) {
+      free.delete(node);
+      const again = (): unknown => free.add(node);
+      node.client.query('select').then(again, again); // the next statement reports a lost connection
     }
-  }
+  }, options.awakeEveryMs ?? awakeEveryMs);
+  return { [Symbol.dispose]: () => clearInterval(timer) };
 }
 
-/** Some nodes may have to rewrite the table for hours after others are done. */
-async function runAll(
-  todo: readonly OpenNode[],
-  options: AlterOptions,
-  run: (node: OpenNode) => Promise<void>,
-  decide: () => Promise<void>,
-): Promise<void> {
-  const waiting: NodeJS.Timeout[] = [];
+const lockSql = ({ table }: AlterOptions): string => `lock table ${table} in access exclusive mode`;
+
+/** Sends the statements in one message. Returns the rows of all of them, and throws if the table is not ours. */
+async function send<R>(
+  { client, name }: OpenNode,
+  { collection }: AlterOptions,
+  statements: readonly string[],
+): Promise<R[]> {
+  const text = [...statements, `select ${hasItsTableSql(collection)} as "isOurs"`].join('\n;');
+  const results = (await client.query(text)) as unknown as pg.QueryResult[];
+  const rows = results.flatMap((result) => result.rows as unknown[]);
+  if (!(rows.pop() as { isOurs: boolean }).isOurs) throw tableChanged(collection, name);
+  return rows as R[];
+}
+
+/** Runs the statement and rolls it back, which releases the table. Returns whether it may depend on the rows. */
+async function readsRows(node: OpenNode, options: AlterOptions): Promise<boolean> {
+  const scansSql = `select case when current_setting('track_counts')::boolean
+    then pg_stat_get_xact_numscans(${quoteText(options.table)}::regclass) end as scans`;
   try {
-    await onEach(todo, async (node) => {
-      const { client } = node;
-      await run(node);
-      // The server ends a session that is idle in a transaction, which is right if this process has frozen. These
-      // queries show that it has not.
-      const stayAwake = (): void => void client.query('select').catch(() => undefined); // checked at the end
-      waiting.push(setInterval(stayAwake, options.awakeEveryMs ?? awakeEveryMs));
-    });
-    // A node that was lost in the meantime has rolled back. Then no node commits.
-    await onEach(todo, ({ client }) => client.query('select'));
-    await decide();
-  } finally {
-    for (const timer of waiting) clearInterval(timer);
+    const [before, after] = await send<{ scans: string | null }>(node, options, [
+      'savepoint trial',
+      lockSql(options),
+      scansSql,
+      `set local statement_timeout = ${trialWithinMs}`,
+      options.statement,
+      scansSql,
+      'rollback to savepoint trial',
+    ]);
+    return before!.scans === null || before!.scans !== after!.scans;
+  } catch (cause) {
+    if (!hasCondition(cause, 'query_canceled')) throw cause;
+    await node.client.query('rollback to savepoint trial');
+    return true;
   }
 }
 
-/** Runs `work` on all nodes at once. If it fails on one node, all nodes roll back. */
-async function onEach(todo: readonly OpenNode[], work: (node: OpenNode) => Promise<unknown>): Promise<void> {
+type Running = AlterOptions & { readonly next: DecidedCollection };
+
+/** Runs the statement before the decision. No node begins the long work until all of them have the lock. */
+async function runLocked(
+  open: readonly OpenNode[],
+  options: Running & { readonly store: TopologyStore },
+): Promise<void> {
+  await onEach(open, (node) => send(node, options, [lockSql(options)]));
+  const addresses = open.map(({ node }) => node.address);
+  const quickUntilMs = performance.now() + spreadTimeoutMs(addresses, 'decision', quickMs);
+  await onEach(open, (node) => send(node, options, [options.statement, markReconciledSql(options.next)]));
+  if (performance.now() < quickUntilMs) return;
+  // A node that was lost in the meantime has rolled back. Then no node commits.
+  await settled([onEach(open, ({ client }) => client.query('select')), options.store.release()]);
+}
+
+/**
+ * Runs the statement after the decision, and returns the nodes that can commit. While somebody holds the table on one
+ * node, this releases it on the others, and tries again.
+ */
+async function runDecided(open: readonly OpenNode[], options: Running): Promise<OpenNode[]> {
+  const statements = ['savepoint run', lockSql(options), options.statement, markReconciledSql(options.next)];
+  const deadline = performance.now() + decidedLockWithinMs;
+  for (let tries = 0; ; tries++) {
+    const ran = await Promise.allSettled(open.map((node) => send(node, options, statements)));
+    const isBusy = ran.some((one) => one.status === 'rejected' && mustWait(one.reason));
+    if (!isBusy || performance.now() > deadline)
+      return open.filter((_, at) => ran[at]!.status === 'fulfilled');
+    await Promise.allSettled(open.map(({ client }) => client.query('rollback to savepoint run')));
+    await sleep(jittered(backoffMs(lockBackoff, tries)));
+  }
+}
+
+/** Runs `work` on all nodes at once. The error names all nodes on which it has failed, unless they were only busy. */
+async function onEach<T>(todo: readonly OpenNode[], work: (node: OpenNode) => Promise<T>): Promise<T[]> {
   const ran = await Promise.allSettled(todo.map(work));
   const failures = ran.flatMap((one, at) =>
     one.status === 'rejected' ? [{ node: todo[at]!.name, cause: one.reason as unknown }] : [],
   );
-  if (failures.length === 0) return;
-  await rollBackAll(todo);
+  if (failures.length === 0) return ran.map((one) => (one as PromiseFulfilledResult<T>).value);
+  if (failures.every(({ cause }) => mustWait(cause))) throw failures[0]!.cause;
   const passing = failures.find(({ cause }) => isConnectionError(cause) || mustWait(cause));
   const detail = failures.map(({ node, cause }) => failedOn(node, cause)).join('; ');
   throw new PgquorumError(passing ? 'replicas_unavailable' : 'ddl_failed', detail, {

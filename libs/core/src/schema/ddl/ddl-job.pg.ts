@@ -3,6 +3,7 @@ import { readCollection, type CollectionRow } from '../../collections/catalog.pg
 import { tableNameOf } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
+import { settled } from '../../postgres/settled.ts';
 import { collectionNamed, type DecidedCollection } from '../../cluster/topology/topology.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
@@ -27,7 +28,7 @@ export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
     switch (statement.kind) {
       case 'alter': {
         // The table may have changed since the request, so check again.
-        for (const { client } of open) await checkDdl(client, { collection: name, statement: asked });
+        await settled(open.map(({ client }) => checkDdl(client, { collection: name, statement: asked })));
         const table = fullName(collection);
         const { additive } = statement;
         return alterOnAll(place, {

@@ -111,13 +111,14 @@ const tableSql = `select jsonb_build_object(
  */
 export async function inspectTable(client: pg.Client, node: string, name: TableName): Promise<NodeTable> {
   // The planner overestimates the cost of this statement, and JIT compilation would take longer than running it.
-  await client.query('set local search_path = pg_catalog; set local jit = off');
-  const { role } = (await client.query<{ role: string }>('select current_user::text as role')).rows[0]!;
-  const replica = await mayBeReplica(client);
-  const founded = await client.query<{ known: boolean }>(
-    `select to_regclass('pgquorum.collection') is not null as known`,
+  const results: unknown = await client.query(
+    `set local search_path = pg_catalog; set local jit = off;
+     select current_user::text as role, to_regclass('pgquorum.collection') is not null as "isFounded"`,
   );
-  const sql = founded.rows[0]!.known ? tableSql : tableSql.replaceAll(collections, noCollections);
+  const { role, isFounded } = (results as pg.QueryResult<{ role: string; isFounded: boolean }>[])[2]!
+    .rows[0]!;
+  const replica = await mayBeReplica(client);
+  const sql = isFounded ? tableSql : tableSql.replaceAll(collections, noCollections);
   const found = await client.query<{ found: Omit<ExistingTable, 'hasRows' | 'isOwned'> }>(sql, [
     name.schema,
     name.name,

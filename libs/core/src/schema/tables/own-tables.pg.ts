@@ -116,8 +116,10 @@ export async function createAddition(
   return rows.length === 0;
 }
 
+/** Sends the statements together, so they cost one round trip. Those after a failure do not run. */
 export async function runAll(client: pg.Client, statements: readonly string[]): Promise<void> {
-  for (const statement of statements) await client.query(statement);
+  // A statement may end with a comment.
+  if (statements.length > 0) await client.query(statements.join('\n;'));
 }
 
 /**

@@ -39,14 +39,15 @@ const noMapMs = 2000;
 export async function runShardUpkeep(options: ShardUpkeepOptions, schedule: Schedule): Promise<void> {
   const { address } = options.node;
   const connection = { application: 'pgquorum shards', answerWithinMs: 60_000 };
-  await NodeLock.hold(address, 'shards', schedule, (lock) =>
-    withConnection(address, connection, (client) => keepUp(options, { client, lock }, schedule)),
-  );
+  await NodeLock.hold(address, 'shards', schedule, async (lock) => {
+    await using sessions = new Sessions([options.node], connection);
+    await keepUp(options, { sessions, lock }, schedule);
+  });
 }
 
 async function keepUp(
   options: ShardUpkeepOptions,
-  { client, lock }: { readonly client: pg.Client; readonly lock: NodeLock },
+  { sessions, lock }: { readonly sessions: Sessions<ClusterNode>; readonly lock: NodeLock },
   schedule: Schedule,
 ): Promise<void> {
   const { logger } = options;
@@ -67,8 +68,12 @@ async function keepUp(
   try {
     await every(schedule, async () => {
       // Usually no collection has a map.
-      if (!(await checks.isAny('exists (select from pgquorum.shard_map)'))) return noMapMs;
+      if (!(await checks.isAny('exists (select from pgquorum.shard_map)'))) {
+        await sessions.close();
+        return noMapMs;
+      }
       await lock.check();
+      const client = await sessions.on(options.node.name);
       const mapped = (await listCollections(client)).filter(({ map }) => map !== undefined);
       await cleaning.poll(client, mapped);
       const { shared, sole } = await uncopiedShards(client, options.node.name, mapped);

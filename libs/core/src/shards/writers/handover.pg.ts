@@ -17,6 +17,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
+import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { settled } from '../../postgres/settled.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { expediteProgress } from '../../replication/apply/lanes/edge.pg.ts';
@@ -174,7 +175,7 @@ async function catchUp(
   const behind = await waitForCatchUp(marks, [to], {
     collection: collection.name,
     away,
-    withinMs,
+    withinMs: spreadTimeoutMs([from.node.address, to.node.address], 'catchUp', withinMs),
     signal,
   });
   if (behind.length > 0)

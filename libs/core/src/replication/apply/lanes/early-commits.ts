@@ -12,7 +12,7 @@
  * On a disk that takes 3 ms per commit, the appliers of three nodes would otherwise leave little of it to users.
  */
 import type { DataChange } from '../../../model/changes/change.ts';
-import { hlcMs } from '../../../model/clocks/hlc.ts';
+import { hlcFromMs, hlcMs } from '../../../model/clocks/hlc.ts';
 import type { HlcValue } from '../../../model/clocks/dot.ts';
 
 const writtenWithinMs = 10_000;
@@ -24,6 +24,5 @@ const hlcOf = (change: DataChange): HlcValue =>
 export const mayBeFlushedLater = (changes: readonly DataChange[], nowMs: number): boolean =>
   changes.every((change) => hlcMs(hlcOf(change)) > nowMs - writtenWithinMs);
 
-/** Whether a version that a node returns may be committed there but not flushed yet. */
-export const mayBeUnflushed = (hlc: bigint, nowMs: number): boolean =>
-  hlcMs(hlc as HlcValue) > nowMs - readWithinMs;
+/** Versions with a greater hlc may be committed on a node, but not flushed yet. */
+export const flushedUpTo = (nowMs: number): HlcValue => hlcFromMs(nowMs - readWithinMs);

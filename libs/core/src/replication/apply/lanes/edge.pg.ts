@@ -11,6 +11,7 @@ import type pg from 'pg';
 import type { ChangeLogReader } from '../../../changelog/port.ts';
 import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
 import type { LogBatch } from '../../../model/changes/change.ts';
+import { originPrefix } from '../../../model/names.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { countRowByRow } from '../../../platform/observability/row-by-row.ts';
 import type { ClusterNode } from '../../../postgres/cluster-node.ts';
@@ -67,6 +68,7 @@ export async function expediteProgress(
 export async function runEdge(options: EdgeOptions, signal: AbortSignal): Promise<void> {
   const { origin, target, log, logger } = options;
   const lock = await NodeLock.take(target.address, `edge ${log} ${origin.number}`, signal, {
+    beside: true,
     onStandby: () => {
       logger.info('on standby: another process runs this edge');
       options.onHealthy?.();
@@ -97,7 +99,7 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
     reader = await options.openReader(start, control);
     const confirmed = reader;
     const flushed = new FlushedPositions(control, (stream, position) => confirmed.confirm(stream, position));
-    const running = new RunningEdge({ ...options, join, flushed }, start, reader, hard.signal);
+    const running = new RunningEdge({ ...options, join, flushed, control }, start, reader, hard.signal);
     const work = Promise.all([running.run(signal, control), flushed.run(running.stopped)]);
     work.catch(() => undefined); // a lost lock ends the edge first; ignore this error then
     await Promise.race([work, lock.whenLost()]);
@@ -118,6 +120,7 @@ type RunningOptions = EdgeOptions & {
   /** Adds a session to those that share the edge's lock. */
   readonly join: (client: pg.Client) => Promise<void>;
   readonly flushed: FlushedPositions;
+  readonly control: pg.Client;
 };
 
 class RunningEdge {
@@ -153,7 +156,7 @@ class RunningEdge {
   }
 
   private makeLane(lane: number, edge: EdgeState): Lane {
-    const { cluster, origin, target, log } = this.options;
+    const { cluster, origin, target } = this.options;
     return new Lane({
       ...this.options,
       origin: origin.number,
@@ -161,7 +164,7 @@ class RunningEdge {
       session: {
         node: target.address,
         application: `pgquorum apply ${origin.name} ${target.name} ${lane}`,
-        originName: `pgquorum_${cluster}_${log}_${origin.number}_${target.number}_${lane}`,
+        originName: originPrefix(cluster, target.name),
         join: this.options.join,
         started: this.start.serverStarted,
         statementMsMax: this.options.statementMsMax,
@@ -181,7 +184,9 @@ class RunningEdge {
     const release = () => this.lanes.wakeReader();
     signal.addEventListener('abort', release, { once: true });
     control.on('notification', ({ payload }) => {
-      if (payload === this.options.origin.name) this.lanes.expedite();
+      if (payload !== this.options.origin.name) return;
+      this.reader.expedite?.();
+      this.lanes.expedite();
     });
     try {
       // Before `drain` is called, the lanes end only if they fail.

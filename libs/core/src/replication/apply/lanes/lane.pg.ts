@@ -3,6 +3,7 @@
  * the edge in the same transaction. A lane never skips a change: before its run is finished, a transaction that it
  * cannot apply now is durably parked, and a change that the node refuses is stored as a dead letter.
  */
+import type pg from 'pg';
 import type { DataChange } from '../../../model/changes/change.ts';
 import { backoffMs } from '../../../platform/backoff.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
@@ -28,7 +29,7 @@ import { changesOf, collectionsOf, Waits } from '../parking/waits.ts';
 import type { ProgressMark } from '../reached.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
-import { applyTransaction, writeProgressAlone } from '../transaction/transaction.pg.ts';
+import { applyTransaction, tryProgress, writeProgressAlone } from '../transaction/transaction.pg.ts';
 import { mayBeFlushedLater } from './early-commits.ts';
 import { progressMarks, type EdgeProgress } from './edge-progress.ts';
 import { LaneSession, type LaneSessionOptions } from './lane-session.pg.ts';
@@ -49,6 +50,8 @@ export interface EdgeState {
 export interface LaneOptions extends LaneSessionOptions {
   readonly log: string;
   readonly edge: EdgeState;
+  /** The session of the edge itself. It writes the progress of an idle edge, so that no lane needs a session. */
+  readonly control: pg.Client;
   /** How long a run waits in all for bases that other edges may bring. */
   readonly baseWaitMs?: number;
   readonly onApplied: (counts: ApplyCounts, durationMs: number) => void;
@@ -162,7 +165,7 @@ export class Lane {
       if (head.appliedInMs !== null) return head.appliedInMs;
       await this.#followDrain(head);
       await this.#park(head);
-    }
+    } else if (this.#connection.current === null && (await this.#tryProgress(run))) return null;
     await this.#connection.use(async (session) => {
       edge.progress.reach(marks);
       const written = edge.progress.toWrite(marks, 0);
@@ -170,6 +173,15 @@ export class Lane {
       edge.progress.written(written);
     }, signal);
     return null;
+  }
+
+  async #tryProgress({ taken: { marks } }: Run): Promise<boolean> {
+    const { origin, log, edge, control } = this.#options;
+    edge.progress.reach(marks);
+    const written = edge.progress.toWrite(marks, 0);
+    if (written.length > 0 && !(await tryProgress(control, { origin, log, marks: written }))) return false;
+    edge.progress.written(written);
+    return true;
   }
 
   #readWaits(

@@ -25,6 +25,8 @@ const fullRunChanges = 64;
 const runBytesMax = 8 * 1024 * 1024;
 /** Reading pauses while more than this is queued for each lane. */
 const queuedBytesMax = 4 * 1024 * 1024;
+/** After this time without a change, the lanes close their sessions. */
+const idleMs = 30_000;
 
 export class Lanes {
   readonly #options: LanesOptions;
@@ -38,6 +40,7 @@ export class Lanes {
   /** The next transactions share a key with a run that is under way. */
   #sharesKeys = false;
   #oldestMs = 0;
+  #idleSinceMs = performance.now();
   #draining = false;
   #ended = false;
   #wake: (() => void) | null = null;
@@ -86,6 +89,7 @@ export class Lanes {
     signal.addEventListener('abort', woken);
     try {
       while (!signal.aborted) {
+        if (this.#isLongIdle()) await Promise.all(this.#options.lanes.map((lane) => lane.close()));
         const waitMs = this.#line.length === 0 ? this.#startHead(signal) : this.#startAhead(signal);
         if (waitMs === null && this.#draining && this.#line.length === 0) return;
         if (waitMs !== 0) await this.#sleep(waitMs);
@@ -99,6 +103,15 @@ export class Lanes {
       await Promise.all(this.#options.lanes.map((lane) => lane.close()));
     }
     this.#failed.signal.throwIfAborted();
+  }
+
+  /** Returns true once in each `idleMs` without a change. Heartbeats make sure that this is asked. */
+  #isLongIdle(): boolean {
+    const nowMs = performance.now();
+    const isDue = this.#line.length === 0 && nowMs - this.#idleSinceMs > idleMs;
+    const hasChanges = this.#options.queue.changes > 0;
+    if (isDue || hasChanges) this.#idleSinceMs = nowMs;
+    return isDue && !hasChanges;
   }
 
   #sleep(ms: number | null): Promise<void> {

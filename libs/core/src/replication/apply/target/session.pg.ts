@@ -10,22 +10,19 @@ import { SendBuffer } from '../../../postgres/send-buffer.ts';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { clientConfig, closeClient, openCounted } from '../../../postgres/connect.pg.ts';
-import { quoteText } from '../../../postgres/identifier.ts';
 import { groupStatements } from '../../../postgres/driver/pipeline.pg.ts';
 import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
 import { mayRun, originTrials } from '../../../postgres/rights.pg.ts';
-import { sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { becomeReplica } from '../../../postgres/replica-role.pg.ts';
+import { originPrefix } from '../../../model/names.ts';
+import { OriginMark } from './origin.pg.ts';
 import { KnownRoles } from './shard-roles.ts';
 import { TargetCatalog } from './target.pg.ts';
 
 export interface SessionOptions {
   readonly node: NodeAddress;
   readonly application: string;
-  /**
-   * The replication origin that marks this session. An origin can be active in only one session. Null: no mark; this
-   * only costs readers of the WAL some time.
-   */
+  /** How the names of the replication origins begin, of which one marks this session. Null: no lasting mark. */
   readonly originName: string | null;
   /** Adds the session to those that share the lock of its work. Throws if that lock is lost. */
   readonly join?: ((client: pg.Client) => Promise<void>) | undefined;
@@ -36,6 +33,8 @@ export interface SessionOptions {
   readonly started?: string;
   /** The server cancels a statement that takes longer. It must do that before this side gives the connection up. */
   readonly statementMsMax?: number | undefined;
+  /** The server ends a transaction that has waited this long for its next statement. */
+  readonly idleMsMax?: number;
 }
 
 /**
@@ -50,6 +49,14 @@ const statementMsDefault = 25_000;
 /** The maximum age of a session that is always busy. */
 const sessionMsMax = 1_800_000;
 
+interface NodeFacts {
+  readonly cluster: string;
+  readonly name: string;
+  readonly number: number;
+  readonly pid: number;
+  readonly started: string;
+}
+
 export class ApplySession {
   readonly client: pg.Client;
   readonly catalog: TargetCatalog;
@@ -61,15 +68,15 @@ export class ApplySession {
   readonly statementMsMax: number;
   readonly roles = new KnownRoles();
   private readonly sendBuffer = new SendBuffer();
-  /** The replication origin that marks this session, except after `publish`. Null: none. */
-  private originName: string | null;
-  private isMarked: boolean;
-  private publishing: Promise<void> | null = null;
+  /** Null if the role may not use replication origins. */
+  private readonly mark: OriginMark | null;
+  private readonly originPrefix: string;
 
   private constructor(
     client: pg.Client,
     facts: Pick<ApplySession, 'replicaRole' | 'localNumber' | 'pid' | 'statementMsMax'> & {
-      readonly originName: string | null;
+      readonly mark: OriginMark | null;
+      readonly originPrefix: string;
     },
   ) {
     this.client = client;
@@ -78,8 +85,8 @@ export class ApplySession {
     this.localNumber = facts.localNumber;
     this.pid = facts.pid;
     this.statementMsMax = facts.statementMsMax;
-    this.originName = facts.originName;
-    this.isMarked = facts.originName !== null;
+    this.mark = facts.mark;
+    this.originPrefix = facts.originPrefix;
   }
 
   /**
@@ -92,7 +99,7 @@ export class ApplySession {
 
   /** Whether the WAL marks this session's changes as written by replication. */
   get marked(): boolean {
-    return this.isMarked;
+    return this.mark?.isSet === true;
   }
 
   private readonly openedMs = performance.now();
@@ -106,16 +113,18 @@ export class ApplySession {
       await openCounted(options.node, client);
       groupStatements(client);
       await options.join?.(client);
-      const { statementMsMax = statementMsDefault } = options;
+      const { statementMsMax = statementMsDefault, idleMsMax } = options;
       // All statements here look up rows by key. Keep the planner from choosing other plans while a table is still
       // empty: a cached plan must stay good when the table grows.
       await client.query(
         `set lock_timeout = ${catalogLockMs}; set plan_cache_mode = force_generic_plan; set enable_seqscan = off; ` +
           'set enable_hashjoin = off; set enable_mergejoin = off; set enable_bitmapscan = off; set jit = off; ' +
-          `set statement_timeout = ${statementMsMax}`,
+          `set statement_timeout = ${statementMsMax}` +
+          (idleMsMax === undefined ? '' : `; set idle_in_transaction_session_timeout = ${idleMsMax}`),
       );
-      const facts = await client.query<{ number: number; pid: number; started: string }>(
-        'select n.number, pg_backend_pid() as pid, pg_postmaster_start_time()::text as started from pgquorum.node n',
+      const facts = await client.query<NodeFacts>(
+        `select n.cluster, n.name, n.number, pg_backend_pid() as pid, pg_postmaster_start_time()::text as started
+          from pgquorum.node n`,
       );
       if (options.started !== undefined && options.started !== facts.rows[0]!.started)
         throw new PgquorumError(
@@ -124,11 +133,16 @@ export class ApplySession {
         );
       // Set once per session. Each change of this setting discards all cached plans, and planning again took a third of
       // the time of a small transaction.
-      const replicaRole = await becomeReplica(client, 'session');
-      const marked = options.originName !== null && (await mark(client, options.originName));
+      const [replicaRole, mayMark] = await Promise.all([
+        becomeReplica(client, 'session'),
+        mayRun(client, ...Object.values(originTrials)),
+      ]);
+      const mark = mayMark ? new OriginMark(client, options.node) : null;
+      if (options.originName !== null) await mark?.take(options.originName);
       return new ApplySession(client, {
         replicaRole,
-        originName: marked ? options.originName : null,
+        mark,
+        originPrefix: originPrefix(facts.rows[0]!.cluster, facts.rows[0]!.name),
         localNumber: facts.rows[0]!.number,
         pid: facts.rows[0]!.pid,
         statementMsMax,
@@ -164,44 +178,28 @@ export class ApplySession {
    * sent, but the rows written before this call are still left out.
    */
   async publish(): Promise<void> {
-    if (!this.isMarked) return;
-    this.publishing ??= this.run('publish', 'select pg_replication_origin_session_reset()', []).then(() => {
-      this.isMarked = false;
-    });
-    await this.publishing;
+    await this.mark?.lift();
   }
 
   /** Sets the replication origin again for the next transaction. */
   async markAgain(): Promise<void> {
-    this.publishing = null;
-    if (this.isMarked || this.originName === null) return;
-    this.isMarked = await setUp(this.client, this.originName);
-    if (!this.isMarked) this.originName = null;
+    await this.mark?.restore();
+  }
+
+  /** Each transaction that applies changes sends this, before `publish`. It gives a marked commit its time. */
+  setCommitTime(): Promise<unknown> {
+    return this.mark?.setTime() ?? Promise.resolve();
+  }
+
+  /**
+   * Marks only the transactions of `work`. This is for sessions without a lasting mark, of which there may be more than
+   * the server has origins.
+   */
+  whileMarked<T>(work: () => Promise<T>): Promise<T> {
+    return this.mark === null || this.mark.isSet ? work() : this.mark.during(this.originPrefix, work);
   }
 
   async close(): Promise<void> {
     await closeClient(this.client);
-  }
-}
-
-/**
- * Returns false if the role may not use replication origins, or if the origin is active in another session. That only
- * costs time: each version also says who wrote it.
- */
-async function mark(client: pg.Client, name: string): Promise<boolean> {
-  return (await mayRun(client, ...Object.values(originTrials))) && setUp(client, name);
-}
-
-async function setUp(client: pg.Client, name: string): Promise<boolean> {
-  const origin = quoteText(name);
-  try {
-    await client.query(
-      `select pg_replication_origin_create(${origin}) where pg_replication_origin_oid(${origin}) is null`,
-    );
-    await client.query(`select pg_replication_origin_session_setup(${origin})`);
-    return true;
-  } catch (cause) {
-    if (sqlStateOf(cause) === null) throw cause;
-    return false;
   }
 }

@@ -14,6 +14,7 @@ import {
 } from '../../../model/changes/change.ts';
 import { recordToJson } from '../../../model/changes/conflict-record.ts';
 import { isWholeRow } from '../../../model/changes/delta.ts';
+import { covers } from '../../../model/clocks/clock.ts';
 import { dotText, sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import {
   absentState,
@@ -447,10 +448,12 @@ export class CollectionWork {
   }
 
   private rememberRequests(planned: readonly Planned[], sent: Promise<unknown>[]): void {
-    const written = new Map(planned.map(({ work, plan }) => [work, plan.winner?.version.dot]));
+    const written = new Map(planned.map(({ work, plan }) => [work, plan.winner?.version]));
     const requests = [...this.keys].flatMap(([text, work]) => {
-      const current = written.get(work) ?? this.local.versions.get(text)?.version.dot;
-      return requestsOf(work.writes).filter(({ write }) => isKeptApart(write, current));
+      const current = written.get(work) ?? this.local.versions.get(text)?.version;
+      return requestsOf(work.writes)
+        .filter(({ write }) => isKeptApart(write, current?.dot))
+        .map((one) => ({ ...one, isBeaten: current !== undefined && !covers(current.clock, one.write.dot) }));
     });
     if (requests.length === 0) return;
     sent.push(
@@ -464,6 +467,7 @@ export class CollectionWork {
         jsonbArray(
           requests.map(({ write }) => (write.clock === undefined ? null : JSON.stringify(write.clock))),
         ),
+        requests.flatMap(({ isBeaten }, at) => (isBeaten ? [at + 1] : [])),
       ]),
     );
   }

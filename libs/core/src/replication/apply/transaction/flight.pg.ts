@@ -91,15 +91,17 @@ export async function applyInOneFlight(
  * and a transaction that waits for its turn must stay open, so these two need an explicit transaction.
  */
 async function send(
-  { client }: ApplySession,
+  session: ApplySession,
   { turn, writeProgress }: FlightRequest,
   { legs, isExplicit }: { readonly legs: readonly Leg[]; readonly isExplicit: boolean },
 ): Promise<number> {
+  const { client } = session;
   let written = 0;
   const statements = (): Promise<unknown>[] => {
     const sent = isExplicit ? [beginPipelined(client, {})] : [];
     for (const leg of legs) sent.push(leg.lock());
     for (const leg of legs) sent.push(leg.write().then((keys) => (written += keys)));
+    sent.push(session.setCommitTime());
     failpoint('apply-rows-written');
     failpoint('apply-versions-written');
     if (turn !== undefined) return sent;

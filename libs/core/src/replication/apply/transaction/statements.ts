@@ -171,28 +171,6 @@ export function disagreeingSql(table: TargetTable): string {
     where v.deleted = exists (select from ${quoteTable({ schema: table.schema, name: table.table })} t where ${same})`;
 }
 
-/**
- * Looks up writes, given as arrays of keys, origins and counters. `u.place` is the position of a write in these arrays.
- * `offset 0` keeps the lookups separate.
- */
-function eachWrite(table: TargetTable, where: string): string {
-  const keys = names(table.key.length, 'k');
-  const match = table.key.map((key, at) => `v.${quoteName(key.name)} = u.k${at}::${key.type}`).join(' and ');
-  const types = [...keys.map(() => 'text'), 'smallint', 'bigint'];
-  return `unnest(${parameters(types)}) with ordinality u(${[...keys, 'origin', 'counter', 'place'].join(', ')})
-    cross join lateral (select from ${versionTable(table)} v where ${match} and ${where} offset 0) v`;
-}
-
-/**
- * Returns the positions of writes that the node has seen. If there are any, the commit of this statement waits until
- * they are on disk (flushSql).
- */
-export const arrivedSql = perTable(
-  (table) => `select array_agg(u.place::int) as places,
-    case when count(*) > 0 then pg_logical_emit_message(true, 'pgquorum', 'flush')::text end as flushed
-    from ${eachWrite(table, '(coalesce(v.seen, v.clock) ->> u.origin::text)::bigint >= u.counter')}`,
-);
-
 export const deleteRowsSql = perTable((table) => {
   const key = keySource(table);
   return `delete from ${quoteTable({ schema: table.schema, name: table.table })} t using ${key.from}
@@ -492,10 +470,11 @@ export const supersedeSql = `update pgquorum.conflict c set state = 'superseded'
 
 export const withdrawSql = `delete from pgquorum.conflict c where c.id = any($1::uuid[]) and c.state = 'open'`;
 
-export const rememberRequestsSql = `insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock)
-  select $1, u.key, u.request, u.origin, u.counter, u.hlc, u.clock
+export const rememberRequestsSql = `insert into pgquorum.request
+  (collection, key, request, origin, counter, hlc, clock, came_beaten)
+  select $1, u.key, u.request, u.origin, u.counter, u.hlc, u.clock, u.place = any($8::int[])
   from unnest($2::text[], $3::uuid[], $4::smallint[], $5::bigint[], $6::bigint[], $7::jsonb[])
-  u(key, request, origin, counter, hlc, clock) order by 2, 3 on conflict do nothing`;
+  with ordinality u(key, request, origin, counter, hlc, clock, place) order by 2, 3 on conflict do nothing`;
 
 /** The clocks of all remembered requests of some keys. */
 export const requestClocksSql = `select r.key, r.request::text as request, r.origin, r.counter::text as counter,

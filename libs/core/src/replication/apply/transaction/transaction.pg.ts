@@ -30,7 +30,9 @@ import type { ApplySession } from '../target/session.pg.ts';
 import type { ProgressMark } from '../reached.ts';
 import { findNamed } from '../target/target.pg.ts';
 import type { TargetTable } from '../target/target-table.ts';
-import { hasCondition } from '../../../postgres/sqlstate.ts';
+import type { Querying } from '../../../postgres/driver/statements.pg.ts';
+import { quoteText } from '../../../postgres/identifier.ts';
+import { isConnectionError, hasCondition } from '../../../postgres/sqlstate.ts';
 import { hold } from '../../../postgres/driver/pipeline.pg.ts';
 import { progressAloneSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
@@ -129,6 +131,26 @@ export async function writeProgressAlone(session: ApplySession, progress: Progre
   await checkWritten(progress, session.run('progress alone', progressAloneSql, valuesOf(progress)));
 }
 
+/**
+ * Like `writeProgressAlone`, on a session that has other work and must not wait for a lock. Returns false if the server
+ * has refused. The statements are one message, so they are one transaction, and no other statement comes between them.
+ */
+export async function tryProgress(client: Querying, { origin, log, marks }: ProgressWrite): Promise<boolean> {
+  const arrays = (['stream', 'position', 'commitLsn', 'commitTimeMs', 'changes'] as const).map(
+    (field) =>
+      `{${marks.map(({ [field]: one }) => (typeof one === 'bigint' ? one : Math.round(one))).join()}}`,
+  );
+  const values = [String(origin), quoteText(log), ...arrays.map((array) => quoteText(array))];
+  const text = progressAloneSql.replace(/\$(\d)/g, (_, place: string) => values[Number(place) - 1]!);
+  try {
+    await client.query(`set local lock_timeout = 100; ${text}`);
+    return true;
+  } catch (cause) {
+    if (isConnectionError(cause)) throw cause;
+    return false;
+  }
+}
+
 /** Whether another row has the unique value that this one needs. A later write of the batch may change that row. */
 const isUniqueValueTaken = (cause: unknown): boolean =>
   hasCondition(cause, 'unique_violation', 'exclusion_violation');
@@ -148,7 +170,7 @@ async function applyOnce(
   });
   try {
     // All statements are sent at once. The server runs them in order, so the locks are taken before the reads.
-    await all([started, ...works.map((work) => work.read())]);
+    await all([started, session.setCommitTime(), ...works.map((work) => work.read())]);
     const dropped = works.find((work) => work.hasDropped);
     if (request.refusesDropped === true && dropped !== undefined)
       throw new PgquorumError(

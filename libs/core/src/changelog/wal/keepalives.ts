@@ -1,0 +1,82 @@
+/**
+ * Limits the keepalives of a slot. A server sends one after each commit that has nothing for the slot: writes to other
+ * tables and databases, and the changes that replication has applied. While they come fast, the reader mutes them and
+ * asks for the position at an interval instead. So their cost does not grow with the number of such commits. A reader
+ * that rests mutes them too, and does not ask: the heartbeats of the origin bring positions.
+ */
+
+export interface KeepaliveControl {
+  /** The server sends keepalives only on request, until its WAL is beyond `lsn`. */
+  mute(lsn: bigint, wantsReply: boolean): void;
+  unmute(): void;
+}
+
+/** So many keepalives within this time, without a change between them, are muted. */
+const burst = { keepalives: 12, withinMs: 250 };
+/** Readers that wait for a position, such as reads with a token, learn it this much later at most. */
+export const askEveryMs = 50;
+/** After so many requests without new WAL, keepalives are cheaper again. */
+const quietAsksMax = 4;
+const mutedBytes = 64n * 1024n * 1024n;
+
+export class KeepaliveLimit {
+  readonly #control: KeepaliveControl;
+  #lsn = 0n;
+  #count = 0;
+  #sinceMs = 0;
+  /** Null while keepalives are not muted. */
+  #asking: NodeJS.Timeout | null = null;
+  #quietAsks = 0;
+  #isResting = false;
+
+  constructor(control: KeepaliveControl) {
+    this.#control = control;
+  }
+
+  get isResting(): boolean {
+    return this.#isResting;
+  }
+
+  rest(isResting: boolean): void {
+    if (isResting === this.#isResting) return;
+    this.stop();
+    this.#isResting = isResting;
+    if (isResting) this.afterStatus();
+    else this.#control.unmute();
+  }
+
+  onData(): void {
+    this.#count = 0;
+  }
+
+  onKeepalive(lsn: bigint): void {
+    if (lsn <= this.#lsn) return;
+    this.#lsn = lsn;
+    this.#quietAsks = 0;
+    if (this.#asking !== null || this.#isResting) return;
+    const nowMs = performance.now();
+    if (this.#count === 0 || nowMs - this.#sinceMs > burst.withinMs)
+      [this.#count, this.#sinceMs] = [0, nowMs];
+    if (++this.#count < burst.keepalives) return;
+    this.#asking = setInterval(() => this.#ask(), askEveryMs);
+    this.afterStatus();
+  }
+
+  /** Each status that confirms a position also ends the muting, so call this after it. */
+  afterStatus(): void {
+    if (this.#asking !== null || this.#isResting) this.#control.mute(this.#lsn + mutedBytes, false);
+  }
+
+  #ask(): void {
+    if (++this.#quietAsks <= quietAsksMax) return this.#control.mute(this.#lsn + mutedBytes, true);
+    this.stop();
+    this.#control.unmute();
+  }
+
+  stop(): void {
+    if (this.#asking !== null) clearInterval(this.#asking);
+    this.#asking = null;
+    this.#isResting = false;
+    this.#count = 0;
+  }
+}

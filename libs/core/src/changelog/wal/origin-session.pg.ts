@@ -1,0 +1,116 @@
+/**
+ * The session on which a reader of the WAL asks its origin, beside the stream. An idle reader of a far origin closes
+ * it, and sends its short statements on the status session of the process. With the next change it opens it again.
+ *
+ * Invariant: every statement reaches the server that began the stream, in the same run. After a restart it may have
+ * another database, which must not be mixed with the changes that are still queued here.
+ */
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
+import type { StatusSession } from '../../postgres/status-session.ts';
+
+export interface OriginSessionOptions {
+  readonly node: NodeAddress;
+  readonly slot: string;
+  /** Without it, the session stays open. */
+  readonly status?: (() => StatusSession | undefined) | undefined;
+}
+
+/** If a table is locked for longer, its collection is copied later. The other collections do not wait. */
+const lockedMs = 10_000;
+const idleMs = 30_000;
+const startedSql = 'select pg_postmaster_start_time()::text as started';
+
+export class OriginSession implements AsyncDisposable {
+  readonly #options: OriginSessionOptions;
+  #opening: Promise<pg.Client> | null = null;
+  #isOpen = false;
+  #neededAtMs = -Infinity;
+  /** The number of short statements that are under way. */
+  #running = 0;
+  #isEnded = false;
+  #started: string | undefined;
+  readonly #checked = new WeakSet<Querying>();
+
+  constructor(options: OriginSessionOptions) {
+    this.#options = options;
+  }
+
+  /** The origin is far, and has sent no change for a while. */
+  get isResting(): boolean {
+    return performance.now() - this.#neededAtMs > idleMs && this.#options.status?.()?.isResting === true;
+  }
+
+  /** Returns the session itself. Throws `node_unreachable`. */
+  own(): Promise<pg.Client> {
+    if (this.#isEnded) return Promise.reject(new PgquorumError('node_unreachable', 'the stream has ended'));
+    return (this.#opening ??= this.#open());
+  }
+
+  /** Call this for each change, so that the session is there when a later one has to be read again. */
+  expectUse(): void {
+    this.#neededAtMs = performance.now();
+    // The next caller of `own` tries again, and gets the error.
+    if (this.#opening === null) this.own().catch(() => undefined);
+  }
+
+  /** Runs a short statement that only reads the catalog. It may run twice. */
+  async short<T>(work: (client: Querying) => Promise<T>): Promise<T> {
+    this.#running += 1;
+    try {
+      const status = this.#isOpen ? undefined : this.#options.status?.();
+      if (status === undefined) return await work(await this.own());
+      return await status
+        .useStatus(async (client) => work(await this.#checkedRun(client)))
+        .catch(async () => work(await this.own())); // the session itself has more patience
+    } finally {
+      this.#running -= 1;
+    }
+  }
+
+  /** Call this while nobody uses what `own` has returned. */
+  closeIfResting(): void {
+    if (this.#isOpen && this.#running === 0 && this.isResting) void this.#close();
+  }
+
+  async #open(): Promise<pg.Client> {
+    const { node, slot } = this.#options;
+    let client: pg.Client | undefined;
+    try {
+      client = await connect(node, { application: `pgquorum ${slot} re-read`, answerWithinMs: 60_000 });
+      await this.#checkedRun(
+        client,
+        `select set_config('lock_timeout', '${lockedMs}', false), * from (${startedSql}) s`,
+      );
+      this.#isOpen = true;
+      return client;
+    } catch (cause) {
+      this.#opening = null;
+      if (client !== undefined) await closeClient(client);
+      throw cause;
+    }
+  }
+
+  async #checkedRun(client: Querying, text = startedSql): Promise<Querying> {
+    if (this.#checked.has(client)) return client;
+    const { started } = (await client.query<{ started: string }>(text)).rows[0]!;
+    if (started !== (this.#started ??= started))
+      throw new PgquorumError('node_unreachable', `the server of slot ${this.#options.slot} was restarted`);
+    this.#checked.add(client);
+    return client;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    this.#isEnded = true;
+    return this.#close();
+  }
+
+  async #close(): Promise<void> {
+    const opening = this.#opening;
+    [this.#opening, this.#isOpen] = [null, false];
+    await opening?.then(closeClient, () => undefined); // it never opened
+  }
+}

@@ -1,0 +1,58 @@
+/**
+ * A question that a process asks a node again and again, mostly across regions. Its answer has two parts. The steady
+ * part is large and rarely changes. The client names the hash of the one that it has, and the server sends it only if
+ * it has another hash now. The moving part has positions and times, and is always sent, as an array without names.
+ *
+ * The server remembers nothing, so any connection will do, and an answer is never older than its statement.
+ */
+import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+
+export interface Question {
+  readonly name: string;
+  readonly text: string;
+}
+
+/** SQL for the moving part: whether the client has the steady part already. */
+export const isKnownSql = 'hashed.hash = $1';
+
+/**
+ * `steady` has the arguments of json_build_object, and `moving` those of json_build_array. No text in `moving` may have
+ * a space. Both can use `n`, the row of pgquorum.node, and the tables of `head`, a `with` clause.
+ */
+export const questionSql = (parts: { head?: string; steady: string; moving: string }): string =>
+  `${parts.head ?? ''} select replace(json_build_array(${parts.moving})::text, ' ', '') as moving,
+    case when not ${isKnownSql} then hashed.hash || ' ' || steady.body end as changed
+  from pgquorum.node n, lateral (select json_build_object(${parts.steady})::text as body offset 0) steady,
+    lateral (select to_hex(hashtextextended(steady.body, 0)) as hash offset 0) hashed`;
+
+export class RepeatedQuestion<Steady, Moving> {
+  readonly #question: Question;
+  readonly #parse: (json: never) => Steady;
+  #known: { readonly hash: string; readonly steady: Steady } | undefined;
+
+  constructor(question: Question, parse: (json: never) => Steady) {
+    this.#question = question;
+    this.#parse = parse;
+  }
+
+  /** `more` has the parameters from $2 on. Throws if a new, empty database has replaced the one of the node. */
+  async ask(
+    client: Querying,
+    ...more: unknown[]
+  ): Promise<{ steady: Steady; moving: Moving; hasChanged: boolean }> {
+    // Another call may replace it before the answer arrives.
+    let known = this.#known;
+    const { rows } = await runPrepared<{ moving: string; changed: string | null }>(client, {
+      ...this.#question,
+      values: [known?.hash ?? '', ...more],
+    });
+    if (rows[0] === undefined) throw new PgquorumError('node_unreachable', 'its database is new');
+    const { moving, changed } = rows[0];
+    if (changed !== null) {
+      const hash = changed.slice(0, changed.indexOf(' '));
+      this.#known = known = { hash, steady: this.#parse(JSON.parse(changed.slice(hash.length)) as never) };
+    }
+    return { steady: known!.steady, moving: JSON.parse(moving) as Moving, hasChanged: changed !== null };
+  }
+}

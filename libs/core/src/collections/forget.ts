@@ -1,0 +1,31 @@
+/** Removes what pgquorum keeps about a collection outside the collection's own tables. Pure. */
+import { supersedeOpenSql } from '../model/changes/conflict-record.ts';
+import { quoteText } from '../postgres/identifier.ts';
+
+const progressTables = [
+  'request',
+  'lost_write',
+  'unfolded',
+  'parked',
+  'pause',
+  'dead_letter',
+  'horizon',
+  'gap',
+];
+
+const deleteSql = (table: string, name: string): string =>
+  `delete from pgquorum.${table} where collection = ${quoteText(name)}`;
+
+/** These delete everything that is kept about the collection outside its own tables. */
+export const forgetStatements = (name: string): string[] =>
+  ['conflict', ...progressTables].map((table) => deleteSql(table, name));
+
+/**
+ * These do the same for a collection whose versions start over. Conflict records stay, because losing rows are stored
+ * nowhere else. But no conflict stays open: an open loser belongs to the state of its key, and could win against the
+ * new row.
+ */
+export const resetStatements = (name: string): string[] => [
+  ...progressTables.map((table) => deleteSql(table, name)),
+  supersedeOpenSql('true', quoteText(name)),
+];

@@ -1,0 +1,44 @@
+/**
+ * Keeps the tries of one request beyond ONE from undoing the writes that came after its acknowledgement. A partition
+ * can hide one try from another. Then the request is written twice, and either write may have the later time.
+ */
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { ReplicaSets } from '../../model/consistency.ts';
+import { replicaSets } from '../routing/expected-topology.pg.ts';
+import type { LevelContext } from './acknowledgement.ts';
+import type { KeyItem } from './item.ts';
+import type { RequestIdentity } from './transaction.pg.ts';
+
+type Context = LevelContext & { readonly keyed: { readonly isRetry?: boolean | undefined } | null };
+
+/** In a leased collection, the epochs of the writers decide between the tries (lost-writes.pg.ts). */
+const isAtRisk = ({ level, collection }: Context): boolean =>
+  level !== 'one' && collection.writers === undefined;
+
+/**
+ * An earlier try may have been acknowledged. So a marked retry writes only if a majority of each of these sets has been
+ * asked for that try.
+ */
+export function replicasToAsk(context: Context, nodes: Nodes, items: readonly KeyItem[]): ReplicaSets {
+  if (context.keyed?.isRetry !== true || !isAtRisk(context)) return [];
+  const shards = new Set(items.map(({ shard }) => shard));
+  return [...shards].flatMap((shard) => replicaSets(context.collection, shard, nodes));
+}
+
+/** A clock that is wildly wrong must not put its time on the writes of other nodes. */
+const aheadMsMax = 60_000;
+
+/**
+ * An earlier try may be committed on a node that is cut off. If this try had an earlier time, later writes could lose
+ * against that one when the node is back. So this try gets at least the time of the fastest clock.
+ */
+export function afterEarlierTries(
+  context: Context,
+  nodes: Nodes,
+  request: RequestIdentity,
+  mayBeCommitted: boolean,
+): RequestIdentity {
+  if ((context.keyed?.isRetry !== true && !mayBeCommitted) || !isAtRisk(context)) return request;
+  const times = nodes.all.map(({ clock }) => (clock === null ? 0 : performance.now() + clock.offsetMs));
+  return { ...request, notBeforeMs: Math.min(Math.max(...times), Date.now() + aheadMsMax) };
+}

@@ -1,0 +1,9 @@
+/** The session that a process has on a node for probes and status (cluster/nodes/node.pg.ts), as other work sees it. */
+import type { Querying } from './driver/statements.pg.ts';
+
+export interface StatusSession {
+  /** The node is in another region, and nothing has happened for a while. Regular questions may be rarer then. */
+  readonly isResting: boolean;
+  /** Lends the session for a short statement that waits for no lock. The statement is given up after two seconds. */
+  useStatus<T>(work: (client: Querying) => Promise<T>): Promise<T>;
+}

@@ -1,0 +1,112 @@
+/**
+ * Marks the writes of a session with a replication origin, so that the slots of the node leave them out
+ * (changelog/wal/marks.pg.ts). Without the mark they are sent to all peers, which discard them.
+ *
+ * An origin is active in one session only, and a server has room for few. So the origins of a node are numbered, and a
+ * session takes the first that is free. There are never more of them than sessions that were marked at the same time.
+ */
+import type pg from 'pg';
+import type { NodeAddress } from '../../../platform/config/settings.ts';
+import { destroySocket } from '../../../postgres/driver/fields.pg.ts';
+import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
+import { quoteText } from '../../../postgres/identifier.ts';
+import { answerTimeoutMs } from '../../../postgres/timeouts.ts';
+
+const originsMax = 1000;
+const resetMs = 2000;
+
+/**
+ * The WAL gives a marked commit the time that this function has set, and not its own. The archive of backups needs that
+ * time to tell which transactions came before a moment.
+ */
+const setTime = `pg_replication_origin_xact_setup('0/0', clock_timestamp())`;
+const resetSql = 'select pg_replication_origin_session_reset()';
+
+function takeSql(prefix: string): string {
+  const block = `declare origin text; begin
+    for place in 1..${originsMax} loop
+      origin := ${quoteText(prefix)} || place;
+      begin
+        perform pg_replication_origin_create(origin) where pg_replication_origin_oid(origin) is null;
+        perform pg_replication_origin_session_setup(origin);
+      exception
+        when object_in_use or unique_violation then continue;
+        when others then return;
+      end;
+      perform ${setTime}, set_config('pgquorum.marked', 'on', true);
+      return;
+    end loop;
+  end`;
+  return `do ${quoteText(block)}; select current_setting('pgquorum.marked', true) = 'on' as marked`;
+}
+
+/** The role of the connection must be permitted to use replication origins. */
+export class OriginMark {
+  readonly #client: pg.Client;
+  readonly #node: NodeAddress;
+  /** Null while the session is not meant to be marked. */
+  #prefix: string | null = null;
+  #isSet = false;
+  #lifted: Promise<void> | null = null;
+
+  constructor(client: pg.Client, node: NodeAddress) {
+    this.#client = client;
+    this.#node = node;
+  }
+
+  get isSet(): boolean {
+    return this.#isSet;
+  }
+
+  /** Call this between transactions. If the server has no room for another origin, the session stays unmarked. */
+  async take(prefix: string): Promise<void> {
+    this.#prefix = prefix;
+    const results: unknown = await this.#client.query(takeSql(prefix));
+    this.#isSet = (results as pg.QueryResult<{ marked: boolean | null }>[])[1]!.rows[0]!.marked === true;
+  }
+
+  /**
+   * Marks the transactions of `work`, and frees the origin afterwards. It adds no round trip, because nobody waits for
+   * the answer to that. If it does not come in time, the connection is cut, so that no later work hangs on it.
+   */
+  async during<T>(prefix: string, work: () => Promise<T>): Promise<T> {
+    // After a failure nobody knows whether the session is marked, so it must not be used again.
+    const giveUp = (): void => destroySocket(this.#client);
+    const taken = this.take(prefix).catch(giveUp);
+    try {
+      return await work();
+    } finally {
+      await taken;
+      if (this.#isSet) {
+        const timer = setTimeout(giveUp, answerTimeoutMs(this.#node, resetMs)).unref();
+        void this.#client
+          .query(resetSql)
+          .catch(giveUp)
+          .finally(() => clearTimeout(timer));
+      }
+      [this.#prefix, this.#isSet] = [null, false];
+    }
+  }
+
+  /** Send this in each transaction, before `lift`. */
+  setTime(): Promise<unknown> {
+    if (!this.#isSet) return Promise.resolve();
+    return runPrepared(this.#client, { name: 'origin time', text: `select ${setTime}`, values: [] });
+  }
+
+  /** Leaves the rest of the transaction unmarked. */
+  async lift(): Promise<void> {
+    if (!this.#isSet) return;
+    this.#lifted ??= runPrepared(this.#client, { name: 'publish', text: resetSql, values: [] }).then(() => {
+      this.#isSet = false;
+    });
+    await this.#lifted;
+  }
+
+  /** Call this after each transaction that may have called `lift`. */
+  async restore(): Promise<void> {
+    const wasLifted = this.#lifted !== null;
+    this.#lifted = null;
+    if (wasLifted && !this.#isSet && this.#prefix !== null) await this.take(this.#prefix);
+  }
+}

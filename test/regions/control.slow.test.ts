@@ -1,0 +1,182 @@
+/** The round trips of the control plane: changes of collections, the locks that they take, and leases. */
+import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
+import pg from 'pg';
+import { eventually } from '#testing/wait.ts';
+import type { PgquorumClient } from '../../libs/client/client.ts';
+import { nearestMs, startScene, type Scene } from './scene.ts';
+
+const farthestMs = 150;
+let scene: Scene;
+let client: PgquorumClient;
+
+/** Notes for each proposal whether a session locks out the readers of a table. A row in `held` delays it. */
+const watchProposalsSql = `create table proposed (kind text, blocks_readers boolean);
+  create table held (is_held boolean);
+  create function note_proposal() returns trigger language plpgsql as $$ begin
+    insert into public.proposed select new.body -> 'command' ->> 'kind', exists (
+      select from pg_locks l join pg_class c on c.oid = l.relation and c.relnamespace = 'public'::regnamespace
+      where l.mode = 'AccessExclusiveLock' and l.granted
+        and l.database = (select d.oid from pg_database d where d.datname = current_database()));
+    while new.body -> 'command' ->> 'kind' = 'alter-table' and exists (select from public.held) loop
+      perform pg_sleep(0.01);
+    end loop;
+    return new;
+  end $$;
+  create trigger note before insert on pgquorum.proposal for each row execute function note_proposal()`;
+
+beforeAll(async () => {
+  // No distance of these tests may cause an election.
+  const env = { PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '5000', PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '6000' };
+  scene = await startScene({ env, collections: { altered: {}, dropped: {}, busy: {} } });
+  ({ client } = scene.places[0]);
+  await scene.cluster.everywhere(watchProposalsSql);
+});
+afterEach(() => {
+  scene.scale(0);
+  for (const from of ['n1', 'n2']) scene.regions.link(from, 'n3').toServer.swallowFrom = null;
+});
+afterAll(async () => scene[Symbol.asyncDispose]());
+
+const farTrips = (application: RegExp): number => scene.regions.traffic({ to: 'n3', application }).roundTrips;
+
+const onAll = async (sql: string): Promise<object[]> =>
+  (await Promise.all([0, 1, 2].map((place) => scene.cluster.query(place, sql)))).flat();
+
+interface Flight {
+  readonly text: string;
+  /** The round trips that the application had made to the node before. */
+  readonly after: number;
+}
+
+/** Returns what the other regions send to the farthest node during `work`, and the proposals of that time. */
+async function watch(application: RegExp, work: () => Promise<unknown>) {
+  const flights: Flight[] = [];
+  await scene.cluster.everywhere('delete from proposed');
+  for (const from of ['n1', 'n2'])
+    scene.regions.link(from, 'n3').toServer.swallowFrom = (piece) => {
+      flights.push({ text: piece.toString('latin1'), after: farTrips(application) });
+      return false;
+    };
+  scene.scale(0.1);
+  scene.regions.clearTraffic();
+  await work();
+  const trips = farTrips(application);
+  const sql = `select distinct * from proposed where kind like '%-collection' or kind = 'alter-table'`;
+  const proposed = await onAll(sql);
+  return { trips, proposed, sent: (pattern: RegExp) => flights.filter(({ text }) => pattern.test(text)) };
+}
+
+const alter = async (name: string, rest: string): Promise<unknown> =>
+  client.jobs.wait((await client.collections.ddl(name, `alter table ${name} ${rest}`)).job.id);
+
+test('creating a collection takes ten round trips to the farthest node, with new connections', async () => {
+  let made = 0;
+  const create = () => client.collections.put(`made_${made++}`, { dimension: 3 });
+  const atMost = (10 * farthestMs) / nearestMs;
+  scene.regions.clearTraffic();
+  expect(await scene.roundTrips(create, { atMost, scale: 1 })).toBeLessThanOrEqual(atMost);
+  expect(farTrips(/^pgquorum change/) / made).toBeLessThanOrEqual(7);
+});
+
+test('add column is decided while the table is free, and then locks out readers for one round trip', async () => {
+  const { proposed, sent } = await watch(/^pgquorum ddl/, () => alter('altered', 'add n integer default 1'));
+  expect(proposed).toContainEqual({ kind: 'alter-table', blocks_readers: false });
+  expect(proposed).not.toContainEqual({ kind: 'alter-table', blocks_readers: true });
+  const locks = sent(/lock table "public"."altered"/);
+  const [run, ...others] = locks.filter(({ text }) => !text.includes('rollback to savepoint'));
+  expect(others).toEqual([]);
+  expect(run!.text).toContain('add n integer');
+  const commit = sent(/^Q.{4}commit\0$/s).find(({ after }) => after > run!.after);
+  expect(commit!.after - run!.after).toBe(1);
+  await scene.cluster.everywhere('select n from altered');
+});
+
+test('a statement that rows can refuse keeps the table locked until it is decided', async () => {
+  const { proposed } = await watch(/^pgquorum ddl/, () =>
+    alter('altered', 'add constraint few check (n < 9)'),
+  );
+  expect(proposed).toContainEqual({ kind: 'alter-table', blocks_readers: true });
+  expect(proposed).not.toContainEqual({ kind: 'alter-table', blocks_readers: false });
+});
+
+test('a reader that begins after the trial delays the statement on all nodes', async () => {
+  const reader = new pg.Client(scene.cluster.nodes[2]!.address.url);
+  await reader.connect();
+  try {
+    // The proposal waits for this row, so the trial is over when it does.
+    await scene.cluster.everywhere('insert into held values (true)');
+    const altering = alter('busy', 'add n integer');
+    const sessions = (where: string) =>
+      onAll(`select from pg_stat_activity where datname = current_database() and ${where}`);
+    await eventually('the proposal waits', async () => (await sessions(`wait_event = 'PgSleep'`)).length > 0);
+    await reader.query('begin; select from busy');
+    await scene.cluster.everywhere('delete from held');
+    const isWaiting = `application_name = 'pgquorum ddl' and wait_event = 'relation'`;
+    await eventually('the statement waits', async () => (await sessions(isWaiting)).length > 0);
+    await expect(scene.cluster.query(0, 'select n from busy')).rejects.toMatchObject({ code: '42703' });
+    await reader.query('commit');
+    await altering;
+    await scene.cluster.everywhere('select n from busy');
+  } finally {
+    await scene.cluster.everywhere('delete from held');
+    await reader.end();
+  }
+});
+
+test('a drop locks out readers for no round trip', async () => {
+  const { proposed, sent, trips } = await watch(/^pgquorum change/, () => client.collections.drop('dropped'));
+  expect(proposed).toContainEqual({ kind: 'drop-collection', blocks_readers: false });
+  const ends = sent(/drop table if exists "public"."dropped"/).map(
+    ({ text }) => /rollback to|;commit/.exec(text)?.[0],
+  );
+  expect(ends).toEqual(['rollback to', ';commit']);
+  expect(trips).toBeLessThanOrEqual(7);
+  await expect(scene.cluster.query(2, 'select from dropped')).rejects.toMatchObject({ code: '42P01' });
+});
+
+test('attach and detach need few round trips, and the wait for other changes grows with the distance', async () => {
+  await scene.cluster.everywhere('create table items (id text primary key, embedding vector(3))');
+  const attach = await watch(/^pgquorum change/, () =>
+    client.collections.attach('items', { table: 'public.items' }),
+  );
+  expect(attach.proposed).toContainEqual({ kind: 'create-collection', blocks_readers: false });
+  expect(attach.trips).toBeLessThanOrEqual(28);
+  const waits = attach
+    .sent(/advisory_xact_lock/)
+    .map(({ text }) => Number(/lock_timeout = '(\d+)'/.exec(text)?.[1]));
+  // The links have a tenth of their length.
+  expect(Math.max(...waits.filter(Number.isFinite))).toBeGreaterThanOrEqual(10_000 + (200 * farthestMs) / 10);
+
+  await eventually(
+    'the attach is done',
+    async () => (await client.jobs.list({ kind: 'attach' })).items[0]?.state === 'done',
+  );
+  const detach = await watch(/^pgquorum change/, () => client.collections.detach('items'));
+  const lock = detach.sent(/"items" in access exclusive mode nowait/).at(-1)!;
+  const commit = detach.sent(/^Q.{4}commit\0/s).find(({ after }) => after > lock.after);
+  expect(commit!.after - lock.after).toBe(2);
+});
+
+// With the farthest leader the links alone take about four, so the limit leaves room for the work of the servers.
+test.each([
+  [4, 'n1'],
+  [4.5, 'n3'],
+])('acquiring a lease takes at most %d round trips to the nearest region if %s leads', async (atMost, to) => {
+  await eventually(`${to} leads`, () =>
+    client.cluster.transferLeader({ to }).then(
+      () => true,
+      () => false,
+    ),
+  );
+  const acquire = async (turn: number): Promise<void> => {
+    const headers = { 'idempotency-key': `the key of request ${to} ${turn}` };
+    const options = { body: { holder: 'one', ttlMs: 60_000 }, headers };
+    expect(
+      (await scene.places[0].gateway.send('POST', `/v1/leases/${to}-${turn}`, options)).body,
+    ).toMatchObject({
+      holder: 'one',
+    });
+  };
+  await acquire(1000);
+  expect(await scene.roundTrips(acquire, { atMost })).toBeLessThanOrEqual(atMost);
+});

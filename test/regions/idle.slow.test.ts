@@ -1,0 +1,146 @@
+/**
+ * Counts what three regions cost while nobody does anything. Each node has a server of its own, because the streams of
+ * a shared server would report the WAL of all its databases.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { afterAll, beforeAll, expect, jest, test } from '@jest/globals';
+import pg from 'pg';
+import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startScene, type Scene } from './scene.ts';
+
+/** For each second. The bytes are those of all links, and the statements those of all processes. */
+const idleMax = { bytes: 8000, statements: 80 };
+const connectionsMax = 18;
+/** All regular work happens at least once in this time. */
+const windowMs = 4000;
+
+let servers: Servers;
+let scene: Scene;
+
+beforeAll(async () => {
+  servers = await startServers({ count: 3 });
+  // Verification compares each collection once an hour, and would begin during a measurement.
+  const env = { PGQUORUM_VERIFY_ROWS_PER_S: '0' };
+  scene = await startScene({
+    nodes: servers.nodes,
+    collections: { docs: { dimension: 3 } },
+    env,
+    scale: 0.4,
+  });
+});
+
+afterAll(async () => {
+  await scene?.[Symbol.asyncDispose]();
+  await servers?.[Symbol.asyncDispose]();
+});
+
+const sessionsOn = (place: number, pattern = '^pgquorum') =>
+  scene.cluster.query<{ pid: number; name: string }>(
+    place,
+    'select pid, application_name as name from pg_stat_activity where application_name ~ $1 order by 2, 1',
+    [pattern],
+  );
+
+/** The cluster needs some seconds to come to rest, so this measures until the figures are within their limits. */
+async function expectIdle(): Promise<void> {
+  await eventually('the cluster is idle', async () => {
+    using query = jest.spyOn(pg.Client.prototype, 'query');
+    scene.regions.clearTraffic();
+    const beganMs = performance.now();
+    await sleep(windowMs);
+    const perSecond = (count: number): number => (1000 * count) / (performance.now() - beganMs);
+    const bytes = [...scene.regions.wireBytes().values()].reduce((sum, one) => sum + one, 0);
+    expect(perSecond(bytes)).toBeLessThanOrEqual(idleMax.bytes);
+    expect(perSecond(query.mock.calls.length)).toBeLessThanOrEqual(idleMax.statements);
+    return true;
+  });
+}
+
+test('an idle cluster sends few bytes and statements', expectIdle);
+
+test('an idle node has few connections', async () => {
+  // A gateway closes these after 30 s without use.
+  const unused = `select pg_terminate_backend(pid) from pg_stat_activity where state = 'idle'
+    and application_name ~ '^pgquorum gateway' and state_change < clock_timestamp() - interval '5 seconds'`;
+  for (const place of [0, 1, 2])
+    await eventually('no more sessions are open than needed', async () => {
+      await scene.cluster.query(place, unused);
+      const names = (await sessionsOn(place)).map(({ name }) => name);
+      if (names.length > connectionsMax) throw new Error(names.join(', '));
+      return true;
+    });
+});
+
+test('it sends no more with many collections', async () => {
+  for (let at = 0; at < 12; at++) await scene.cluster.create(`many_${at}`, { shards: 1 });
+  await expectIdle();
+});
+
+/** Collects what the processes of the first region send to n2. */
+function listen(): Disposable & { readonly pieces: Buffer[] } {
+  const { toServer } = scene.regions.link('n1', 'n2');
+  const pieces: Buffer[] = [];
+  toServer.swallowFrom = (piece) => pieces.push(piece) < 0;
+  return { pieces, [Symbol.dispose]: () => void (toServer.swallowFrom = null) };
+}
+
+test('the first change after a pause does not wait for a new connection to its origin', async () => {
+  const { cluster } = scene;
+  await eventually('the readers rest', async () => (await sessionsOn(1, 're-read')).length === 0);
+  using sent = listen();
+  await cluster.query(1, `insert into many_0 (id) values ('first')`);
+  await eventually('n1 has the row', async () => (await cluster.query(0, 'select from many_0')).length === 1);
+  const placeOf = (text: string): number => sent.pieces.findIndex((piece) => piece.includes(text));
+  await eventually('the session is opened for later changes', () => placeOf('re-read') >= 0);
+  expect(sent.pieces.slice(0, placeOf('re-read')).join()).toContain('columns_mark');
+});
+
+test('the first request after a pause finds a connection to a far node', async () => {
+  const link = scene.regions.link('n1', 'n2');
+  // On a busy machine a probe may fail, and its connection is closed then.
+  await eventually('a request opens no connection', async () => {
+    link.clearTraffic();
+    await eventually(
+      'a probe keeps it open',
+      () => link.traffic.get('pgquorum gateway')?.roundTrips !== undefined,
+    );
+    using sent = listen();
+    const path = '/v1/collections/many_0/vectors/first?consistency=all';
+    expect(await scene.places[0].gateway.send('GET', path)).toMatchObject({ status: 200 });
+    return !sent.pieces.some((piece) => piece.includes('application_name\0pgquorum gateway\0'));
+  });
+});
+
+test('a peer that has the token of another database is noticed, although the rounds are short', async () => {
+  const { cluster, places } = scene;
+  await eventually(
+    'peers keep no sessions for it',
+    async () => (await sessionsOn(1, 'identity')).length === 1,
+  );
+  const problem = /another database identified itself as this node/;
+  await eventually('n1 doubts that it is alone', async () => {
+    await cluster.query(
+      1,
+      `update pgquorum.remembered set token = gen_random_uuid(), at = clock_timestamp() where name = 'n1'`,
+    );
+    return problem.test(JSON.stringify(places[0].replicatorLog));
+  });
+});
+
+test('a far node that falls silent is noticed without a request', async () => {
+  const link = scene.regions.link('n2', 'n3');
+  link.clearTraffic();
+  await eventually('a probe uses the connection for requests', () => link.traffic.has('pgquorum gateway'));
+  link.blackHole();
+  try {
+    await eventually('its breaker is open', async () => {
+      const { body } = await scene.places[1].gateway.send('GET', '/v1/cluster/nodes');
+      const { items } = body as { items: { id: string; breaker: string }[] };
+      return items.find(({ id }) => id === 'n3')!.breaker === 'open';
+    });
+  } finally {
+    link.heal();
+    link.reset();
+  }
+});

@@ -1,0 +1,252 @@
+/** Requests at ONE stay in the region of their gateway, and only a marked retry asks the others for its key. */
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { eventually } from '#testing/wait.ts';
+import type { WriteOptions } from '../../libs/client/vectors.ts';
+import type { WrittenItem } from '../../libs/client/types.ts';
+import { GrpcClient } from '../support/grpc-client.ts';
+import { startScene, type Place, type Scene } from './scene.ts';
+
+const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
+const embedding = [1, 2, 3];
+const idsOf = (prefix: string, count: number) => Array.from({ length: count }, (_, at) => `${prefix}-${at}`);
+const missing = { code: 'vector_not_found' };
+const counted = { conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } } as const;
+/** Without this, a patch goes to the primary. */
+const here = { coordinator: 'nearest' } as const;
+const increment = { crdt: { n: { increment: 1 } } };
+
+async function upsert(
+  { client }: Place,
+  ids: readonly string[],
+  { collection = 'docs', n = 0, ...options }: WriteOptions & { collection?: string; n?: number } = {},
+): Promise<WrittenItem[]> {
+  const vectors = ids.map((id) => ({ id, embedding, metadata: { n } }));
+  return (await client.vectors.upsert(collection, vectors, { retries: 0, ...options }))
+    .results as WrittenItem[];
+}
+const coordinatorsOf = (results: readonly WrittenItem[]): string[] =>
+  [...new Set(results.map(({ coordinator }) => coordinator))].toSorted();
+
+describe('with replication', () => {
+  let scene: Scene;
+  beforeAll(async () => {
+    scene = await startScene({ collections: { docs: {}, counted } });
+  });
+  afterAll(async () => scene?.[Symbol.asyncDispose]());
+
+  /** Each uses enough keys that some have their primary in another region. */
+  function requestsOf(place: Place): Record<string, (name: string) => Promise<unknown>> {
+    const { vectors } = place.client;
+    const each = (name: string, work: (id: string) => Promise<unknown>) =>
+      Promise.all(idsOf(name, 6).map(work));
+    return {
+      'a batch of 100, then a read with its token': async (name) => {
+        const ids = idsOf(name, 100);
+        const { results, token } = await vectors.upsert(
+          'docs',
+          ids.map((id) => ({ id, embedding })),
+        );
+        expect(coordinatorsOf(results as WrittenItem[])).toEqual([place.name]);
+        expect(await vectors.getAll('docs', ids, { token: token! })).toMatchObject(ids.map((id) => ({ id })));
+      },
+      'an upsert with a key, a patch, a read, a delete, and a read of what is gone': (name) =>
+        each(name, async (id) => {
+          await upsert(place, [id], { idempotencyKey: id });
+          await vectors.patch('docs', id, { metadata: { m: 1 } }, here);
+          expect(await vectors.get('docs', id)).toMatchObject({ metadata: { n: 0, m: 1 } });
+          await vectors.delete('docs', id);
+          await expect(vectors.get('docs', id)).rejects.toMatchObject(missing);
+        }),
+      'a read and a delete of an id that never existed': (name) =>
+        each(name, async (id) => {
+          await expect(vectors.get('docs', id)).rejects.toMatchObject(missing);
+          await expect(vectors.delete('docs', id)).rejects.toMatchObject(missing);
+        }),
+      'an increment': (name) =>
+        each(name, async (id) => {
+          await upsert(place, [id], { collection: 'counted' });
+          await vectors.patch('counted', id, increment, here);
+        }),
+      'a search, a list and a count': async () => {
+        await vectors.search('docs', { embedding });
+        await vectors.list('docs', { limit: 5 });
+        await vectors.count('docs');
+      },
+    };
+  }
+
+  test('requests at ONE take no round trip between regions', async () => {
+    for (const [at, [what, request]] of Object.entries(requestsOf(scene.places[0])).entries()) {
+      const trips = await scene.roundTrips((turn) => request(`trips-${at}-${turn}`), {
+        atMost: 0.9,
+        scale: 6,
+      });
+      expect([what, Math.floor(trips)]).toEqual([what, 0]);
+    }
+  });
+
+  let rounds = 0;
+  /** Returns how long a request of each kind and a write by SQL took. */
+  async function round(at: 0 | 1): Promise<number> {
+    const name = `cut-${rounds++}`;
+    const beganMs = performance.now();
+    await Promise.all([
+      ...Object.values(requestsOf(scene.places[at])).map((request, kind) => request(`${name}-${kind}`)),
+      scene.cluster.query(
+        at,
+        `insert into docs values ($1, '[1,2,3]'), ('both', '[1,2,3]')
+        on conflict (id) do update set metadata = to_jsonb($1::text)`,
+        [name],
+      ),
+    ]);
+    return performance.now() - beganMs;
+  }
+
+  /** TCP would send again what was lost. The links cannot, so they end the connections that have lost something. */
+  function reconnect(): void {
+    scene.regions.reconnect();
+    for (const other of ['n2', 'n3']) {
+      scene.regions.link('n1', other).reset();
+      scene.regions.link(other, 'n1').reset();
+    }
+  }
+
+  test('a region that is cut off never waits for the others, and all converge afterwards', async () => {
+    // A request that waits for another region cannot end before a probe gives up, which takes longer than this.
+    const waitedMs = 1500;
+    await eventually('the first requests after the cut do not wait', async () => {
+      for (const { gateway } of scene.places) {
+        const { body } = await gateway.send('GET', '/v1/cluster/nodes');
+        const { items } = body as { items: { breaker: string }[] };
+        if (items.some(({ breaker }) => breaker !== 'closed')) return false;
+      }
+      const usualMs = await round(0);
+      scene.regions.cutOff('n1');
+      if ((await round(0)) < Math.max(waitedMs, 3 * usualMs)) return true;
+      reconnect(); // the machine may have been busy
+      return false;
+    });
+    for (const untilMs = performance.now() + (isLong ? 60_000 : 4000); performance.now() < untilMs;) {
+      const tookMs = await Promise.all([round(0), round(1)]);
+      if (isLong) expect(Math.max(...tookMs)).toBeLessThan(waitedMs);
+    }
+    expect((await scene.places[0].gateway.send('GET', '/readyz')).status).toBe(200);
+    if (isLong) scene.regions.reconnect();
+    else reconnect();
+    for (const collection of ['docs', 'counted'])
+      await eventually(
+        `all nodes have the same ${collection}`,
+        async () => new Set((await scene.cluster.states(collection)).map(String)).size === 1,
+        { everyMs: 500 },
+      );
+  });
+});
+
+describe('while nothing is replicated', () => {
+  let scene: Scene;
+  let [first, second, third] = [] as Place[] as [Place, Place, Place];
+  beforeAll(async () => {
+    scene = await startScene({ collections: { docs: {}, counted }, replicators: false });
+    [first, second, third] = scene.places;
+  });
+  afterAll(async () => scene?.[Symbol.asyncDispose]());
+
+  const requestsOn = async (at: number, id: string): Promise<string[]> => {
+    const sql = 'select request from pgquorum.version_docs where id = $1';
+    return (await scene.cluster.query<{ request: string }>(at, sql, [id])).map(({ request }) => request);
+  };
+
+  test('a collection can ask for the primary, and a request for either', async () => {
+    const ids = idsOf('chosen', 30);
+    const write = async (options: WriteOptions = {}) =>
+      coordinatorsOf(await upsert(second, ids, { collection: 'chosen', ...options }));
+    const { collections, vectors } = second.client;
+    await first.client.collections.put('chosen', { dimension: 3, coordinator: 'primary' });
+    expect(await write()).toEqual(['n1', 'n2', 'n3']);
+    expect((await vectors.getAll('chosen', ids)).filter((one) => 'error' in one)).toEqual([]);
+    expect(await write({ coordinator: 'nearest' })).toEqual(['n2']);
+    await collections.change('chosen', { consistency: 'one' });
+    expect((await collections.get('chosen')).definition.coordinator).toBe('primary');
+    await collections.change('chosen', { coordinator: 'nearest' });
+    expect(await write()).toEqual(['n2']);
+    expect(await write({ coordinator: 'primary' })).toEqual(['n1', 'n2', 'n3']);
+  });
+
+  test.each(['quorum', 'all'] as const)('upserts and deletes at %s begin nearby too', async (consistency) => {
+    const ids = idsOf(consistency, 12);
+    const options = { consistency, retries: 10 };
+    expect(coordinatorsOf(await upsert(second, ids, options))).toEqual(['n2']);
+    const { results } = await third.client.vectors.deleteAll('docs', ids, options);
+    if (consistency === 'all') expect(coordinatorsOf(results as WrittenItem[])).toEqual(['n3']);
+    expect(results.filter((one) => 'error' in one)).toEqual([]);
+  });
+
+  test('a read at ONE asks other regions only for the write of its token', async () => {
+    const { token } = await first.client.vectors.upsert('docs', [{ id: 'far', embedding }]);
+    await expect(second.client.vectors.get('docs', 'far')).rejects.toMatchObject(missing);
+    expect(await second.client.vectors.get('docs', 'far', { token: token! })).toMatchObject({ node: 'n1' });
+  });
+
+  test('a marked retry in another region writes nothing, and a repeat without a mark is the same write', async () => {
+    const idempotencyKey = 'again';
+    const done = await upsert(first, ['again'], { idempotencyKey });
+    expect(await upsert(first, ['again'], { idempotencyKey })).toEqual(done);
+    expect(await upsert(second, ['again'], { idempotencyKey, isRetry: true })).toEqual(done);
+    expect(await requestsOn(1, 'again')).toEqual([]);
+    expect(coordinatorsOf(await upsert(second, ['again'], { idempotencyKey }))).toEqual(['n2']);
+    expect(await requestsOn(1, 'again')).toEqual(await requestsOn(0, 'again'));
+  });
+
+  test('gRPC has the mark too', async () => {
+    const write = async ({ gateway }: Place, more: object) => {
+      using client = new GrpcClient(gateway.gateway.grpcPort);
+      const vectors = [{ id: 'grpc', embedding: { values: embedding } }];
+      const options = { idempotencyKey: 'grpc', ...more };
+      return await client.call('Vectors', 'Upsert', { collection: 'docs', vectors, options });
+    };
+    const done = await write(first, {});
+    expect(await write(second, { idempotencyRetry: true })).toEqual(done);
+    expect(await write(second, {})).not.toEqual(done);
+  });
+
+  test('two bodies under one key are refused by a node that sees both, and are two writes otherwise', async () => {
+    const write = (place: Place, n: number, isRetry = false) =>
+      upsert(place, ['two'], { idempotencyKey: 'two', n, isRetry });
+    const reused = { code: 'idempotency_key_reused' };
+    const one = await write(first, 1);
+    await expect(write(first, 2)).rejects.toMatchObject(reused);
+    await expect(write(second, 2, true)).rejects.toMatchObject(reused);
+    const other = await write(second, 2);
+    expect(await requestsOn(1, 'two')).not.toEqual(await requestsOn(0, 'two'));
+    expect([await write(third, 1, true), await write(third, 2, true)]).toEqual([one, other]);
+  });
+
+  test('the gateway asks all nodes before it repeats a write whose commit was not answered', async () => {
+    const { body } = await first.gateway.send('GET', '/v1/cluster/shards/docs/of/unanswered');
+    const [primary, next, last] = (body as { replicas: string[] }).replicas.map((name) =>
+      scene.places.find((place) => place.name === name)!,
+    ) as [Place, Place, Place];
+    const options = { idempotencyKey: 'unanswered' };
+    await upsert(last, ['unanswered'], options);
+    const link = scene.regions.link(next.name, primary.name);
+    link.toClient.cutWithin = (piece) => piece.includes('unanswered');
+    try {
+      const repeated = await upsert(next, ['unanswered'], { ...options, coordinator: 'primary' });
+      expect(coordinatorsOf(repeated)).toEqual([last.name]);
+    } finally {
+      link.heal();
+    }
+  });
+
+  test('an increment counts once, whatever its mark says', async () => {
+    await upsert(first, ['a'], { collection: 'counted', consistency: 'all', retries: 10 });
+    const add = async ({ client }: Place, isRetry?: boolean) =>
+      (await client.vectors.patch('counted', 'a', increment, { ...here, idempotencyKey: 'add', isRetry }))
+        .coordinator;
+    expect([await add(first), await add(second), await add(third, false)]).toEqual(['n1', 'n1', 'n3']);
+    scene.cluster.replicate();
+    await scene.cluster.caughtUp();
+    for (const { client } of scene.places)
+      expect(await client.vectors.get('counted', 'a')).toMatchObject({ crdt: { n: 1 } });
+  });
+});

@@ -1,0 +1,95 @@
+/** Counts the round trips of reads and patches beyond ONE, from the gateway beside n1. The unit is 70 ms. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import type { PgquorumClient } from '../../libs/client/client.ts';
+import { nearestMs, startScene, type Scene } from './scene.ts';
+
+const dimension = 2000;
+const embedding = Array.from({ length: dimension }, (_, at) => Math.sin(at));
+const farthest = 150 / nearestMs;
+const quorum = { consistency: 'quorum' } as const;
+
+let scene: Scene;
+let vectors: PgquorumClient['vectors'];
+
+beforeAll(async () => {
+  scene = await startScene({ collections: { docs: { dimension } } });
+  ({ vectors } = scene.places[0].client);
+});
+afterAll(async () => scene?.[Symbol.asyncDispose]());
+
+/** Writes a row on all nodes, and returns its version. A recent row may not be on the disks of all replicas yet. */
+async function put(id: string): Promise<string> {
+  await vectors.upsert('docs', [{ id, embedding }], { consistency: 'all' });
+  return (await vectors.get('docs', id, quorum)).version!.text;
+}
+
+async function idWithPrimary(name: string, primary: string): Promise<string> {
+  for (let turn = 0; ; turn++) {
+    const { body } = await scene.places[0].gateway.send('GET', `/v1/cluster/shards/docs/of/${name}${turn}`);
+    if ((body as { primary: string }).primary === primary) return `${name}${turn}`;
+  }
+}
+
+/** One more round trip would add at least 1. */
+async function expectTrips(
+  trips: number,
+  call: (turn: number) => Promise<unknown>,
+  more = 0.5,
+): Promise<void> {
+  expect(await scene.roundTrips(call, { atMost: trips + more })).toBeLessThanOrEqual(trips + more);
+}
+
+test.each([
+  ['quorum', 1, 0.25],
+  ['all', farthest, 0.5],
+] as const)('a read at %s takes one round trip', async (consistency, trips, more) => {
+  await put(consistency);
+  await expectTrips(trips, () => vectors.get('docs', consistency, { consistency }), more);
+});
+
+test('a read takes the vector from the near replica alone', async () => {
+  await put('near');
+  const reads = 10;
+  scene.regions.clearTraffic();
+  for (let turn = 0; turn < reads; turn++) await vectors.get('docs', 'near', { consistency: 'all' });
+  const { bytesToClient } = scene.regions.traffic({ from: 'n1', application: /^pgquorum gateway$/ });
+  expect(bytesToClient).toBeGreaterThan(0);
+  expect(bytesToClient / reads).toBeLessThan(2 * dimension);
+});
+
+// The gateway's own replica is the second of the majority. If it is the primary, a neighbour is asked before and after.
+test.each([
+  ['n1', 2],
+  ['n2', 1],
+  ['n3', farthest],
+])('a patch and a compare-and-set with the primary %s take their round trips', async (primary, trips) => {
+  const id = await idWithPrimary('patched', primary);
+  await put(id);
+  let version: string | undefined;
+  // On a busy machine, another node may stand in for the primary. Such a patch only makes its sample longer.
+  const patch = async (isCompared: boolean): Promise<void> => {
+    const ifMatch = version ?? (await vectors.get('docs', id, quorum)).version!.text;
+    version = undefined;
+    const options = isCompared ? { ...quorum, ifMatch } : quorum;
+    const patched = await vectors.patch('docs', id, { metadata: { ifMatch } }, options);
+    version = patched.version.text;
+    if (patched.coordinator !== primary) await patch(isCompared);
+  };
+  for (const isCompared of [true, false]) await expectTrips(trips, () => patch(isCompared));
+});
+
+test('a refusal takes one round trip', async () => {
+  const [there, missing] = [await idWithPrimary('there', 'n2'), await idWithPrimary('missing', 'n2')];
+  await put(there);
+  for (const [id, code] of [
+    [there, 'version_mismatch'],
+    [missing, 'vector_not_found'],
+  ] as const)
+    await expectTrips(1, () =>
+      expect(
+        vectors.patch('docs', id, { metadata: {} }, { ...quorum, ifMatch: '1.0' }),
+      ).rejects.toMatchObject({
+        code,
+      }),
+    );
+});
