@@ -13,7 +13,14 @@ import { mkdtempSync, realpathSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { chownTo, makeTraversableFolder, serverAccount } from '#embedded/account.ts';
-import { prepareDatabase, runtimeDatabase, runtimeRole, serverUrl } from '#embedded/database.pg.ts';
+import {
+  grantOrigins,
+  prepareDatabase,
+  runtimeDatabase,
+  runtimeRole,
+  serverUrl,
+  withClient,
+} from '#embedded/database.pg.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
 import { processesIn, signal } from '#embedded/process.ts';
@@ -30,7 +37,10 @@ export interface ServersOptions {
   readonly settings?: Readonly<Record<string, string>>;
   /** Returns environment variables for the server with this index, starting at 0. */
   readonly environment?: (place: number) => Readonly<Record<string, string>>;
-  /** Allows the role to use replication origins and session_replication_role. */
+  /**
+   * True: the role may use replication origins, and set session_replication_role. False: neither. By default it may use
+   * origins.
+   */
   readonly originPrivileges?: boolean;
   /** Default: off. Without fsync, killing the server loses no data. Only a crash of the machine would. */
   readonly fsync?: boolean;
@@ -87,7 +97,7 @@ export async function startServers(options: ServersOptions = {}): Promise<Server
     for (const [place, major] of majors.entries()) templates.push(await templateFor(major, place));
     for (const [place, major] of majors.entries())
       servers.push(new Server({ folder, place, major, template: templates[place]!, options }));
-    await Promise.all(servers.map((server) => server.create(options.originPrivileges ?? false)));
+    await Promise.all(servers.map((server) => server.create(options.originPrivileges)));
   } catch (cause) {
     await dispose();
     throw cause;
@@ -183,7 +193,7 @@ class Server implements TestServer {
     });
   }
 
-  async create(originPrivileges: boolean): Promise<void> {
+  async create(originPrivileges: boolean | undefined): Promise<void> {
     makeTraversableFolder(join(this.dataDir, '..'), this.#template.account);
     chownTo(join(this.dataDir, '..'), this.#template.account);
     await copyTemplate(this.#template, this.dataDir);
@@ -195,7 +205,9 @@ class Server implements TestServer {
         if (!isPortTaken(cause) || tries === 10) throw cause;
       }
     }
-    if (originPrivileges)
+    if (originPrivileges === undefined)
+      await withClient(this.superUrl, (client) => grantOrigins(client, runtimeRole));
+    else if (originPrivileges)
       await prepareDatabase({
         superUrl: this.superUrl,
         rolePassword: this.#template.rolePassword,

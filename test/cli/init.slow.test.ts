@@ -14,7 +14,7 @@ let servers: Servers;
 
 beforeAll(async () => {
   const settings = { wal_level: 'replica', max_slot_wal_keep_size: '-1' };
-  servers = await startServers({ major: [16, 18], fsync: true, settings });
+  servers = await startServers({ major: [16, 18], fsync: true, settings, originPrivileges: false });
 });
 afterAll(async () => servers[Symbol.asyncDispose]());
 

@@ -50,7 +50,12 @@ const newPrices = `update products set price = 12, updated_at = '2026-02-01' whe
 
 test('a DBA joins two databases that are in use, and loses no row of either', async () => {
   const settings = { wal_level: 'replica', max_slot_wal_keep_size: '-1' };
-  await using servers = await startServers({ major: [16, 18], fsync: true, settings });
+  await using servers = await startServers({
+    major: [16, 18],
+    fsync: true,
+    settings,
+    originPrivileges: false,
+  });
   const [berlin, tokyo] = servers.nodes as [TestServer, TestServer];
   await psql(berlin, shop(2000));
   await psql(tokyo, shop(3000) + newPrices);

@@ -64,6 +64,7 @@ async function applyFixes(nodes: readonly TestServer[], findings: readonly Findi
 
 test('a server that lacks everything is told so, and the statements that come with it make it a node', async () => {
   await using servers = await startServers({
+    originPrivileges: false,
     count: 2,
     settings: {
       wal_level: 'replica',

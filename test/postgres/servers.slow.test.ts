@@ -37,17 +37,16 @@ test('nodes of both majors run side by side, with a role that is no superuser', 
   expect(new Set(found.map((one) => one.identity)).size).toBe(3);
 });
 
-test('origin privileges are there only when asked for', async () => {
-  const tryOrigins = (url: string) =>
-    withClient(url, async (client) => {
-      await client.query('begin; set local session_replication_role = replica');
-      await client.query(`select pg_replication_origin_create('probe')`);
-      await client.query('rollback');
-    });
-  await using granted = await startServers({ count: 1, originPrivileges: true });
-  await using plain = await startServers({ count: 1 });
-  await tryOrigins(granted.nodes[0]!.url);
-  await expect(tryOrigins(plain.nodes[0]!.url)).rejects.toMatchObject({ code: '42501' });
+test('the role may use origins unless a test refuses that, and set the replication role only on request', async () => {
+  const rightsWith = async (options: { readonly originPrivileges?: boolean }) => {
+    await using servers = await startServers({ count: 1, ...options });
+    const sql = `select has_function_privilege('pg_replication_origin_create(text)', 'execute') as origins,
+      has_parameter_privilege('session_replication_role', 'set') as role`;
+    return (await withClient(servers.nodes[0]!.url, (client) => client.query(sql))).rows;
+  };
+  expect(await rightsWith({})).toEqual([{ origins: true, role: false }]);
+  expect(await rightsWith({ originPrivileges: true })).toEqual([{ origins: true, role: true }]);
+  expect(await rightsWith({ originPrivileges: false })).toEqual([{ origins: false, role: false }]);
 });
 
 test('a node that was killed starts again with what was committed', async () => {
