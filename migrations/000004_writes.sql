@@ -242,10 +242,11 @@ revoke execute on function pgquorum.claim_requests(uuid[], text[], bigint[]) fro
 -- The function is volatile, so each of its statements sees the commits before it. It repeats the test only after some
 -- transaction has ended.
 create function pgquorum.wait_for_writes(
-  lacks text, ids text[], origins smallint[], counters bigint[], until timestamptz
-) returns void language plpgsql volatile set search_path = pg_catalog, pg_temp as $$
+  statement text, ids text[], origins smallint[], counters bigint[], requests uuid[], until timestamptz,
+  out has_any boolean, out others jsonb
+) language plpgsql volatile set search_path = pg_catalog, pg_temp as $$
 declare
-  test text := format('execute %I(%L, %L, %L)', lacks, ids, origins, counters);
+  test text := format('execute %I(%L, %L, %L, %L)', statement, ids, origins, counters, requests);
   began timestamptz := clock_timestamp();
   tested text;
   present text;
@@ -253,7 +254,7 @@ declare
 begin
   loop
     present := pg_current_snapshot();
-    if present is distinct from tested then execute test into is_lacking; end if;
+    if present is distinct from tested then execute test into is_lacking, has_any, others; end if;
     tested := present;
     -- The wait also ends if the clock is set back.
     exit when not is_lacking or clock_timestamp() not between began and until;
@@ -261,9 +262,11 @@ begin
   end loop;
 end
 $$;
-comment on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], timestamptz) is
-  'Waits while the prepared statement with this name says that this node lacks one of these writes.';
-revoke execute on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], timestamptz) from public;
+comment on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], uuid[], timestamptz) is
+  'Waits while the prepared statement with this name says that this node lacks one of these writes. Returns what else'
+  ' it has said last.';
+revoke execute on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], uuid[], timestamptz)
+  from public;
 
 -- Patches
 -- ---------------------------------------------------------------------------------------------------------------------

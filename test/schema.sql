@@ -2824,15 +2824,15 @@ $$;
 COMMENT ON FUNCTION pgquorum.unwritable() IS 'Why this node cannot write: read_only, disk_full or commits_hang. Null if it can. Call it as the role of pgquorum.';
 
 --
--- Name: wait_for_writes(text, text[], smallint[], bigint[], timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: wait_for_writes(text, text[], smallint[], bigint[], uuid[], timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], until timestamp with time zone) RETURNS void
+CREATE FUNCTION pgquorum.wait_for_writes(statement text, ids text[], origins smallint[], counters bigint[], requests uuid[], until timestamp with time zone, OUT has_any boolean, OUT others jsonb) RETURNS record
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
-  test text := format('execute %I(%L, %L, %L)', lacks, ids, origins, counters);
+  test text := format('execute %I(%L, %L, %L, %L)', statement, ids, origins, counters, requests);
   began timestamptz := clock_timestamp();
   tested text;
   present text;
@@ -2840,7 +2840,7 @@ declare
 begin
   loop
     present := pg_current_snapshot();
-    if present is distinct from tested then execute test into is_lacking; end if;
+    if present is distinct from tested then execute test into is_lacking, has_any, others; end if;
     tested := present;
     -- The wait also ends if the clock is set back.
     exit when not is_lacking or clock_timestamp() not between began and until;
@@ -2850,10 +2850,10 @@ end
 $$;
 
 --
--- Name: FUNCTION wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], until timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION wait_for_writes(statement text, ids text[], origins smallint[], counters bigint[], requests uuid[], until timestamp with time zone, OUT has_any boolean, OUT others jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], until timestamp with time zone) IS 'Waits while the prepared statement with this name says that this node lacks one of these writes.';
+COMMENT ON FUNCTION pgquorum.wait_for_writes(statement text, ids text[], origins smallint[], counters bigint[], requests uuid[], until timestamp with time zone, OUT has_any boolean, OUT others jsonb) IS 'Waits while the prepared statement with this name says that this node lacks one of these writes. Returns what else it has said last.';
 
 --
 -- Name: write_shards(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -

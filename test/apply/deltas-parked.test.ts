@@ -36,7 +36,7 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
       token([{ origin: dot!.origin, position: marks[0]!.position }]),
       [],
     ),
-    quorum: (await findWrites(target, collection!.table, [awaited], { flushes: false })).has(awaited),
+    quorum: (await findWrites(target, collection!.table, [awaited])).has(awaited),
     // Purging, verification and all hand-overs wait for this.
     caughtUp:
       (

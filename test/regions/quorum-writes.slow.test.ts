@@ -1,6 +1,7 @@
 /** Upserts and deletes at QUORUM and ALL between regions: what they cost, and in which order they take effect. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
+import { latestRequestsMax } from '#core/changelog/wal/reread.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -105,6 +106,7 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     readonly collection?: string;
     readonly level?: string;
     readonly key?: string;
+    readonly isRetry?: boolean;
   }
   interface Written {
     readonly version: { readonly text: string };
@@ -117,7 +119,10 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
   async function put(gateway: TestGateway, id: string, by: string, call: Call = {}): Promise<string> {
     const answer = await gateway.send('POST', pathOf('', call), {
       body: { vectors: [{ id, embedding: [1, 2, 3], metadata: { by } }] },
-      headers: call.key === undefined ? {} : { 'idempotency-key': call.key },
+      headers:
+        call.key === undefined
+          ? {}
+          : { 'idempotency-key': call.key, 'idempotency-retry': String(call.isRetry ?? false) },
     });
     expect(answer).toMatchObject({ status: 200 });
     return (answer.body as { results: Written[] }).results[0]!.version.text;
@@ -211,6 +216,23 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     expect(await outcome('once')).toMatchObject({ by: 'second', open: 1 });
     expect(await put(early, 'once', 'first', { key: 'once' })).toBe(version);
     expect(await outcome('once')).toMatchObject({ by: 'second', open: 1 });
+  });
+
+  test('a retry finds a first try that has left its coordinator only inside a later write', async () => {
+    const version = await put(late, 'inside', 'first', { key: 'inside', level: 'one' });
+    await put(late, 'inside', 'second');
+    expect(await put(early, 'inside', 'first', { key: 'inside', isRetry: true })).toBe(version);
+    expect(await outcome('inside')).toMatchObject({ by: 'second', open: 0 });
+  });
+
+  test('a retry finds an acknowledged try, however many writes had replaced it before', async () => {
+    const version = await put(late, 'busy', 'first', { key: 'busy', level: 'one' });
+    for (let n = 0; n <= latestRequestsMax; n++)
+      await put(late, 'busy', 'second', { key: `busy ${n}`, level: 'one' });
+    await put(late, 'busy', 'third', { level: 'all' });
+    expect(await put(late, 'busy', 'first', { key: 'busy' })).toBe(version);
+    expect(await put(early, 'busy', 'first', { key: 'busy', isRetry: true })).toBe(version);
+    expect(await outcome('busy')).toMatchObject({ by: 'third', open: 0 });
   });
 
   test('imported values of CRDT fields replace those that were acknowledged before', async () => {

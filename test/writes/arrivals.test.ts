@@ -1,4 +1,5 @@
 /** Writes beyond ONE that the change log brings to the other replicas, while the gateway waits for them. */
+import { randomBytes } from 'node:crypto';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { ArrivalWatcher, type AwaitedWrites } from '#core/data/writes/arrivals.pg.ts';
@@ -6,6 +7,7 @@ import { LogPace } from '#core/data/writes/log-pace.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { Node } from '#core/cluster/nodes/node.pg.ts';
+import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -45,6 +47,10 @@ const pair = (): [Node, Node] => nodes.all as unknown as [Node, Node];
 
 async function insert(id: string, collection: string): Promise<AwaitedWrites> {
   await cluster.query(0, `insert into ${collection} (id, embedding) values ($1, '[1,2,3]')`, [id]);
+  return versionOf(id, collection);
+}
+
+async function versionOf(id: string, collection: string): Promise<AwaitedWrites> {
   const [version] = await cluster.query<VersionColumns & { shard: ShardNumber }>(
     0,
     `select origin, counter::text as counter, shard from pgquorum.version_${collection} where id = $1`,
@@ -77,6 +83,26 @@ test('a write counts when the log has brought it, and one that the log does not 
     expect(await arrives('alone')).toBe(false);
     expect(await isThere('alone')).toBe(false);
   }));
+
+test('a write with an idempotency key counts only where its request is remembered too', async () => {
+  const watcher = new ArrivalWatcher({ node: pair()[0], nodes, logger });
+  const request = keyedRequestId(randomBytes(16));
+  await cluster.query(
+    0,
+    `begin; set local pgquorum.request = '${request}'; insert into docs (id) values ('replaced'); commit`,
+  );
+  const { collection, keys } = await versionOf('replaced', 'docs');
+  await cluster.query(0, `update docs set metadata = '{"later": true}' where id = 'replaced'`);
+  const writes = {
+    collection,
+    keys: [request, keyedRequestId(randomBytes(16))].map((one) => ({ ...keys[0]!, request: one })),
+  };
+  const arrived = await eventually('the node answers in time', async () => {
+    const found = await watcher.wait(writes, new LogPace(() => 0));
+    return found.size > 0 && found;
+  });
+  expect([...arrived.keys()]).toEqual([writes.keys[0]]);
+});
 
 test('the question waits on the node, and is answered when the write arrives', async () => {
   const watcher = new ArrivalWatcher({ node: pair()[1], nodes, logger });

@@ -13,6 +13,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { isKeyedSql } from '../../collections/trigger.ts';
 import {
   keyText,
   type ConflictChange,
@@ -254,19 +255,35 @@ export function withRequest(state: WriteChange, { version }: Reread): WriteChang
 
 type StateRow = unknown[];
 
-/**
- * All remembered requests of a key, except that of its version. Copies need them, because they do not start from a
- * write. Re-reads leave them out: there may be as many as a day has writes, and the log contains each of them anyway.
- */
-const requestsSql = (collection: string, key: string): string =>
-  `(select jsonb_agg(jsonb_build_array(r.request, r.origin, r.counter::text, r.hlc::text, r.clock))
-    from pgquorum.request r where r.collection = ${collection} and r.key = ${key}
-    and (r.origin, r.counter) <> (v.origin, v.counter))`;
+export const latestRequestsMax = 16;
+/** No index has the requests of a key in the order of time. So the latest are chosen among this many. */
+const searchedRequestsMax = 200;
+
+/** Remembered requests of a key, except that of its version. `own` is the SQL for `ReadOptions.request`. */
+function requestsSql(
+  which: ReadOptions['requests'],
+  { collection, key, own }: { readonly collection: string; readonly key: string; readonly own: string },
+): string {
+  if (which === 'none') return 'null';
+  const all = `select * from pgquorum.request r where r.collection = ${collection} and r.key = ${key}
+    and (r.origin, r.counter) <> (v.origin, v.counter)`;
+  const latest = `(select * from (${all} limit ${searchedRequestsMax}) r where ${isKeyedSql('r.request')} and r.hlc > 0
+    order by r.hlc desc limit ${latestRequestsMax}) union ${all} and r.request = ${own}::uuid and r.hlc > 0`;
+  return `(select jsonb_agg(jsonb_build_array(r.request, r.origin, r.counter::text, r.hlc::text, r.clock))
+    from (${which === 'all' ? all : latest}) r)`;
+}
 
 type RequestJson = [request: string, origin: number, counter: string, hlc: string, clock: Clock | null];
 
 interface ReadOptions {
-  readonly requests: 'all' | 'none';
+  /**
+   * Which requests of overwritten writes a state has. A key may have as many as a day has writes.
+   * - `all`: for copies, which do not start from a write.
+   * - `none`: for re-reads. The log contains each of them anyway.
+   * - `latest`: for states that overtake the log. The latest with an idempotency key, and always `request`.
+   */
+  readonly requests: 'all' | 'none' | 'latest';
+  readonly request?: string | undefined;
   /** If set, the statement is prepared under the name that this returns, once per connection. */
   readonly nameOf?: (text: string) => string;
 }
@@ -332,7 +349,11 @@ interface WantedKeys {
 function statesSql(
   source: PublishedCollection,
   wanted: Omit<WantedKeys, 'values'>,
-  { collection, requests }: Pick<ReadOptions, 'requests'> & { readonly collection: string },
+  {
+    collection,
+    requests,
+    own = 'null',
+  }: Pick<ReadOptions, 'requests'> & { collection: string; own?: string },
 ): { readonly fields: string; readonly from: string } {
   const { keyColumns, keyTypes } = source;
   const names = keyColumns.map((_, at) => `k.k${at}`).join(', ');
@@ -345,7 +366,7 @@ function statesSql(
       v.epoch::text, v.hlc::text, v.origin, v.counter::text, v.clock, v.seen, v.deleted, v.shard, v.request, v.crdt,
       (select jsonb_agg(${conflictJsonSql('c')}) from pgquorum.conflict c where c.collection = ${collection}
       and c.key = ${keyExpression} and c.state = 'open'),
-      ${requests === 'all' ? requestsSql(collection, keyExpression) : 'null'}`,
+      ${requestsSql(requests, { collection, key: keyExpression, own })}`,
     from: `${wanted.sql}
       join pgquorum.${quoteName(`version_${source.collection}`)} v on ${match('v')}
       left join ${table} t on ${match('t')}`,
@@ -356,15 +377,18 @@ async function readWanted(
   client: Queryable,
   source: PublishedCollection,
   wanted: WantedKeys,
-  { requests, nameOf }: ReadOptions,
+  { requests, request, nameOf }: ReadOptions,
 ): Promise<{ states: Map<string, WriteChange>; hasMore: boolean }> {
-  const { fields, from } = statesSql(source, wanted, { requests, collection: `$${wanted.values.length + 1}` });
+  const values = [...wanted.values];
+  const collection = `$${values.push(source.collection)}`;
+  const own = requests === 'latest' ? `$${values.push(request ?? null)}` : 'null';
+  const { fields, from } = statesSql(source, wanted, { requests, collection, own });
   const text = `select ${fields}, ${binaryColumnsSql(source, 't')} from ${from}`;
   const name = nameOf?.(text);
   const { rows } = await client.query<StateRow>({
     ...(name === undefined ? {} : { name }),
     text,
-    values: [...wanted.values, source.collection],
+    values,
     rowMode: 'array',
   });
   const blocks = new Base64Blocks();
@@ -452,7 +476,11 @@ type StateFields = [
   ...columns: unknown[],
 ];
 
-function toChange(source: PublishedCollection, row: StateRow, bytesOf: (value: unknown) => Buffer): WriteChange {
+function toChange(
+  source: PublishedCollection,
+  row: StateRow,
+  bytesOf: (value: unknown) => Buffer,
+): WriteChange {
   const width = source.keyColumns.length;
   const key = row.slice(0, width) as string[];
   const fields = row.slice(width) as StateFields;

@@ -14,7 +14,7 @@ import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { ReplicaSets } from '../../model/consistency.ts';
-import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
+import { runPrepared, type Prepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 
@@ -116,17 +116,20 @@ const checks = {
   members: statement('select pgquorum.check_members($1)'),
 };
 
+/** The statement of `assertTopology`. */
+export const topologyCheck = (expected: ExpectedTopology): Prepared => ({
+  ...checks[expected.kind],
+  values:
+    expected.kind === 'members'
+      ? [expected.names]
+      : expected.kind === 'lease'
+        ? [expected.resource, expected.epoch]
+        : [expected.collection, expected.shards, expected.epochs],
+});
+
 /** Fails with PQ020 if the node knows a newer topology. */
 export const assertTopology = (client: Querying, expected: ExpectedTopology): Promise<unknown> =>
-  runPrepared(client, {
-    ...checks[expected.kind],
-    values:
-      expected.kind === 'members'
-        ? [expected.names]
-        : expected.kind === 'lease'
-          ? [expected.resource, expected.epoch]
-          : [expected.collection, expected.shards, expected.epochs],
-  });
+  runPrepared(client, topologyCheck(expected));
 
 /** Checks the topology and reads, in one transaction. `send` must send all of its statements at once. */
 export async function readExpecting<T extends readonly Promise<unknown>[]>(

@@ -134,6 +134,11 @@ export interface PendingKey {
   readonly shard: ShardNumber;
   /** The writes that a replica must have seen. Empty: whatever the source has. */
   readonly dots: readonly Dot[];
+  /**
+   * The id of their request, if it has an idempotency key. A replica must remember it too, even if it has got the
+   * writes only inside a later one. Otherwise a retry that asks a majority could miss them, and write again.
+   */
+  readonly request?: string | undefined;
   /** Names of the nodes that have them. */
   readonly holders: Set<string>;
   sets: ReplicaSets;

@@ -4,8 +4,8 @@
  * The question leaves at once and waits on the node, so it travels beside the write and costs one round trip. All
  * questions share one connection of the node's pool, on which they do not wait for the answers to earlier ones.
  *
- * A write has arrived when one transaction finds that the node has seen it and expects the same replicas as the
- * gateway, and that transaction is on disk: replication commits without waiting for the disk.
+ * A write has arrived when one transaction finds that the node has seen it, remembers its request and expects the same
+ * replicas as the gateway, and that transaction is on disk: replication commits without waiting for the disk.
  */
 import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
@@ -14,22 +14,22 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { hasIdSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import { statement } from '../../collections/write-statements.ts';
+import { statement, type NamedStatement } from '../../collections/write-statements.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import { versionFrom, type Version, type VersionFields } from '../../model/versioning/version.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { int2Array, int8Array, textArray } from '../../postgres/binary-array.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
-import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
+import { runPrepared, type Prepared, type Querying } from '../../postgres/driver/statements.pg.ts';
+import { quoteText } from '../../postgres/identifier.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { isConnectionError, isStalePlan } from '../../postgres/sqlstate.ts';
 import { answerTimeoutMs, roundTripMs } from '../../postgres/timeouts.ts';
-import { assertTopology, expectHolders } from '../routing/expected-topology.pg.ts';
+import { expectHolders, topologyCheck, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import type { PendingKey, Winner } from './acknowledgement.ts';
 import type { LogPace } from './log-pace.ts';
 
-export type AwaitedKey = Pick<PendingKey, 'id' | 'shard' | 'dots'>;
+export type AwaitedKey = Pick<PendingKey, 'id' | 'shard' | 'dots' | 'request'>;
 
 /** The writes of one request that one node has committed. */
 export interface AwaitedWrites {
@@ -206,15 +206,11 @@ export class ArrivalWatcher {
     const keys = asked.flatMap((waiting) => waiting.keys);
     line.askedAtMs.push(performance.now());
     try {
-      const [, , , arrived] = await inOneAnswer(client, () =>
-        settled([
-          runPrepared(client, { ...settingsStatement, values: [] }),
-          waitForWrites(client, collection.table, keys, this.#limitsOf(asked)),
-          // The check takes a lock, so it comes after the wait.
-          assertTopology(client, expectHolders(collection, keys, this.#nodes)),
-          findWrites(client, collection.table, keys, { flushes: true }),
-        ]),
-      );
+      const expected = expectHolders(collection, keys, this.#nodes);
+      const arrived = await waitForWrites(client, collection.table, keys, {
+        expected,
+        ...this.#limitsOf(asked),
+      });
       for (const waiting of asked)
         if (waiting.among === this.#nodes.all) this.#take(waiting, arrived);
         else waiting.end(nothing);
@@ -272,25 +268,42 @@ export class ArrivalWatcher {
   }
 }
 
-/** A locked version table must not delay the questions about other collections for long. */
-const settingsStatement = statement(
-  `select set_config('lock_timeout', '50', true), set_config('plan_cache_mode', 'force_generic_plan', true)`,
-);
+type WinnerColumns = Pick<Version, 'clock' | 'deleted' | 'request'> & {
+  readonly fields: VersionFields;
+  readonly seen: Clock | null;
+};
 
-/** $1 ids, $2 origins, $3 counters. `offset 0` keeps the lookups separate. */
-const writesSql = (table: CollectionTable): string =>
-  `unnest($1::text[], $2::smallint[], $3::bigint[]) with ordinality u(id, origin, counter, place)
-    left join lateral (select * from ${versionTable(table)} v where ${hasIdSql(table, 'v', 'u.id')} offset 0) v
-    on true`;
+interface Found {
+  /** The writes that are not the winner, by their place. They are null if the node lacks them. */
+  readonly others: Readonly<Record<number, WinnerColumns | null>> | null;
+}
 
-const hasSeenSql = `coalesce((coalesce(v.seen, v.clock) ->> u.origin::text)::bigint >= u.counter, false)`;
+/** $1 ids, $2 origins, $3 counters, $4 requests. `offset 0` keeps the lookups separate. */
+const foundStatement = (table: CollectionTable): NamedStatement =>
+  statement(
+    `select not bool_and(w.has) as lacks_any, bool_or(w.has) as has_any,
+      jsonb_object_agg(u.place, case when w.has then jsonb_build_object(
+          'fields', jsonb_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text),
+          'clock', v.clock, 'seen', v.seen, 'deleted', v.deleted, 'request', v.request) end)
+        filter (where not w.has or (v.origin, v.counter) <> (u.origin, u.counter)) as others
+    from unnest($1::text[], $2::smallint[], $3::bigint[], $4::uuid[]) with ordinality
+      u(id, origin, counter, request, place)
+    left join lateral (select * from ${versionTable(table)} v where ${hasIdSql(table, 'v', 'u.id')} offset 0) v on true
+    cross join lateral (select coalesce((coalesce(v.seen, v.clock) ->> u.origin::text)::bigint >= u.counter, false)
+      and (u.request is null or (v.origin, v.counter) = (u.origin, u.counter) or exists (select from pgquorum.request r
+        where r.collection = ${quoteText(table.collection)} and r.key = u.id collate "C" and r.request = u.request
+        offset 0)) as has offset 0) w`,
+  );
 
-function valuesOf(keys: readonly AwaitedKey[]): Buffer[] {
+/** For a single write, arrays are shorter as text than in the binary format. */
+function valuesOf(keys: readonly AwaitedKey[]): unknown[] {
   const dots = keys.flatMap((key) => key.dots);
+  const requests = keys.flatMap((key) => key.dots.map(() => key.request ?? null));
   return [
-    textArray(keys.flatMap((key) => key.dots.map(() => key.id))),
-    int2Array(dots.map(({ origin }) => origin)),
-    int8Array(dots.map(({ counter }) => counter)),
+    keys.flatMap((key) => key.dots.map(() => key.id)),
+    `{${dots.map(({ origin }) => origin).join()}}`,
+    `{${dots.map(({ counter }) => counter).join()}}`,
+    requests.every((request) => request === null) ? null : requests,
   ];
 }
 
@@ -300,8 +313,37 @@ interface WaitLimits {
   readonly untilMs: number | null;
 }
 
-/** The names of the tests that each connection has prepared. */
-const preparedTests = new WeakMap<Querying, Set<string>>();
+/** A locked version table must not delay the questions about other collections for long. */
+const settingsStatement = statement(
+  `select set_config('lock_timeout', '50', true), set_config('plan_cache_mode', 'force_generic_plan', true)`,
+);
+
+/**
+ * The question is one statement, because each further one would cost about a hundred bytes. Its subqueries run from the
+ * inside out. The check of the topology takes a lock, so it comes after the wait. Then the writes are looked up again,
+ * and the commit waits until those that were found are on disk (flushSql).
+ */
+function questionStatement(found: NamedStatement, check: Prepared): NamedStatement {
+  const [ids, origins, counters, requests, withinMs, untilMs] = [1, 2, 3, 4, 5, 6].map(
+    (place) => `$${check.values.length + place}`,
+  );
+  const wait = (until: string): string =>
+    `pgquorum.wait_for_writes('${found.name}', ${ids}, ${origins}, ${counters}, ${requests}, ${until})`;
+  const until = `least(clock_timestamp() + ${withinMs}::int * interval '1 ms',
+    to_timestamp(${untilMs}::float8 / 1000))`;
+  return statement(
+    `select case when not (f.found).has_any or pg_logical_emit_message(true, 'pgquorum', 'flush') is not null
+      then (f.found).others end as others
+    from (select ${wait(`'-infinity'`)} as found
+      from (${check.text}
+        from (select ${wait(until)} from (${settingsStatement.text} offset 0) s offset 0) w
+        offset 0) c
+      offset 0) f`,
+  );
+}
+
+/** The names of the statements that each connection has prepared for `wait_for_writes`. */
+const preparedFor = new WeakMap<Querying, Set<string>>();
 
 /**
  * The server runs a prepared statement until it finds the writes, because planning would cost more than the test. Only
@@ -311,55 +353,39 @@ async function waitForWrites(
   client: Querying,
   table: CollectionTable,
   keys: readonly AwaitedKey[],
-  { withinMs, untilMs }: WaitLimits,
-): Promise<void> {
-  const test = statement(`select exists (select from ${writesSql(table)} where not ${hasSeenSql})`);
-  const prepared = preparedTests.get(client) ?? new Set();
-  await settled([
-    prepared.has(test.name) ? undefined : runPrepared(client, { ...test, values: valuesOf([]) }),
-    runPrepared(client, { ...waitStatement, values: [test.name, ...valuesOf(keys), withinMs, untilMs] }),
-  ]);
-  preparedTests.set(client, prepared.add(test.name));
+  { expected, withinMs, untilMs }: WaitLimits & { readonly expected: ExpectedTopology },
+): Promise<Arrived> {
+  const [found, check] = [foundStatement(table), topologyCheck(expected)];
+  const prepared = preparedFor.get(client) ?? new Set();
+  const isNew = !prepared.has(found.name);
+  const values = [...check.values, ...valuesOf(keys), Math.ceil(withinMs), untilMs && Math.ceil(untilMs)];
+  const [, , { rows }] = await inOneAnswer(client, () =>
+    settled([
+      isNew ? runPrepared(client, { ...settingsStatement, values: [] }) : undefined,
+      isNew ? runPrepared(client, { ...found, values: valuesOf([]) }) : undefined,
+      runPrepared<Found>(client, { ...questionStatement(found, check), values }),
+    ]),
+  );
+  preparedFor.set(client, prepared.add(found.name));
+  return arrivedOf(keys, rows[0]!);
 }
 
-const waitStatement = statement(
-  `select pgquorum.wait_for_writes($1, $2, $3, $4,
-    least(clock_timestamp() + $5::float8 * interval '1 ms', to_timestamp($6::float8 / 1000)))`,
-);
-
-type WinnerColumns = Pick<Version, 'clock' | 'deleted' | 'request'> & {
-  readonly fields: VersionFields;
-  readonly seen: Clock | null;
-};
-
-/** `others` has the writes that are not the winner, by their place. They are null if the node has not seen them. */
-const foundSql = (table: CollectionTable, flushes: boolean): string =>
-  `select jsonb_object_agg(u.place, case when ${hasSeenSql} then jsonb_build_object(
-        'fields', jsonb_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text),
-        'clock', v.clock, 'seen', v.seen, 'deleted', v.deleted, 'request', v.request) end)
-      filter (where (v.origin, v.counter) is distinct from (u.origin, u.counter)) as others,
-    case when ${flushes} and bool_or(${hasSeenSql}) then pg_logical_emit_message(true, 'pgquorum', 'flush')::text end
-    from ${writesSql(table)}`;
-
-/** With `flushes`, the commit of the transaction waits until the writes that were found are on disk (flushSql). */
+/** For a transaction that has merged the states of the keys, and with them their requests. */
 export async function findWrites(
   client: Querying,
   table: CollectionTable,
   keys: readonly AwaitedKey[],
-  { flushes }: { readonly flushes: boolean },
 ): Promise<Arrived> {
-  const { rows } = await runPrepared<{ others: Readonly<Record<number, WinnerColumns | null>> | null }>(
-    client,
-    {
-      ...statement(foundSql(table, flushes)),
-      values: valuesOf(keys),
-    },
-  );
-  const others = rows[0]!.others ?? {};
+  const values = valuesOf(keys.map((key) => ({ ...key, request: undefined })));
+  return arrivedOf(keys, (await runPrepared<Found>(client, { ...foundStatement(table), values })).rows[0]!);
+}
+
+function arrivedOf(keys: readonly AwaitedKey[], { others }: Found): Arrived {
   const arrived = new Map<AwaitedKey, Winner | null>();
   let place = 0;
   for (const key of keys) {
-    const found = key.dots.map(() => others[(place += 1)]);
+    const found = key.dots.map((_, at) => others?.[place + at + 1]);
+    place += found.length;
     if (!found.includes(null)) arrived.set(key, found[0] == null ? null : winnerFrom(found[0]));
   }
   return arrived;

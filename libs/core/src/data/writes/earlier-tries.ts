@@ -25,6 +25,10 @@ export function replicasToAsk(context: Context, nodes: Nodes, items: readonly Ke
   return [...shards].flatMap((shard) => replicaSets(context.collection, shard, nodes));
 }
 
+/** The request that the replicas of a write must remember, so that a retry finds it on any majority. */
+export const requestToRemember = ({ id, bodyHash }: RequestIdentity): string | undefined =>
+  bodyHash === null ? undefined : id;
+
 /** A clock that is wildly wrong must not put its time on the writes of other nodes. */
 const aheadMsMax = 60_000;
 

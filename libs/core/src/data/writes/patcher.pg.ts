@@ -24,12 +24,11 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { foundInstead } from './if-match.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { withAcks, type Acknowledgement, type CommittedWrite } from './acknowledgement.ts';
-import { afterEarlierTries, replicasToAsk } from './earlier-tries.ts';
+import { withAcks, type Acknowledgement, type CommittedWrite, type PendingKey } from './acknowledgement.ts';
+import { afterEarlierTries, replicasToAsk, requestToRemember } from './earlier-tries.ts';
 import { askAboutRequest } from './idempotency.pg.ts';
 import { earlierOutcomes } from './lost-writes.pg.ts';
 import { baseReplicas, seenByOthers } from './patch-base.pg.ts';
-import type { Unchanged } from './patch-delta.ts';
 import { patchesRow, type PatchItem } from './patch-item.ts';
 import {
   patchOn,
@@ -39,7 +38,7 @@ import {
   type PatchOutcome,
   type PatchRecord,
 } from './patch-transaction.pg.ts';
-import type { QuorumReplicator } from './quorum-replicator.pg.ts';
+import type { Known, QuorumReplicator } from './quorum-replicator.pg.ts';
 import { encodeToken } from './token.ts';
 import type { SharedWrites, WriteKind } from './shared-writes.pg.ts';
 import { writeName, type RequestIdentity } from './transaction.pg.ts';
@@ -96,7 +95,7 @@ export class Patcher {
     const isRetry = countsAsRetry(context, this.#router.nodes, isDelicate);
     let records = isRetry ? await this.#recall(context, item, request) : [];
     for (let current = context; ;) {
-      const repeated = records.length === 0 ? null : await this.#repeat(current, item, records);
+      const repeated = records.length === 0 ? null : await this.#repeat(current, item, request, records);
       if (repeated !== null) return repeated;
       for (const record of records) if (!record.operation) lost.add(writeName(item.id, dotOf(record)));
       const { outcome, node, collection } = await this.#commit(current, item, {
@@ -104,7 +103,7 @@ export class Patcher {
         ...(lost.size === 0 ? {} : { lost }),
       });
       current = { ...current, collection };
-      if (outcome.kind === 'written') return this.#written(current, item, node, outcome);
+      if (outcome.kind === 'written') return this.#written(current, item, { request, node }, outcome);
       records = [...outcome.records];
     }
   }
@@ -128,11 +127,13 @@ export class Patcher {
   async #repeat(
     context: WriteContext,
     item: PatchItem,
+    request: RequestIdentity,
     records: readonly PatchRecord[],
   ): Promise<PatchResult | null> {
     const { id, shard } = item;
     const acknowledged = await this.#replicate(context, this.#recorded(item, records), records, {
       fresh: false,
+      request: records.some(({ operation }) => !operation) ? requestToRemember(request) : undefined,
     });
     const rows = mustHaveWon(context, item) ? records.filter(({ operation }) => !operation) : [];
     const earlier = rows.map((row) => ({ id, shard, dot: dotOf(row) }));
@@ -158,7 +159,7 @@ export class Patcher {
   async #written(
     context: WriteContext,
     item: PatchItem,
-    node: Node,
+    { request, node }: { readonly request: RequestIdentity; readonly node: Node },
     outcome: Extract<PatchOutcome, { kind: 'written' }>,
   ): Promise<PatchResult> {
     const result = this.#result(item, {
@@ -175,6 +176,8 @@ export class Patcher {
       fresh: true,
       isConfirmed: dots.every(({ origin }) => origin === outcome.confirmed),
       unchanged: outcome.unchanged,
+      // The state of the CRDT fields names the requests of its operations.
+      request: patchesRow(item) ? requestToRemember(request) : undefined,
     });
     return answerOf(context, item, { result, dots, acknowledged });
   }
@@ -185,12 +188,13 @@ export class Patcher {
     dots: readonly DotColumns[],
     {
       unchanged,
+      request,
       ...how
-    }: Pick<CommittedWrite, 'fresh' | 'isConfirmed'> & { readonly unchanged?: Unchanged | undefined },
+    }: Pick<CommittedWrite, 'fresh' | 'isConfirmed'> & Pick<PendingKey, 'request'> & Pick<Known, 'unchanged'>,
   ): Promise<Acknowledgement> {
     const line = how.fresh ? lineOf(context.collection, { shard }) : undefined;
     const write = { id, shard, dots: dots.map(dotOf), coordinator, line, ...how };
-    return (await this.#replicator.replicate(context, [write], { unchanged })).get(id)!;
+    return (await this.#replicator.replicate(context, [write], { unchanged, request })).get(id)!;
   }
 
   /**

@@ -68,6 +68,11 @@ function addHolder(key: PendingKey, { name }: Node, winner: Winner | null | unde
   if (winner != null) key.winners?.set(name, winner);
 }
 
+/** Whether a node that merges this state remembers the request. */
+const namesRequest = ({ version, losers, requests }: WriteChange, request: string | undefined): boolean =>
+  request === undefined ||
+  [version, ...losers.map(({ loser }) => loser), ...requests].some((one) => one.request === request);
+
 /** Records a failure that is worth a retry. */
 function recordFailure(key: PendingKey, node: Node, cause: unknown): void {
   key.isLost ||= isNodeFailure(cause) || isTableBusy(cause);
@@ -276,7 +281,11 @@ export class QuorumReplicator {
   async replicate(
     context: LevelContext,
     writes: readonly CommittedWrite[],
-    { wantsWinners = false, ...known }: Known & { readonly wantsWinners?: boolean } = {},
+    {
+      wantsWinners,
+      request,
+      ...known
+    }: Known & Pick<PendingKey, 'request'> & { wantsWinners?: boolean } = {},
   ): Promise<Map<string, Acknowledgement>> {
     const { collection, level } = context;
     const spreading = new Map(
@@ -285,7 +294,10 @@ export class QuorumReplicator {
         // For a repeated write beyond ONE, ask the nodes which of them have it. At ONE, one node's record is enough.
         const holders = new Set(fresh || level === 'one' ? [coordinator] : []);
         const sets = replicaSets(collection, shard, this.#router.nodes);
-        return [id, { id, shard, dots, holders, sets, winners: wantsWinners ? new Map() : undefined }];
+        return [
+          id,
+          { id, shard, dots, request, holders, sets, winners: wantsWinners ? new Map() : undefined },
+        ];
       }),
     );
     if (level !== 'one') {
@@ -442,13 +454,17 @@ export class QuorumReplicator {
   ): Promise<ReadonlyMap<PendingKey, WriteChange>> {
     const { known, collection } = options;
     const textOf = ({ id }: PendingKey): string => keyText(keyOf(collection, id));
-    const hasAll = known !== undefined && keys.every((key) => known.has(textOf(key)));
-    const states = hasAll ? known : await this.#read(source, keys, options);
+    const isKnown = (key: PendingKey): boolean =>
+      known?.has(textOf(key)) === true && namesRequest(known.get(textOf(key))!, key.request);
+    const states = keys.every(isKnown) ? known! : await this.#read(source, keys, options);
     const found = new Map<PendingKey, WriteChange>();
     for (const key of keys) {
       const state = states.get(textOf(key));
       const seen = state?.seen ?? state?.version.clock;
-      if (seen !== undefined && key.dots.every((dot) => covers(seen, dot))) found.set(key, state!);
+      if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) continue;
+      // If the coordinator does not remember the request, no node does: a trigger has skipped the write.
+      const isCoordinator = key.dots.some(({ origin }) => this.#router.nodes.nameOf(origin) === source.name);
+      if (isCoordinator || namesRequest(state!, key.request)) found.set(key, state!);
     }
     return found;
   }
@@ -470,6 +486,7 @@ export class QuorumReplicator {
           deadline,
           expected: committedHere ? null : expectHolders(current, keys, this.#router.nodes),
           unchanged,
+          request: keys[0]?.request,
         });
       } catch (cause) {
         const newer =

@@ -52,6 +52,8 @@ export interface StatesWanted {
   readonly expected: ExpectedTopology | null;
   /** The states are returned without these values, if that is possible. */
   readonly unchanged?: Unchanged | undefined;
+  /** The states name this request, also if its writes were replaced long ago. */
+  readonly request?: string | undefined;
 }
 
 const confirmedBackoff = { firstMs: 50, maxMs: 400 };
@@ -143,7 +145,7 @@ export class ReplicaStates {
     const beganMs = performance.now();
     let arrived: Arrived = new Map();
     const readWinners = async (client: pg.ClientBase): Promise<void> => {
-      arrived = await findWrites(client, collection.table, asked, { flushes: false });
+      arrived = await findWrites(client, collection.table, asked);
     };
     await delivery.send({
       changes: states,
@@ -264,13 +266,17 @@ export class ReplicaStates {
     node: Node,
     wanted: StatesWanted,
   ): Promise<Map<string, WriteChange> | null> {
-    const { table, keys, durable, expected, unchanged } = wanted;
+    const { table, keys, durable, expected, unchanged, request } = wanted;
     for (let tries = 1; ; tries += 1) {
       const source = await this.#sourceOf(client, node, table.collection);
       const read = unchanged === undefined ? source : withoutUnchanged(source, unchanged);
       try {
         const [found, { rows }] = await readExpecting(client, expected, () => [
-          readStates(client, read, keys, { requests: 'none', nameOf: (text) => statement(text).name }),
+          readStates(client, read, keys, {
+            requests: 'latest',
+            request,
+            nameOf: (text) => statement(text).name,
+          }),
           run<Confirmation>(client, confirmedStatement, []),
         ]);
         if (!rows[0]!.confirmed) return null;

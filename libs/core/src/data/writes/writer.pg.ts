@@ -42,7 +42,7 @@ import {
   type Contested,
   type SecondWrite,
 } from './beaten-writes.pg.ts';
-import { afterEarlierTries, replicasToAsk } from './earlier-tries.ts';
+import { afterEarlierTries, replicasToAsk, requestToRemember } from './earlier-tries.ts';
 import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
 import { earlierOutcomes, type EarlierWrite } from './lost-writes.pg.ts';
@@ -159,7 +159,7 @@ export class Writer {
       };
       const writes = open.flatMap(({ id }) => outcomes.committed.get(id) ?? []);
       const [beaten, token] = await Promise.all([
-        this.#replicate(current, outcomes, writes),
+        this.#replicate(current, request, outcomes, writes),
         tokenOfWrites(current, [...outcomes.committed.values()], this.#router.nodes),
       ]);
       if (beaten.length === 0) {
@@ -227,7 +227,7 @@ export class Writer {
       return [{ id, shard, dots: [winner.dot], coordinator: winner.node.name, fresh: false }];
     });
     const writes = [...second.committed.values(), ...kept];
-    await this.#replicate({ ...context, collection }, second, writes);
+    await this.#replicate({ ...context, collection }, request, second, writes);
     const replicated = new Set(writes.map(({ id }) => id));
     for (const [id, result] of second.results)
       if ('error' in result && !replicated.has(id)) fail(id, notWrittenAgain(result.error));
@@ -319,12 +319,18 @@ export class Writer {
   /** Puts the acknowledgements into the results. Returns the writes of earlier tries that have to be done again. */
   async #replicate(
     context: WriteContext,
+    identity: RequestIdentity,
     { results, readBack, contested }: Outcomes,
     writes: readonly CommittedWrite[],
   ): Promise<EarlierWrite[]> {
     // In a leased collection one node writes a shard, and it has all earlier writes.
     const wantsWinners = context.level !== 'one' && context.collection.writers === undefined;
-    const acknowledged = await this.#replicator.replicate(context, writes, { readBack, wantsWinners });
+    const request = requestToRemember(identity);
+    const acknowledged = await this.#replicator.replicate(context, writes, {
+      readBack,
+      wantsWinners,
+      request,
+    });
     for (const [id, one] of acknowledged) results.set(id, withAcks(context, results.get(id) as Written, one));
     for (const write of wantsWinners ? writes : []) {
       const { winners, reached } = acknowledged.get(write.id)!;

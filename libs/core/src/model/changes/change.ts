@@ -123,9 +123,9 @@ export interface WriteChange {
   readonly losers: readonly ConflictRecord[];
   /**
    * For whole states: the gateway requests of writes that have been overwritten since. A state that capture read again
-   * has the request of the write for which it was read. A copied state has all requests that its source remembers.
-   * Without them, a node that only received the state would not recognize a repetition of the request on another node,
-   * and would keep an open conflict. Empty for single writes.
+   * has the request of the write for which it was read. A copied state has all requests that its source remembers, and
+   * one that a gateway sends has the latest. Without them, a node that only received the state would not recognize a
+   * repetition of the request. It would keep an open conflict, or do the write again. Empty for single writes.
    */
   readonly requests: readonly RememberedRequest[];
 }
