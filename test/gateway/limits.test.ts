@@ -158,6 +158,43 @@ describe('a gateway that works on three requests at once and has two wait', () =
   });
 });
 
+test('requests that wait for other zones leave the slots to those that do not', async () => {
+  await using gateway = await start({
+    PGQUORUM_ZONE: fresh.nodes[0]!.zone,
+    PGQUORUM_REQUESTS_MAX: '2',
+    PGQUORUM_REQUESTS_WAIT_MS: '60000',
+  });
+  for (const name of ['docs', 'free'])
+    await gateway.send('PUT', `/v1/collections/${name}`, { ...as('alice'), body: { dimension: 1 } });
+  const vectors = [{ id: 'stuck', embedding: [1] }];
+  const send = (who: string, method: string, path: string, body?: object) =>
+    gateway.send(method, `/v1/collections/${path}timeoutMs=200000`, { ...as(who), body });
+  await send('one', 'POST', 'docs/vectors?', { vectors });
+  using client = new GrpcClient(gateway.gateway.grpcPort, 'four');
+  let stuck: Promise<unknown>[];
+  {
+    await using _blocked = await blockWrites();
+    stuck = [
+      send('one', 'POST', 'docs/vectors?consistency=quorum&', { vectors }),
+      send('two', 'GET', 'docs/vectors/stuck?consistency=quorum&'),
+      send('three', 'PATCH', 'docs/vectors/stuck?consistency=one&', { metadata: { n: 1 } }),
+      client
+        .call('Vectors', 'Delete', { collection: 'docs', ids: ['other'], options: { consistency: 'all' } })
+        .catch(() => undefined),
+    ];
+    // The request for the metrics runs too.
+    await eventually('all have arrived', async () => (await requests(gateway)) === '3 run, 2 wait');
+    expect((await send('bob', 'POST', 'free/vectors?consistency=one&', { vectors })).status).toBe(200);
+    expect(await requests(gateway)).toBe('3 run, 2 wait');
+  }
+  expect((await Promise.all(stuck)).slice(0, 3)).toMatchObject([
+    { status: 200 },
+    { status: 200 },
+    { status: 200 },
+  ]);
+  await eventually('no other request runs', async () => (await requests(gateway)) === '1 run, 0 wait');
+});
+
 test('each caller has a rate of its own, over HTTP and gRPC together', async () => {
   await using gateway = await start({ PGQUORUM_RATE_LIMIT_PER_S: '1', PGQUORUM_RATE_LIMIT_BURST: '3' });
   const list = (who: string) => gateway.send('GET', '/v1/collections', as(who));

@@ -3,8 +3,9 @@ import type { Operation } from '#api/operation.ts';
 import { CallRates } from '#core/data/access/call-rates.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import type { Identity } from './identity.ts';
-import { WaitingRoom } from '#core/platform/requests/waiting-room.ts';
+import type { Slot } from '../serving/caller.ts';
+import { callerOf, type Identity } from './identity.ts';
+import { WaitingRoom, type Leave } from '#core/platform/requests/waiting-room.ts';
 
 export type LimitSettings = Pick<
   Settings,
@@ -14,25 +15,59 @@ export type LimitSettings = Pick<
   | 'requestsWaitingMax'
   | 'requestsWaitMs'
   | 'openTransactionsMax'
+  | 'zone'
 >;
 
+export interface HeldSlot extends Slot {
+  readonly leave: Leave;
+}
+
+/** A request of more than this keeps its slot while it waits for another one, so that memory stays limited. */
+const small = { bytes: 512 * 1024, rows: 100 };
+
 export class Limits {
-  readonly room: WaitingRoom;
+  readonly #room: WaitingRoom;
+  /** For requests that wait for other zones. Null if the gateway has no zone. */
+  readonly #remoteRoom: WaitingRoom | null;
   readonly #transactionRoom: WaitingRoom;
   readonly #rates: CallRates | null;
 
   constructor({ rateLimitPerS: perS, rateLimitBurst, ...settings }: LimitSettings) {
     const { requestsMax, requestsWaitingMax: waitingMax, requestsWaitMs: waitMs } = settings;
-    this.room = new WaitingRoom({ runningMax: requestsMax, waitingMax, waitMs });
+    const limits = { runningMax: requestsMax, waitingMax, waitMs };
+    this.#room = new WaitingRoom(limits);
+    this.#remoteRoom = settings.zone === undefined ? null : new WaitingRoom(limits);
     // One caller gets half of the slots. That is enough even if each open transaction waits for a lock.
     const runningMax = requestsMax + 2 * settings.openTransactionsMax;
     this.#transactionRoom = new WaitingRoom({ runningMax, waitingMax, waitMs });
     this.#rates = perS === undefined ? null : new CallRates({ perS, burst: rateLimitBurst ?? perS });
   }
 
+  get running(): number {
+    return this.#room.running + (this.#remoteRoom?.running ?? 0);
+  }
+
+  get waiting(): number {
+    return this.#room.waiting + (this.#remoteRoom?.waiting ?? 0);
+  }
+
+  /** `first` releases the slot that the request has got in `roomOf`. */
+  hold(first: Leave, identity: Identity | undefined): HeldSlot {
+    let leave = first;
+    return {
+      leave: () => leave(),
+      moveAside: async ({ bytes, rows }, gone) => {
+        if (this.#remoteRoom === null || leave !== first) return;
+        if (bytes <= small.bytes && rows <= small.rows) first();
+        leave = await this.#remoteRoom.enter(gone, callerOf(identity));
+        first();
+      },
+    };
+  }
+
   /** Open transactions have slots of their own. All other slots may be taken by requests that wait for their locks. */
   roomOf(operation: Operation | undefined): WaitingRoom {
-    return operation?.inTransaction === undefined ? this.room : this.#transactionRoom;
+    return operation?.inTransaction === undefined ? this.#room : this.#transactionRoom;
   }
 
   /** Throws `rate_limited`. */

@@ -65,6 +65,7 @@ export class TransactionsController {
         throw inOperation(cause, at);
       }
     this.#checkSize(operations);
+    await call.slot?.moveAside({ bytes: body?.length ?? 0, rows: operations.length }, call.signal);
     const { results, ...answer } = await this.transactions.run(operations, {
       ...callOf(options, call),
       body,

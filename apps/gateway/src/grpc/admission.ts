@@ -13,9 +13,9 @@ import {
 } from '@grpc/grpc-js';
 import { operationOfMethod } from '#api/catalog.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import type { Leave } from '#core/platform/requests/waiting-room.ts';
 import type { Access } from '../access/access.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
+import type { HeldSlot } from '../access/limits.ts';
 import { limitMessages } from './private-parts.ts';
 
 /**
@@ -30,8 +30,8 @@ const messageWithinMs = 120_000;
 
 export interface Admitted {
   readonly identity: Identity;
-  /** Releases the call's slot. Does nothing for streams, which have a limit of their own. */
-  readonly release: Leave;
+  /** Streams have none. They have a limit of their own. */
+  readonly slot: HeldSlot | undefined;
 }
 
 interface Waiting extends Admitted {
@@ -91,16 +91,16 @@ export class Admission {
     // The library serves reflection, so no handler of ours would release the slot.
     if (path.startsWith('grpc.reflection.')) return;
     const isStream = operation?.stream === true;
-    const release = isStream
-      ? () => undefined
-      : await limits.roomOf(operation).enter(gone, callerOf(identity));
+    const slot = isStream
+      ? undefined
+      : limits.hold(await limits.roomOf(operation).enter(gone, callerOf(identity)), identity);
     const timer = setTimeout(
       () => refuse(new PgquorumError('timeout', `no message arrived within ${messageWithinMs} ms`)),
       messageWithinMs,
     );
-    this.#waiting.set(metadata, { identity, release, timer });
+    this.#waiting.set(metadata, { identity, slot, timer });
     const onGone = (): void => {
-      if (this.#waiting.has(metadata)) this.take(metadata).release();
+      if (this.#waiting.has(metadata)) this.take(metadata).slot?.leave();
     };
     gone.addEventListener('abort', onGone, { once: true });
     if (gone.aborted) onGone();

@@ -33,7 +33,7 @@ const answerMsMax = 500;
 const silenceMaxMs = 300_000;
 
 export interface CallContext {
-  readonly caller: Required<Caller>;
+  readonly caller: Caller & { readonly signal: AbortSignal };
   readonly identity: Identity;
   /** Derived from the deadline of the call. Undefined if it has none. */
   readonly timeoutMs: number | undefined;
@@ -105,13 +105,13 @@ export class RpcCall {
   }
 
   context(): CallContext {
-    const { identity } = this.#admitted!;
+    const { identity, slot } = this.#admitted!;
     const at = Number(this.#call.getDeadline());
     const leftMs = Math.max(1, at - Date.now());
     const timeoutMs = Number.isFinite(at)
       ? Math.min(longestTimeoutMs, Math.ceil(leftMs - Math.min(answerMsMax, leftMs / 5)))
       : undefined;
-    return { caller: { principal: identity.principal, signal: this.#signal }, identity, timeoutMs };
+    return { caller: { principal: identity.principal, signal: this.#signal, slot }, identity, timeoutMs };
   }
 
   /** Returns the response as the caller may see it. */
@@ -171,7 +171,7 @@ export class RpcCall {
     const { metrics, access } = this.#parts;
     metrics.observeCall({ method: this.#path, code }, (performance.now() - this.#startedAt) / 1000);
     if (this.#admitted === undefined) return;
-    this.#admitted.release();
+    this.#admitted.slot?.leave();
     access.audit.write({
       operation: this.operation,
       principal: this.#admitted.identity.principal,

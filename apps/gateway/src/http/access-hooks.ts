@@ -11,6 +11,7 @@ import type { Access } from '../access/access.ts';
 import type { AuditLog } from '../access/audit.ts';
 import { nobody } from '../access/guard.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
+import type { HeldSlot, Limits } from '../access/limits.ts';
 import { presentsCertificate } from '../access/transport.ts';
 import type { RightsGuard } from '../serving/rights.guard.ts';
 
@@ -26,6 +27,7 @@ declare module 'fastify' {
     refusal?: string;
     /** The pattern of the URL. Undefined if there is no such route. */
     route?: string | undefined;
+    slot?: HeldSlot;
     /** Called when the handler has finished. */
     answered?: (() => void) | undefined;
   }
@@ -53,7 +55,7 @@ export function installAccess(
       throw new PgquorumError('permission_denied', 'the route is not declared');
     await rights.checkHttp(request, request.operation);
     if (request.operation.needs !== 'no key' && request.operation.stream !== true)
-      await acquireSlot(request, reply, limits.roomOf(request.operation));
+      await acquireSlot(request, reply, limits);
   });
   // When an answer is sent, the handler has finished.
   instance.addHook('onSend', (request, _reply, payload, done) => {
@@ -80,12 +82,17 @@ export function installAccess(
  * A request keeps its place until its handler has finished and its connection is done with the answer. If the caller
  * disconnects, the handler still works, so the request still counts.
  */
-async function acquireSlot(request: FastifyRequest, reply: FastifyReply, room: WaitingRoom): Promise<void> {
+async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits: Limits): Promise<void> {
+  const room = limits.roomOf(request.operation);
   const caller = callerOf(request.identity);
-  const leave = room.enterNow(caller) ?? (await waitForSlot(reply, room, caller));
+  const slot = limits.hold(
+    room.enterNow(caller) ?? (await waitForSlot(reply, room, caller)),
+    request.identity,
+  );
+  request.slot = slot;
   let isHalfDone = false;
   const onPart = (): void => {
-    if (isHalfDone) leave();
+    if (isHalfDone) slot.leave();
     isHalfDone = true;
   };
   request.answered = onPart;

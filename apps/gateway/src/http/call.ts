@@ -25,7 +25,7 @@ const isRetryOf = ({ headers: { 'idempotency-retry': mark } }: FastifyRequest): 
   mark === undefined ? undefined : oneOf('Idempotency-Retry', mark, ['true', 'false']) === 'true';
 
 export const readCall = (request: FastifyRequest): ReadCall => ({
-  caller: { principal: principalOf(request) },
+  caller: { principal: principalOf(request), slot: request.slot },
   options: queryOf(request),
 });
 

@@ -1,11 +1,26 @@
 /** The caller and the options of a call, in the same form for HTTP and gRPC. */
 import { waitMs } from '#api/schemas.ts';
 import { type Rights } from '#core/platform/access/rights.ts';
+
+/** The place of a request among those that the gateway works on. */
+export interface Slot {
+  /**
+   * Call this before a request does work that needs other zones. Such requests have slots of their own. Otherwise they
+   * would take all slots when the region is cut off, and stop all others. Throws `overloaded`.
+   */
+  readonly moveAside: (
+    size: { readonly bytes: number; readonly rows: number },
+    gone?: AbortSignal,
+  ) => Promise<void>;
+}
+
 export interface Caller {
   /** `key:…` for an API key, `jwt:…` for a token, or `anonymous` if none is needed. */
   readonly principal: string;
   /** Aborts when the caller has disconnected. */
   readonly signal?: AbortSignal;
+  /** Streams have none. */
+  readonly slot?: Slot | undefined;
 }
 
 /** The gateway passes this to the method that serves an operation, as its second argument. */

@@ -101,11 +101,13 @@ const CallOf = createParamDecorator((operation: Operation, context: ExecutionCon
   const isWrite = operation.fenced === true;
   if (context.getType() === 'rpc') {
     const { caller, identity, timeoutMs } = RpcCall.of(context.getArgs()).context();
-    return { ...identity, timeoutMs, signal: isWrite ? caller.signal : whileKnown(identity, caller.signal) };
+    const signal = isWrite ? caller.signal : whileKnown(identity, caller.signal);
+    return { ...identity, timeoutMs, signal, slot: caller.slot };
   }
   const http = context.switchToHttp();
   const identity = identityOf(http.getRequest());
-  if (isWrite) return { ...identity, body: http.getRequest<FastifyRequest>().rawBody };
+  const { rawBody: body, slot } = http.getRequest<FastifyRequest>();
+  if (isWrite) return { ...identity, body, slot };
   const { raw } = http.getResponse<FastifyReply>();
   const gone = new AbortController();
   if (raw.closed) gone.abort();

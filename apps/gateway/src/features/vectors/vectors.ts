@@ -83,7 +83,7 @@ export class VectorOperations {
 
   async upsert(name: string, body: unknown, call: WriteCall): Promise<WriteAnswer> {
     const vectors = this.#batch(body, 'vectors');
-    const context = await writeContextOf(this.#where, name, 'upsert', call);
+    const context = await writeContextOf(this.#where, name, 'upsert', { ...call, rows: vectors.length });
     const parsed = parseItems(vectors, shapeOf(context.collection));
     return this.#answer(context, await this.#writer.upsert(context, parsed));
   }
@@ -134,7 +134,7 @@ export class VectorOperations {
       return this.changeWhere(name, body, call);
     }
     const ids = this.#batch(body, 'ids');
-    const context = await writeContextOf(this.#where, name, 'delete', call);
+    const context = await writeContextOf(this.#where, name, 'delete', { ...call, rows: ids.length });
     return this.#answer(
       context,
       await this.#remove(
@@ -200,8 +200,7 @@ export class VectorOperations {
 
   async get(name: string, id: string, call: ReadCall): Promise<StoredVector> {
     const key = checkKey(id);
-    const { timeoutMs, siblings, level, token } = parseReadOptions(call.options);
-    const deadline = deadlineIn(timeoutMs, call.caller.signal);
+    const { deadline, siblings, level, token } = await beginRead(call, 1);
     const collection = await this.#collection(name, deadline, siblings ? 'siblings' : undefined);
     idChecks(collection).checkId?.(key);
     const shard = shardOf(key, collection.definition);
@@ -211,8 +210,7 @@ export class VectorOperations {
 
   async getAll(name: string, body: unknown, call: ReadCall): Promise<ReadResult[]> {
     const ids = this.#batch(body, 'ids');
-    const { timeoutMs, siblings, level, token } = parseReadOptions(call.options);
-    const deadline = deadlineIn(timeoutMs, call.caller.signal);
+    const { deadline, siblings, level, token } = await beginRead(call, ids.length);
     const collection = await this.#collection(name, deadline, siblings ? 'siblings' : undefined);
     const wanted = parseIds(ids, collection.definition, idChecks(collection).checkId);
     const nowMs = performance.now();
@@ -277,6 +275,12 @@ export class VectorOperations {
     const reached = results.flatMap((result) => ('error' in result ? [] : [result.reached ?? level]));
     return { results, consistency: weakest(reached) ?? level, token: tokenText(token) };
   }
+}
+
+async function beginRead({ options, caller }: ReadCall, rows: number) {
+  const { timeoutMs, ...read } = parseReadOptions(options);
+  if (read.level !== 'one') await caller.slot?.moveAside({ bytes: 0, rows }, caller.signal);
+  return { ...read, deadline: deadlineIn(timeoutMs, caller.signal) };
 }
 
 function checkNear(collection: CollectionRow, request: SearchRequest): SearchRequest {

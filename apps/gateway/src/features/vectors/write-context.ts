@@ -18,10 +18,10 @@ export async function writeContextOf(
   { settings, directory }: ContextParts,
   name: string,
   verb: 'upsert' | 'patch' | 'delete' | 'by filter',
-  { options, caller, idempotencyKey, isRetry, lease, body }: WriteCall,
+  { options, caller, idempotencyKey, isRetry, lease, body, rows = 1 }: WriteCall & { readonly rows?: number },
 ): Promise<WriteContext> {
-  const { timeoutMs, coordinator, level: asked, onTimeout } = parseWriteOptions(options);
-  const deadline = deadlineIn(timeoutMs, caller.signal);
+  const { timeoutMs, coordinator: chosen, level: asked, onTimeout } = parseWriteOptions(options);
+  let deadline = deadlineIn(timeoutMs, caller.signal);
   checkIdempotencyKey(idempotencyKey);
   const collection = await directory.getToWrite(name, deadline);
   if (verb === 'upsert') checkVerb(collection, verb);
@@ -29,10 +29,16 @@ export async function writeContextOf(
   // Patches meet on the primary, so that they build on each other. At ONE, rows that a filter has found are changed
   // where they were found.
   const isForPrimary = verb === 'patch' || (verb === 'by filter' && level !== 'one');
+  const coordinator = chosen ?? (isForPrimary ? 'primary' : usualReplica(collection));
+  const mayAskAll = idempotencyKey !== null && (verb === 'by filter' || (isRetry ?? verb === 'patch'));
+  if (level !== 'one' || coordinator === 'primary' || collection.writers !== undefined || mayAskAll) {
+    await caller.slot?.moveAside({ bytes: body.length, rows }, caller.signal);
+    deadline = deadlineIn(timeoutMs, caller.signal);
+  }
   return {
     collection,
     deadline,
-    coordinator: coordinator ?? (isForPrimary ? 'primary' : usualReplica(collection)),
+    coordinator,
     keyed:
       idempotencyKey === null ? null : { principal: caller.principal, idempotencyKey, verb, body, isRetry },
     level,
