@@ -48,13 +48,13 @@ test('locks of a process may share a connection, and each of them is had once', 
       node,
       `select pid from pg_stat_activity where datname = current_database() and application_name = 'pgquorum locks'`,
     );
-  const one = (await NodeLock.take(node, 'watch', signal, { beside: true }))!;
-  const other = (await NodeLock.take(node, 'shards', signal, { beside: true }))!;
+  const one = (await NodeLock.take(node, 'watch', signal, { beside: 'locks' }))!;
+  const other = (await NodeLock.take(node, 'shards', signal, { beside: 'locks' }))!;
   expect(await sessions()).toHaveLength(1);
 
   // The session already holds the lock, and Postgres would give it to the same session again.
   let waits = false;
-  const again = NodeLock.take(node, 'watch', signal, { beside: true, onStandby: () => (waits = true) });
+  const again = NodeLock.take(node, 'watch', signal, { beside: 'locks', onStandby: () => (waits = true) });
   await eventually('the second one waits', () => Promise.resolve(waits));
   await expect(Promise.race([again, sleep(300).then(() => 'waits')])).resolves.toBe('waits');
   await one.release();
@@ -67,7 +67,7 @@ test('locks of a process may share a connection, and each of them is had once', 
   await expect(other.check()).rejects.toMatchObject({ code: 'lock_lost' });
   await second.check();
   await other.release();
-  const afresh = (await NodeLock.take(node, 'shards', signal, { beside: true }))!;
+  const afresh = (await NodeLock.take(node, 'shards', signal, { beside: 'locks' }))!;
   await afresh.check();
   await Promise.all([afresh.release(), second.release()]);
   await eventually('nothing is left open', async () => (await sessions()).length === 0);
@@ -77,7 +77,7 @@ test('a shared connection does not keep a lock whose check has failed', async ()
   await using fresh = await freshNodes({ count: 1 });
   const node = { ...fresh.nodes[0]!, weight: 1 };
   const take = (name: 'watch' | 'control') =>
-    NodeLock.take(node, name, AbortSignal.timeout(60_000), { beside: true });
+    NodeLock.take(node, name, AbortSignal.timeout(60_000), { beside: 'locks' });
   const other = await take('watch');
   try {
     await (await take('control'))!.release();

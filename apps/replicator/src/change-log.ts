@@ -105,7 +105,7 @@ function observerOf({ logger }: Replication, doing: string) {
 
 export async function openReader(
   replication: Replication,
-  from: { origin: ClusterNode; target: ClusterNode; start: EdgeStart; control: pg.Client },
+  from: { origin: ClusterNode; target: ClusterNode; start: EdgeStart; control: Pick<pg.Client, 'query'> },
 ): Promise<ChangeLogReader> {
   const { origin, target, start, control } = from;
   const pace = replication.paces.of(origin.number, target.number);

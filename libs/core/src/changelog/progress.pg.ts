@@ -69,7 +69,7 @@ async function readStartWithin(client: pg.Client, { origin, log }: StartOptions)
 }
 
 export async function setProblem(
-  client: pg.Client,
+  client: Pick<pg.ClientBase, 'query'>,
   options: { readonly origin: number; readonly log: string; readonly problem: string | null },
 ): Promise<void> {
   await client.query(
@@ -83,7 +83,7 @@ export async function setProblem(
 
 /** Stores the generation that the reader found. A log with the same name but another generation is another log. */
 export async function setGeneration(
-  client: pg.Client,
+  client: Pick<pg.ClientBase, 'query'>,
   options: { readonly origin: number; readonly log: string; readonly generation: string },
 ): Promise<void> {
   await client.query('update pgquorum.source set generation = $3 where origin = $1 and log = $2', [

@@ -1,7 +1,6 @@
 /** Waits until the WAL of a server is on disk. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
-import { commitStatement } from './transaction.pg.ts';
 
 /**
  * Gives a transaction something to commit, so that its commit waits for the disk. The message is not sent to any node.
@@ -45,5 +44,6 @@ export async function waitFlushed(
     await sleep(everyMs);
   }
   // `local`: standbys do not matter here, and a standby that is down must not delay this.
-  await commitStatement(client, { settings: { synchronous_commit: 'local' } }, flushSql);
+  // Without `begin`, a failure leaves no transaction open on a session that is shared.
+  await client.query(`set local synchronous_commit = local; ${flushSql}`);
 }

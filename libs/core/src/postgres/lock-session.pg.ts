@@ -1,5 +1,5 @@
 /**
- * A session that only holds locks of one node (node-lock.pg.ts). It holds either a single lock, or several locks that
+ * A session that holds locks of one node (node-lock.pg.ts). It holds either a single lock, or several locks that
  * this process got without waiting. A process that has to wait for a lock uses a separate connection, and keeps the
  * lock there: a statement that waits would delay all others on the connection.
  *
@@ -25,7 +25,15 @@ const answerWithinMs = 10_000;
 export const keepAliveSql =
   'set tcp_keepalives_idle = 3; set tcp_keepalives_interval = 2; set tcp_keepalives_count = 2';
 
-const shared = new WeakMap<NodeAddress, Promise<LockSession>>();
+/**
+ * The sessions that the locks of a process share. Edges send statements of their own on theirs. If one of these hangs,
+ * no other lock must be lost.
+ */
+const sessions = {
+  locks: new WeakMap<NodeAddress, Promise<LockSession>>(),
+  edges: new WeakMap<NodeAddress, Promise<LockSession>>(),
+};
+export type SharedSession = keyof typeof sessions;
 
 export class LockSession {
   readonly #client: pg.Client;
@@ -52,20 +60,21 @@ export class LockSession {
     client.once('end', () => this.#lose());
   }
 
-  static connect(node: NodeAddress, application = 'pgquorum locks'): Promise<pg.Client> {
+  static connect(node: NodeAddress, application: string): Promise<pg.Client> {
     return connect(node, { application, answerWithinMs });
   }
 
   /** The session that the locks of this process share. Every caller must call `leave` later. */
-  static async on(node: NodeAddress): Promise<LockSession> {
+  static async on(node: NodeAddress, name: SharedSession = 'locks'): Promise<LockSession> {
+    const shared = sessions[name];
     const open = shared.get(node);
     if (open !== undefined) {
       const holder = await open;
       if (holder.#enter()) return holder;
       if (shared.get(node) === open) shared.delete(node);
-      return LockSession.on(node);
+      return LockSession.on(node, name);
     }
-    const opening = LockSession.#open(node);
+    const opening = LockSession.#open(node, name);
     shared.set(node, opening);
     try {
       return await opening;
@@ -75,15 +84,15 @@ export class LockSession {
     }
   }
 
-  static async #open(node: NodeAddress): Promise<LockSession> {
-    const client = await LockSession.connect(node);
+  static async #open(node: NodeAddress, name: SharedSession): Promise<LockSession> {
+    const client = await LockSession.connect(node, `pgquorum ${name}`);
     try {
       await client.query(keepAliveSql);
     } catch (cause) {
       await closeClient(client);
       throw cause;
     }
-    return new LockSession(client, () => shared.delete(node));
+    return new LockSession(client, () => sessions[name].delete(node));
   }
 
   /** Aborted when the connection is gone, and all locks with it. */
@@ -91,13 +100,23 @@ export class LockSession {
     return this.#lost.signal;
   }
 
-  async query<R extends pg.QueryResultRow>(text: string, values: unknown[] = []): Promise<pg.QueryResult<R>> {
+  async query<R extends pg.QueryResultRow>(statement: string | pg.QueryConfig, values?: unknown[]): Promise<pg.QueryResult<R>> {
     try {
-      return await this.#client.query<R>(text, values);
+      return await this.#client.query<R>(statement, values);
     } catch (cause) {
       if (sqlStateOf(cause) === null) this.#lose(cause);
       throw cause;
     }
+  }
+
+  /** Passes the payload of each notification on the channel to the listener, until the signal aborts. */
+  async listen(channel: string, listener: (payload?: string) => void, signal: AbortSignal): Promise<void> {
+    signal.throwIfAborted();
+    const pass = (notice: pg.Notification): void => void (notice.channel === channel && listener(notice.payload));
+    // Each edge listens, and a cluster may have many nodes.
+    this.#client.setMaxListeners(0).on('notification', pass);
+    signal.addEventListener('abort', () => this.#client.off('notification', pass), { once: true });
+    await this.query(`listen ${channel}`);
   }
 
   /** Throws if the connection is gone. Callers share the statement, because their rounds begin at the same moment. */

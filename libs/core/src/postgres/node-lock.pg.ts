@@ -1,6 +1,6 @@
 /**
- * Lets one process at a time do something for a node. The process holds an advisory lock on a connection that does
- * nothing else (lock-session.pg.ts). locks.ts lists these locks.
+ * Lets one process at a time do something for a node. The process holds an advisory lock on a connection that is
+ * kept for locks (lock-session.pg.ts). locks.ts lists these locks.
  *
  * - A holder that ends closes its connection. A waiting process then gets the lock at once.
  * - A holder that freezes keeps its connection. A live holder regularly sends a statement on it. Waiting processes end
@@ -9,7 +9,8 @@
  *   change (pgquorum.lock). If another role has the lock, a waiting process draws a new key. A process that gets the
  *   lock checks that its key is still valid. Both lock the row.
  * - Other sessions of a holder may outlive the lock. Where that must not happen, the session becomes a member (`join`).
- *   The next holder first ends all remaining members, and a session that tries to join later is refused.
+ *   The next holder first ends all remaining members, and a session that tries to join later is refused. A statement
+ *   on the connection of the lock itself (`query`) cannot outlive the lock either.
  *
  * So two holders never write through members at the same time. For a moment, a holder may not know that the server has
  * closed its connection. So everything that it does outside of members is checked again in the transaction that writes.
@@ -19,7 +20,7 @@ import type { NodeAddress } from '../platform/config/settings.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { until, type Schedule } from '../platform/loops.ts';
 import { closeClient, withConnection, type ConnectOptions } from './connect.pg.ts';
-import { keepAliveSql, LockSession } from './lock-session.pg.ts';
+import { keepAliveSql, LockSession, type SharedSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';
 import { holdsLockSql, holdsSql, SilentHolder } from './silent-holder.pg.ts';
 import { hasCondition } from './sqlstate.ts';
@@ -38,10 +39,10 @@ export interface NodeLockOptions {
   /** Called if another process already has the lock. */
   readonly onStandby?: (() => void) | undefined;
   /**
-   * Shares one connection with other locks of this process. If that connection is lost, all these locks are lost. Use
+   * Shares this connection with other locks of this process. If that connection is lost, all these locks are lost. Use
    * it for work that restarts easily.
    */
-  readonly beside?: boolean;
+  readonly beside?: SharedSession;
 }
 
 /** The key of a lock, and the process id of the session that holds it. */
@@ -80,7 +81,7 @@ export class NodeLock {
     }: Pick<Schedule, 'signal' | 'healthy'> & Pick<NodeLockOptions, 'onStandby'>,
     work: (lock: NodeLock) => Promise<void>,
   ): Promise<void> {
-    const lock = await NodeLock.take(node, name, signal, { onStandby, beside: true });
+    const lock = await NodeLock.take(node, name, signal, { onStandby, beside: 'locks' });
     if (lock === null) return;
     try {
       healthy?.();
@@ -98,8 +99,8 @@ export class NodeLock {
     options: NodeLockOptions = {},
   ): Promise<NodeLock | null> {
     if (signal.aborted) return null;
-    if (options.beside === true) {
-      const lock = await unlessAborted(NodeLock.#takeBeside(node, resource, signal), signal);
+    if (options.beside !== undefined) {
+      const lock = await unlessAborted(NodeLock.#takeBeside(node, resource, signal, options.beside), signal);
       if (lock !== null || signal.aborted) return lock;
     }
     return NodeLock.#takeAlone(node, resource, signal, options);
@@ -116,8 +117,9 @@ export class NodeLock {
     node: NodeAddress,
     resource: string,
     signal: AbortSignal,
+    beside: SharedSession,
   ): Promise<NodeLock | null> {
-    const holder = await LockSession.on(node);
+    const holder = await LockSession.on(node, beside);
     let taken: string | undefined;
     try {
       const key = await keyOf(holder, resource);
@@ -183,6 +185,29 @@ export class NodeLock {
     await this.#holder.check().catch((cause: unknown) => {
       throw this.#error(cause);
     });
+  }
+
+  /**
+   * Runs a short statement on the connection that holds the lock. Other locks share it, so the statement must be a
+   * whole transaction, and must not wait for a lock for long. Throws `lock_lost`.
+   */
+  readonly query = (async (statement: string | pg.QueryConfig, values?: unknown[]) => {
+    if (this.#isReleased) throw this.#error();
+    this.throwIfLost();
+    return this.#holder.query(statement, values);
+  }) as pg.ClientBase['query'];
+
+  /**
+   * SQL: one row while the key of the lock is valid. The key cannot be deleted until the transaction ends. A statement
+   * that writes through `query` joins this, because the removal of a node ends only members.
+   */
+  get validKeySql(): string {
+    return `(select from pgquorum.lock k where k.key = '${this.#held.key}'::bigint for key share)`;
+  }
+
+  /** Listens on the connection that holds the lock, until the signal aborts. */
+  listen(channel: string, listener: (payload?: string) => void, signal: AbortSignal): Promise<void> {
+    return this.#holder.listen(channel, listener, signal);
   }
 
   #error(cause?: unknown): PgquorumError {

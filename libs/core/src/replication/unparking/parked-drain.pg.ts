@@ -72,7 +72,7 @@ const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log
 
 /** Runs until the signal aborts or something breaks. The caller starts it again. */
 export async function drainParked(options: ParkedDrainOptions, signal: AbortSignal): Promise<void> {
-  const taking = { beside: true, onStandby: options.onHealthy };
+  const taking = { beside: 'locks', onStandby: options.onHealthy } as const;
   const lock = await NodeLock.take(options.target.address, 'parked', signal, taking);
   if (lock === null) return;
   try {

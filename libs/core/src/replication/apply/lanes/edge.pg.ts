@@ -6,6 +6,9 @@
  * A lock on the target ensures that only one process runs the edge; other processes stand by. The start position is
  * read after the lock is taken and after all sessions of the previous holder have ended. It therefore covers everything
  * that was confirmed to the log, and which the log may have deleted.
+ *
+ * An idle edge has no session of its own. It sends its regular statements on the session that holds its lock, which the
+ * edges of a process into one target share.
  */
 import type pg from 'pg';
 import type { ChangeLogReader } from '../../../changelog/port.ts';
@@ -15,12 +18,13 @@ import { originPrefix } from '../../../model/names.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { countRowByRow } from '../../../platform/observability/row-by-row.ts';
 import type { ClusterNode } from '../../../postgres/cluster-node.ts';
-import { closeClient, connect } from '../../../postgres/connect.pg.ts';
+import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 import { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { problemText } from '../../../postgres/sqlstate.ts';
 import { recordMissed } from '../parking/parking.pg.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
 import { EdgeProgress } from './edge-progress.ts';
+import { EdgeSession } from './edge-session.pg.ts';
 import { FlushedPositions } from './flushed.pg.ts';
 import { Lane, LockedTables, type EdgeState } from './lane.pg.ts';
 import { Lanes } from './lanes.ts';
@@ -31,7 +35,7 @@ export interface EdgeOptions {
   readonly origin: ClusterNode;
   readonly target: ClusterNode;
   readonly log: 'wal' | 'kafka';
-  readonly openReader: (start: EdgeStart, control: pg.Client) => Promise<ChangeLogReader>;
+  readonly openReader: (start: EdgeStart, control: Querying) => Promise<ChangeLogReader>;
   readonly lanes: number;
   readonly batchSize: number;
   /** A larger transaction of the origin is applied row by row. */
@@ -68,7 +72,7 @@ export async function expediteProgress(
 export async function runEdge(options: EdgeOptions, signal: AbortSignal): Promise<void> {
   const { origin, target, log, logger } = options;
   const lock = await NodeLock.take(target.address, `edge ${log} ${origin.number}`, signal, {
-    beside: true,
+    beside: 'edges',
     onStandby: () => {
       logger.info('on standby: another process runs this edge');
       options.onHealthy?.();
@@ -84,22 +88,15 @@ export async function runEdge(options: EdgeOptions, signal: AbortSignal): Promis
 
 async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortSignal): Promise<void> {
   const { origin, target, log } = options;
-  const join = (client: pg.Client) => lock.join(client);
-  const control = await connect(target.address, {
-    application: `pgquorum edge ${origin.name} ${target.name}`,
-    answerWithinMs: 30_000,
-  });
+  await using control = new EdgeSession(target.address, `pgquorum edge ${origin.name} ${target.name}`, lock);
   const hard = new AbortController();
   let reader: ChangeLogReader | null = null;
   try {
-    await join(control);
-    await control.query(`listen ${expediteChannel}`);
-
-    const start = await readStart(control, { origin: origin.number, log });
+    const start = await control.use((client) => readStart(client, { origin: origin.number, log }));
     reader = await options.openReader(start, control);
     const confirmed = reader;
-    const flushed = new FlushedPositions(control, (stream, position) => confirmed.confirm(stream, position));
-    const running = new RunningEdge({ ...options, join, flushed, control }, start, reader, hard.signal);
+    const flushed = new FlushedPositions(lock, (stream, position) => confirmed.confirm(stream, position));
+    const running = new RunningEdge({ ...options, lock, flushed }, start, reader, hard.signal);
     const work = Promise.all([running.run(signal, control), flushed.run(running.stopped)]);
     work.catch(() => undefined); // a lost lock ends the edge first; ignore this error then
     await Promise.race([work, lock.whenLost()]);
@@ -112,15 +109,12 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
   } finally {
     hard.abort();
     await reader?.close();
-    await closeClient(control);
   }
 }
 
 type RunningOptions = EdgeOptions & {
-  /** Adds a session to those that share the edge's lock. */
-  readonly join: (client: pg.Client) => Promise<void>;
+  readonly lock: NodeLock;
   readonly flushed: FlushedPositions;
-  readonly control: pg.Client;
 };
 
 class RunningEdge {
@@ -165,7 +159,7 @@ class RunningEdge {
         node: target.address,
         application: `pgquorum apply ${origin.name} ${target.name} ${lane}`,
         originName: originPrefix(cluster, target.name),
-        join: this.options.join,
+        join: (client) => this.options.lock.join(client),
         started: this.start.serverStarted,
         statementMsMax: this.options.statementMsMax,
       },
@@ -179,15 +173,16 @@ class RunningEdge {
     });
   }
 
-  async run(signal: AbortSignal, control: pg.Client): Promise<void> {
+  async run(signal: AbortSignal, control: Querying): Promise<void> {
+    const expedite = (origin?: string): void => {
+      if (origin !== this.options.origin.name) return;
+      this.reader.expedite?.();
+      this.lanes.expedite();
+    };
+    await this.options.lock.listen(expediteChannel, expedite, this.hard);
     const lanes = this.lanes.run(this.hard);
     const release = () => this.lanes.wakeReader();
     signal.addEventListener('abort', release, { once: true });
-    control.on('notification', ({ payload }) => {
-      if (payload !== this.options.origin.name) return;
-      this.reader.expedite?.();
-      this.lanes.expedite();
-    });
     try {
       // Before `drain` is called, the lanes end only if they fail.
       await Promise.race([this.read(signal, control), lanes]).catch(async (cause: unknown) => {
@@ -217,7 +212,7 @@ class RunningEdge {
     ]);
   }
 
-  private async read(signal: AbortSignal, control: pg.Client): Promise<void> {
+  private async read(signal: AbortSignal, control: Querying): Promise<void> {
     const { origin, log } = this.options;
     let healthy = false;
     for await (const batch of this.reader.read({ from: this.start.from, signal })) {
@@ -237,7 +232,7 @@ class RunningEdge {
    * Call this before any lane can pass the position of the batch. The gap reaches the disk before the lanes' progress
    * does, because progress is written later to the same WAL.
    */
-  private async recordGaps({ changes }: LogBatch, control: pg.Client): Promise<void> {
+  private async recordGaps({ changes }: LogBatch, control: Querying): Promise<void> {
     for (const change of changes) {
       if (change.kind !== 'gap') continue;
       const { collection, reason } = change;

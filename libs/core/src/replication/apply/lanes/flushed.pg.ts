@@ -3,7 +3,7 @@
  * Until then a crash may lose the commits.
  */
 import { pauseTogether } from '../../../platform/loops.ts';
-import type pg from 'pg';
+import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 import { flushSql, waitFlushed } from '../../../postgres/flush.pg.ts';
 
 /** Usually other commits, or the server's WAL writer, flush the WAL within this time. */
@@ -13,12 +13,12 @@ const everyMs = 100;
 const firstPollMs = 500;
 
 export class FlushedPositions {
-  readonly #client: pg.Client;
+  readonly #client: Querying;
   readonly #confirm: (stream: number, position: bigint) => void;
   readonly #held = new Map<number, bigint>();
   #wake: (() => void) | null = null;
 
-  constructor(client: pg.Client, confirm: (stream: number, position: bigint) => void) {
+  constructor(client: Querying, confirm: (stream: number, position: bigint) => void) {
     this.#client = client;
     this.#confirm = confirm;
   }

@@ -3,12 +3,12 @@
  * the edge in the same transaction. A lane never skips a change: before its run is finished, a transaction that it
  * cannot apply now is durably parked, and a change that the node refuses is stored as a dead letter.
  */
-import type pg from 'pg';
 import type { DataChange } from '../../../model/changes/change.ts';
 import { backoffMs } from '../../../platform/backoff.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { pause, until } from '../../../platform/loops.ts';
 import { countRowByRow } from '../../../platform/observability/row-by-row.ts';
+import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { applyInParts, type Obstacle } from '../parking/apply-in-parts.pg.ts';
 import {
@@ -50,8 +50,8 @@ export interface EdgeState {
 export interface LaneOptions extends LaneSessionOptions {
   readonly log: string;
   readonly edge: EdgeState;
-  /** The session of the edge itself. It writes the progress of an idle edge, so that no lane needs a session. */
-  readonly control: pg.Client;
+  /** The lock of the edge. Its session writes the progress of an idle edge, so that no lane needs a session. */
+  readonly lock: NodeLock;
   /** How long a run waits in all for bases that other edges may bring. */
   readonly baseWaitMs?: number;
   readonly onApplied: (counts: ApplyCounts, durationMs: number) => void;
@@ -176,10 +176,10 @@ export class Lane {
   }
 
   async #tryProgress({ taken: { marks } }: Run): Promise<boolean> {
-    const { origin, log, edge, control } = this.#options;
+    const { origin, log, edge, lock } = this.#options;
     edge.progress.reach(marks);
     const written = edge.progress.toWrite(marks, 0);
-    if (written.length > 0 && !(await tryProgress(control, { origin, log, marks: written }))) return false;
+    if (written.length > 0 && !(await tryProgress(lock, { origin, log, marks: written }))) return false;
     edge.progress.written(written);
     return true;
   }

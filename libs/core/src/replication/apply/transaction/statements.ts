@@ -507,3 +507,5 @@ export const progressSql = progressOn('');
 /** Runs outside a transaction, so the setting applies to this statement only. */
 export const progressAloneSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
   ${progressOn('later,')}`;
+/** Writes nothing if the subquery has no row. */
+export const progressIfSql = (subquery: string): string => progressOn(`${subquery} required,`);

@@ -30,11 +30,11 @@ import type { ApplySession } from '../target/session.pg.ts';
 import type { ProgressMark } from '../reached.ts';
 import { findNamed } from '../target/target.pg.ts';
 import type { TargetTable } from '../target/target-table.ts';
-import type { Querying } from '../../../postgres/driver/statements.pg.ts';
+import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { quoteText } from '../../../postgres/identifier.ts';
 import { isConnectionError, hasCondition } from '../../../postgres/sqlstate.ts';
 import { hold } from '../../../postgres/driver/pipeline.pg.ts';
-import { progressAloneSql, progressSql } from './statements.ts';
+import { progressAloneSql, progressIfSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 import { CollectionWork, prepareAll } from './collection-work.pg.ts';
 import { collectionEpochOf } from '../../../collections/epoch.ts';
@@ -132,19 +132,20 @@ export async function writeProgressAlone(session: ApplySession, progress: Progre
 }
 
 /**
- * Like `writeProgressAlone`, on a session that has other work and must not wait for a lock. Returns false if the server
- * has refused. The statements are one message, so they are one transaction, and no other statement comes between them.
+ * Like `writeProgressAlone`, on the session that holds the lock of the edge. Returns false if the server has refused, or
+ * the lock is no longer valid.
+ * The statements are one message, so they are one transaction, and no other statement comes between them.
  */
-export async function tryProgress(client: Querying, { origin, log, marks }: ProgressWrite): Promise<boolean> {
+export async function tryProgress(lock: NodeLock, { origin, log, marks }: ProgressWrite): Promise<boolean> {
   const arrays = (['stream', 'position', 'commitLsn', 'commitTimeMs', 'changes'] as const).map(
     (field) =>
       `{${marks.map(({ [field]: one }) => (typeof one === 'bigint' ? one : Math.round(one))).join()}}`,
   );
   const values = [String(origin), quoteText(log), ...arrays.map((array) => quoteText(array))];
-  const text = progressAloneSql.replace(/\$(\d)/g, (_, place: string) => values[Number(place) - 1]!);
+  const text = progressIfSql(lock.validKeySql).replace(/\$(\d)/g, (_, place: string) => values[Number(place) - 1]!);
   try {
-    await client.query(`set local lock_timeout = 100; ${text}`);
-    return true;
+    const results = await lock.query(`set local lock_timeout = 100; set local synchronous_commit = off; ${text}`);
+    return (results as unknown as pg.QueryResult[]).at(-1)!.rowCount !== 0;
   } catch (cause) {
     if (isConnectionError(cause)) throw cause;
     return false;
