@@ -22,3 +22,20 @@ test('an edge writes its progress at once when it is asked to', async () => {
   const unasked = async () => (await waitForCatchUp(await markNow([from]), [to], options)).length > 0;
   expect(await eventually('the edge is slow again', unasked)).toBe(true);
 });
+
+test('idle edges into a node share one session, and one whose origin is being removed writes no progress', async () => {
+  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  const [removed, other] = [cluster.edge(0, 2), cluster.edge(1, 2)];
+  const [from, to] = [await cluster.client(0), await cluster.client(2)];
+  const sessions = `select application_name as name from pg_stat_activity
+    where datname = current_database() and application_name ~ '^pgquorum (edge|apply)'`;
+  await eventually('only one session is left', async () => {
+    expect(await cluster.query(2, sessions)).toEqual([{ name: 'pgquorum edges' }]);
+    return true;
+  });
+  await to.query('delete from pgquorum.lock where resource = $1', [`edge wal ${cluster.nodes[0]!.number}`]);
+  await markNow([{ node: cluster.nodes[0]!, client: from }]);
+  await eventually('the edge ends', () => removed.failures.length > 0);
+  expect(removed.failures[0]).toMatchObject({ code: 'lock_lost' });
+  expect(other.failures).toEqual([]);
+});

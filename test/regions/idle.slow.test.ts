@@ -11,23 +11,26 @@ import { startScene, type Scene } from './scene.ts';
 
 /** For each second. The bytes are those of all links, and the statements those of all processes. */
 const idleMax = { bytes: 8000, statements: 80 };
-const connectionsMax = 18;
+/** On each node: for its own region, and for each other one. */
+const connections = { itself: 9, eachOther: 3 };
 /** All regular work happens at least once in this time. */
 const windowMs = 4000;
 
 let servers: Servers;
 let scene: Scene;
 
-beforeAll(async () => {
-  servers = await startServers({ count: 3 });
-  // Verification compares each collection once an hour, and would begin during a measurement.
-  const env = { PGQUORUM_VERIFY_ROWS_PER_S: '0' };
-  scene = await startScene({
-    nodes: servers.nodes,
+const startIdle = ({ nodes }: Servers): Promise<Scene> =>
+  startScene({
+    nodes,
     collections: { docs: { dimension: 3 } },
-    env,
+    // Verification compares each collection once an hour, and would begin during a measurement.
+    env: { PGQUORUM_VERIFY_ROWS_PER_S: '0' },
     scale: 0.4,
   });
+
+beforeAll(async () => {
+  servers = await startServers({ count: 3 });
+  scene = await startIdle(servers);
 });
 
 afterAll(async () => {
@@ -35,8 +38,8 @@ afterAll(async () => {
   await servers?.[Symbol.asyncDispose]();
 });
 
-const sessionsOn = (place: number, pattern = '^pgquorum') =>
-  scene.cluster.query<{ pid: number; name: string }>(
+const sessionsOn = (place: number, pattern: string, { cluster } = scene) =>
+  cluster.query<{ pid: number; name: string }>(
     place,
     'select pid, application_name as name from pg_stat_activity where application_name ~ $1 order by 2, 1',
     [pattern],
@@ -59,17 +62,58 @@ async function expectIdle(): Promise<void> {
 
 test('an idle cluster sends few bytes and statements', expectIdle);
 
-test('an idle node has few connections', async () => {
+/** Waits until no node has had more than its connections for a while. */
+async function expectFewConnections(of: Scene): Promise<void> {
+  const { cluster } = of;
+  const connectionsMax = connections.itself + (cluster.nodes.length - 1) * connections.eachOther;
   // A gateway closes these after 30 s without use.
   const unused = `select pg_terminate_backend(pid) from pg_stat_activity where state = 'idle'
     and application_name ~ '^pgquorum gateway' and state_change < clock_timestamp() - interval '5 seconds'`;
-  for (const place of [0, 1, 2])
-    await eventually('no more sessions are open than needed', async () => {
-      await scene.cluster.query(place, unused);
-      const names = (await sessionsOn(place)).map(({ name }) => name);
-      if (names.length > connectionsMax) throw new Error(names.join(', '));
-      return true;
-    });
+  const check = (place: number) => {
+    let fewSinceMs = performance.now();
+    return eventually(
+      'no more sessions are open than needed',
+      async () => {
+        await cluster.query(place, unused);
+        const names = (await sessionsOn(place, '^pgquorum', of)).map(({ name }) => name);
+        if (names.length <= connectionsMax) return performance.now() - fewSinceMs > windowMs;
+        fewSinceMs = performance.now();
+        throw new Error(names.join(', '));
+      },
+      { everyMs: 250 },
+    );
+  };
+  await Promise.all(cluster.nodes.map((_, place) => check(place)));
+}
+
+test('an idle node has few connections', () => expectFewConnections(scene));
+
+test('a statement for status that waits for a lock does not hold up the messages of Raft', async () => {
+  const { cluster } = scene;
+  await eventually(
+    'peers ask on the connections of Raft',
+    async () => (await sessionsOn(1, 'watch status')).length === 1,
+  );
+  const before = await sessionsOn(1, 'control');
+  const user = await cluster.client(1);
+  await user.query('begin; lock pgquorum.dead_letter');
+  try {
+    const waiting = `select from pg_stat_activity where application_name ~ 'watch status' and wait_event = 'relation'`;
+    await eventually(
+      'peers ask on sessions of their own',
+      async () => (await cluster.query(1, waiting)).length >= 3,
+    );
+    const received = async (): Promise<number> => {
+      const sql =
+        'select sum(max)::integer from (select max(number) from pgquorum.raft_message group by sender) m';
+      return (await cluster.query<{ sum: number }>(1, sql))[0]!.sum;
+    };
+    const first = await received();
+    await eventually('messages arrive', async () => (await received()) > first);
+    expect(await sessionsOn(1, 'control')).toEqual(before);
+  } finally {
+    await user.query('rollback');
+  }
 });
 
 test('it sends no more with many collections', async () => {
@@ -143,4 +187,10 @@ test('a far node that falls silent is noticed without a request', async () => {
     link.heal();
     link.reset();
   }
+});
+
+test('a fourth region adds few connections', async () => {
+  await using four = await startServers({ count: 4 });
+  await using larger = await startIdle(four);
+  await expectFewConnections(larger);
 });

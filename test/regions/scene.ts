@@ -26,6 +26,13 @@ export const distances = [
   { between: ['n1', 'n3'], ms: 150 },
 ] as const;
 
+/** For a scene with a fourth node. */
+const toFourth = [
+  { between: ['n1', 'n4'], ms: 110 },
+  { between: ['n2', 'n4'], ms: 130 },
+  { between: ['n3', 'n4'], ms: 80 },
+] as const;
+
 /** The unit of `roundTrips`: from the first region to its nearest neighbour. */
 export const nearestMs = 70;
 
@@ -34,7 +41,7 @@ export interface SceneOptions extends Omit<FreshNodesOptions, 'count'> {
   readonly collections?: Readonly<Record<string, Partial<CollectionDefinition>>>;
   /** Settings of all gateways and replicators. As in other tests, the default level is ONE. */
   readonly env?: Readonly<Record<string, string>>;
-  /** Three nodes that the test has started, instead of new databases on the shared server. */
+  /** Three or four nodes that the test has started, instead of new databases on the shared server. */
   readonly nodes?: readonly TestNode[];
   /** Default: true. Without replicators, only gateways bring writes to other nodes. */
   readonly replicators?: boolean;
@@ -86,7 +93,8 @@ export async function startScene(options: SceneOptions = {}): Promise<Scene> {
   let present = 0;
   const scale = (factor: number): void => {
     present = factor;
-    for (const { between, ms } of distances) regions.shape({ roundTripMs: ms * factor }, between);
+    for (const { between, ms } of [...distances, ...(regions.has('n4') ? toFourth : [])])
+      regions.shape({ roundTripMs: ms * factor }, between);
   };
   scale(options.scale ?? 0);
   const places: Place[] = [];

@@ -110,14 +110,15 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   const paces = new Paces(limitsOf(settings), () => performance.now());
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
   const nodesChanged = (): void => supervisor.nodesChanged();
-  const view = new ClusterView({ nodes, topology, settings, nodesChanged });
+  const members: Replication['members'] = new Set();
+  const view = new ClusterView({ nodes, topology, settings, members, nodesChanged });
   const replication: Replication = {
     settings,
     log,
     nodes,
     served,
     topology,
-    members: new Set(),
+    members,
     memories: new Map(),
     removed,
     waiting,

@@ -1,4 +1,5 @@
 /** How this process sees the cluster: which nodes are up, and the status of all nodes. All loops share it. */
+import type { ControlMember } from '#core/cluster/control/member.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { NodeTopology } from '#core/cluster/topology/topology.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -9,6 +10,8 @@ interface ViewOptions {
   readonly nodes: readonly ClusterNode[];
   readonly topology: NodeTopology;
   readonly settings: Settings;
+  /** The Raft members that this process runs now. */
+  readonly members: ReadonlySet<ControlMember>;
   /** Called when the nodes of the cluster change. */
   readonly nodesChanged: () => void;
 }
@@ -17,8 +20,13 @@ export class ClusterView {
   readonly nodes: Nodes;
   readonly board: StatusBoard;
 
-  constructor({ nodes, topology, settings, nodesChanged }: ViewOptions) {
-    this.nodes = new Nodes(nodes, { poolMax: 1, application: 'pgquorum watch', topology });
+  constructor({ nodes, topology, settings, members, nodesChanged }: ViewOptions) {
+    this.nodes = new Nodes(nodes, {
+      poolMax: 1,
+      application: 'pgquorum watch',
+      topology,
+      lend: (address) => [...members].flatMap((member) => member.lend(address) ?? [])[0],
+    });
     this.nodes.onChange(nodesChanged);
     // Reading the status of all nodes is the most expensive query. Several loops need it, but one result per two
     // heartbeats is enough for them.

@@ -161,7 +161,10 @@ export function libpqVariables({ url }: Server): Record<string, string> {
 }
 
 /** Throws `node_unreachable` if the database at the address is not the expected node. */
-async function checkExpected(client: pg.ClientBase, { cluster, name, removed }: ExpectedNode): Promise<void> {
+export async function checkExpected(
+  client: Querying,
+  { cluster, name, removed }: ExpectedNode,
+): Promise<void> {
   const found = await client
     .query<{ cluster: string; name: string; number: number }>(
       'select n.cluster, n.name, n.number from pgquorum.node n',

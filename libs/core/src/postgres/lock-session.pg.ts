@@ -100,7 +100,10 @@ export class LockSession {
     return this.#lost.signal;
   }
 
-  async query<R extends pg.QueryResultRow>(statement: string | pg.QueryConfig, values?: unknown[]): Promise<pg.QueryResult<R>> {
+  async query<R extends pg.QueryResultRow>(
+    statement: string | pg.QueryConfig,
+    values?: unknown[],
+  ): Promise<pg.QueryResult<R>> {
     try {
       return await this.#client.query<R>(statement, values);
     } catch (cause) {
@@ -112,7 +115,8 @@ export class LockSession {
   /** Passes the payload of each notification on the channel to the listener, until the signal aborts. */
   async listen(channel: string, listener: (payload?: string) => void, signal: AbortSignal): Promise<void> {
     signal.throwIfAborted();
-    const pass = (notice: pg.Notification): void => void (notice.channel === channel && listener(notice.payload));
+    const pass = (notice: pg.Notification): void =>
+      void (notice.channel === channel && listener(notice.payload));
     // Each edge listens, and a cluster may have many nodes.
     this.#client.setMaxListeners(0).on('notification', pass);
     signal.addEventListener('abort', () => this.#client.off('notification', pass), { once: true });

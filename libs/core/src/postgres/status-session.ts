@@ -1,9 +1,22 @@
 /** The session that a process has on a node for probes and status (cluster/nodes/node.pg.ts), as other work sees it. */
+import type pg from 'pg';
 import type { Querying } from './driver/statements.pg.ts';
 
 export interface StatusSession {
   /** The node is in another region, and nothing has happened for a while. Regular questions may be rarer then. */
   readonly isResting: boolean;
-  /** Lends the session for a short statement that waits for no lock. The statement is given up after two seconds. */
+  /**
+   * Lends the session for a short statement that waits for no lock. The statement is given up after two seconds. It may
+   * run twice, and a crash of the server in the next moment may undo it.
+   */
   useStatus<T>(work: (client: Querying) => Promise<T>): Promise<T>;
+}
+
+/** An open, pipelined connection of other work, which statements for status may use. */
+export interface LentConnection {
+  readonly client: pg.Client;
+  /** The other work has little to do. */
+  readonly isIdle: boolean;
+  /** How long such a statement may run. */
+  readonly limitMs: number;
 }

@@ -20,6 +20,8 @@ const options = {
 export class ControlConnections implements AsyncDisposable {
   readonly #listed: readonly NodeAddress[];
   readonly #opened = new Map<string, Promise<pg.Client>>();
+  /** The results of the promises above, and the addresses that they lead to. */
+  readonly #ready = new WeakMap<Promise<pg.Client>, { readonly client: pg.Client; readonly url: string }>();
 
   /** Nodes that are not listed are reached at the address that the topology has. */
   constructor(listed: readonly NodeAddress[]) {
@@ -39,9 +41,19 @@ export class ControlConnections implements AsyncDisposable {
     // These connections do not count towards the limit of a gateway: a decision must not wait for other work.
     const opening = connect({ name, url: address.url, expected: address.expected }, options);
     const forget = (): void => void (this.#opened.get(name) === opening && this.#opened.delete(name));
-    opening.then((client) => client.once('end', forget), forget);
+    opening.then(
+      (client) => this.#ready.set(opening, { client: client.once('end', forget), url: address.url }),
+      forget,
+    );
     this.#opened.set(name, opening);
     return opening;
+  }
+
+  /** Opens no connection. */
+  ifOpen({ name, url }: NodeAddress): pg.Client | undefined {
+    const opening = this.#opened.get(name);
+    const ready = opening && this.#ready.get(opening);
+    return ready?.url === url ? ready.client : undefined;
   }
 
   async close(name: string): Promise<void> {

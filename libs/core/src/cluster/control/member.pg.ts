@@ -52,6 +52,7 @@ import {
   type Unwritable,
 } from '../../postgres/unwritable.pg.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
+import type { LentConnection } from '../../postgres/status-session.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 
 /** A notification announces each proposal. So this only bounds how late a silent database is noticed. */
@@ -59,6 +60,11 @@ const pollEveryMs = 2000;
 
 /** After an operator asks a member to resume, it still waits this long for the other voters. */
 const askedResumeAfterMs = 1000;
+
+/** After this time without a decision, the connections of a member only carry heartbeats. */
+const idleAfterMs = 5000;
+/** A statement on a lent connection may take this share of the interval of heartbeats. */
+const lentShare = 0.2;
 
 /** The settings of a Raft member. */
 export interface ControlSettings extends Omit<RaftNodeSettings, 'requestTimeoutMs' | 'snapshotBytes'> {
@@ -132,6 +138,7 @@ export class ControlMember {
   #stored: Topology;
   #reported = '';
   #isStepping = false;
+  #lastApplied = { index: -1, seenAtMs: 0 };
 
   private constructor(
     options: MemberOptions,
@@ -215,6 +222,16 @@ export class ControlMember {
   async stop(): Promise<void> {
     this.#end();
     await this.ended.catch(() => undefined); // as above
+  }
+
+  /** Returns the connection to a peer if it is open (nodes/borrowed-session.pg.ts). */
+  lend(peer: NodeAddress): LentConnection | undefined {
+    const { node, connections, settings } = this.#options;
+    const { appliedIndex: index, leaderId } = this.raft;
+    if (index !== this.#lastApplied.index) this.#lastApplied = { index, seenAtMs: performance.now() };
+    const isIdle = leaderId !== undefined && performance.now() - this.#lastApplied.seenAtMs > idleAfterMs;
+    const client = peer.name !== node.name ? connections.ifOpen(peer) : undefined;
+    return client && { client, isIdle, limitMs: Math.ceil(lentShare * settings.heartbeatIntervalMs) };
   }
 
   get #topology(): Topology {

@@ -6,6 +6,7 @@
  * Bytes to a far node cost money, and a new connection to it takes six round trips. So a far node rests while nothing
  * happens in the process and the cluster (nodes.pg.ts): it is probed less often. And while no request uses its pool,
  * the probes go through that pool. This keeps one connection ready for the next request, and needs no second one.
+ * A replicator has no requests. It asks a resting node on the connection of Raft (borrowed-session.pg.ts).
  */
 import type pg from 'pg';
 import type { ChangedTable } from '../../collections/changed-table.ts';
@@ -19,11 +20,12 @@ import { statusConnections } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
-import type { StatusSession } from '../../postgres/status-session.ts';
+import type { LentConnection, StatusSession } from '../../postgres/status-session.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { deadlineIn, remainingMs, withSession, type SessionOptions } from '../../postgres/session.pg.ts';
 import { isConnectionError, isStalePlan, hasCondition } from '../../postgres/sqlstate.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { BorrowedSession } from './borrowed-session.pg.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
 import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -84,7 +86,7 @@ export interface TimedSample extends ClockSample {
   readonly atMs: number;
 }
 
-interface NodeOptions {
+export interface NodeOptions {
   /** Connections to the node, without those for probes and status. */
   readonly poolMax: number;
   /**
@@ -97,6 +99,8 @@ interface NodeOptions {
   readonly probeEveryMs?: number | undefined;
   /** The process serves requests, so one connection of the pool stays open if the node is far. */
   readonly staysReady?: boolean | undefined;
+  /** Returns a connection of other work that the status may use while the node rests. */
+  readonly lend?: ((address: NodeAddress) => LentConnection | undefined) | undefined;
   /** Whether nothing has happened for a while. */
   readonly isQuiet?: () => boolean;
   /** Called for each request, and if a probe fails or finds a change. */
@@ -146,6 +150,7 @@ export class Node implements StatusSession {
   #typeOids: Promise<Readonly<Record<SentType, number>>> | undefined;
 
   readonly #options: NodeOptions;
+  readonly #borrowed: BorrowedSession;
   readonly #probes = new Probe();
   /** The probes that were answered since the last one that failed, and the time of the quickest. */
   #answered = { count: 0, leastMs: Infinity };
@@ -182,6 +187,13 @@ export class Node implements StatusSession {
     // The server may have stopped, or the pool has closed an old connection.
     for (const pool of [this.pool, this.statusPool])
       pool.on('remove', () => this.isResting && pool.totalCount === 0 && this.#schedule(0));
+    this.#borrowed = new BorrowedSession({
+      server: node.address,
+      lend: () => this.#toBorrow(),
+      useOwn: (work) => borrow(this.statusPool, work),
+      answerWithinMs: probeTimeoutMs,
+      onEnd: () => this.isResting && this.#schedule(0),
+    });
     this.commits = new StalledCommits(this.address);
     this.pool.on('connect', detectLostClient);
     this.locks = new TableLocks(node.address, this.statusPool);
@@ -232,11 +244,18 @@ export class Node implements StatusSession {
 
   /** The callers take turns, because their rounds begin at the same moments and would each need a connection. */
   useStatus<T>(work: (client: Querying) => Promise<T>): Promise<T> {
-    const using = endsWithin(this.#turn, turnMs + 2 * this.#roundTripMs).then(() =>
-      borrow(this.statusPool, work),
-    );
+    const using = endsWithin(this.#turn, turnMs + 2 * this.#roundTripMs).then(() => this.#borrowed.use(work));
     this.#turn = using.catch(() => undefined); // the caller gets the error
     return using;
+  }
+
+  /** When the rest ends, the status needs its own connection again. Nobody waits until that is open. */
+  #toBorrow(): LentConnection | undefined {
+    const lent = this.isUp && this.#isFar && !this.#closed ? this.#options.lend?.(this.address) : undefined;
+    if (lent === undefined || (lent.isIdle && this.isResting)) return lent;
+    if (this.statusPool.totalCount === 0)
+      borrow(this.statusPool, () => Promise.resolve()).catch(() => undefined); // the next call tries again
+    return this.statusPool.idleCount === 0 ? lent : undefined;
   }
 
   get #roundTripMs(): number {

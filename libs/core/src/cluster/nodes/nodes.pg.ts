@@ -21,7 +21,7 @@ import {
 } from '../topology/topology.ts';
 import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { CatchingUp } from './catching-up.ts';
-import { Node, type KnownNode } from './node.pg.ts';
+import { Node, type KnownNode, type NodeOptions } from './node.pg.ts';
 import type { ProbeAnswer } from './probe.pg.ts';
 import { Revisions } from './revisions.ts';
 
@@ -40,6 +40,7 @@ export interface NodesOptions {
   readonly probeEveryMs?: number;
   /** The process serves requests, so it keeps a connection to each far node ready for them. */
   readonly staysReady?: boolean;
+  readonly lend?: NodeOptions['lend'];
   /** Listed nodes that could not join yet. */
   readonly waiting?: readonly WaitingNode[];
   /** The topology from which the caller has the nodes. */
@@ -86,6 +87,7 @@ export class Nodes {
       application,
       probeEveryMs,
       staysReady: this.#options.staysReady,
+      lend: this.#options.lend,
       isQuiet: () => this.#isQuiet,
       onActivity: () => this.#noteActivity(),
       onAnswer: (from, answer, { wasAway, askedAtMs }) => {

@@ -192,10 +192,10 @@ test('a large table that is read as a whole again and again gets advice to index
 
 test('connections have to be enough for the replicators and a gateway', () => {
   const taken = (connections: number) => said([node(1, { connections }), node(2), node(3)]);
-  expect(taken(200 - 41 - 16 - 33)).toEqual([]);
-  expect(taken(200 - 41 - 16 - 33 + 1)).toEqual(['advice n1 max_connections']);
-  expect(taken(200 - 41 - 16)).toEqual(['advice n1 max_connections']);
-  expect(taken(200 - 41 - 16 + 1)).toEqual(['warning n1 max_connections']);
+  expect(taken(200 - 42 - 16 - 33)).toEqual([]);
+  expect(taken(200 - 42 - 16 - 33 + 1)).toEqual(['advice n1 max_connections']);
+  expect(taken(200 - 42 - 16)).toEqual(['advice n1 max_connections']);
+  expect(taken(200 - 42 - 16 + 1)).toEqual(['warning n1 max_connections']);
 });
 
 test('the setup script allows prepared transactions only if the server must be restarted anyway', () => {

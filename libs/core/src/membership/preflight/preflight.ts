@@ -668,7 +668,7 @@ const room =
  * Connections that replicators use on a node, measured with two lanes for each edge. `itself` is for the node, and
  * `eachOther` is for each other node.
  */
-const ofReplicators = { itself: 17, eachOther: 12 };
+const ofReplicators = { itself: 18, eachOther: 12 };
 
 const connections: Rule = (inspection, needs, nodes) => {
   const { facts } = inspection;
@@ -801,7 +801,10 @@ const origins: Rule = (inspection, { applyLanes = 2 }, nodes) => {
     finding(inspection, 'rows_sent_again', 'advice', { seen, why: `${sentAgain}. ${remedy}` }),
   ];
   if (version < 160000)
-    return advice('Postgres 15 cannot leave out changes by their replication origin', 'Upgrade to Postgres 16');
+    return advice(
+      'Postgres 15 cannot leave out changes by their replication origin',
+      'Upgrade to Postgres 16',
+    );
   if (found.areForeign)
     return advice(
       'a subscription, or another user of replication origins, may write to this database',

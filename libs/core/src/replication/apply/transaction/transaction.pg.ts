@@ -142,9 +142,14 @@ export async function tryProgress(lock: NodeLock, { origin, log, marks }: Progre
       `{${marks.map(({ [field]: one }) => (typeof one === 'bigint' ? one : Math.round(one))).join()}}`,
   );
   const values = [String(origin), quoteText(log), ...arrays.map((array) => quoteText(array))];
-  const text = progressIfSql(lock.validKeySql).replace(/\$(\d)/g, (_, place: string) => values[Number(place) - 1]!);
+  const text = progressIfSql(lock.validKeySql).replace(
+    /\$(\d)/g,
+    (_, place: string) => values[Number(place) - 1]!,
+  );
   try {
-    const results = await lock.query(`set local lock_timeout = 100; set local synchronous_commit = off; ${text}`);
+    const results = await lock.query(
+      `set local lock_timeout = 100; set local synchronous_commit = off; ${text}`,
+    );
     return (results as unknown as pg.QueryResult[]).at(-1)!.rowCount !== 0;
   } catch (cause) {
     if (isConnectionError(cause)) throw cause;

@@ -1,0 +1,87 @@
+/**
+ * A replicator has a connection to each peer for Raft, which only carries heartbeats while nothing is decided. The
+ * statements for the status of a resting node borrow it, so that the node needs no second connection (node.pg.ts).
+ *
+ * Invariant: a borrowed statement delays Raft by at most `limitMs`. The server cancels it then, and its commit waits
+ * for neither the disk nor a standby. After a failure the connection is left alone for a while. It is never closed here.
+ */
+import type pg from 'pg';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { checkExpected, type Server } from '../../postgres/connect.pg.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
+import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
+import { isConnectionError } from '../../postgres/sqlstate.ts';
+import type { LentConnection, StatusSession } from '../../postgres/status-session.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
+
+const avoidedMs = 10_000;
+
+interface BorrowOptions {
+  readonly server: Server;
+  /** Undefined if no connection may be borrowed now. */
+  readonly lend: () => LentConnection | undefined;
+  /** The connections for status, which are used otherwise. */
+  readonly useOwn: StatusSession['useStatus'];
+  readonly answerWithinMs: number;
+  /** Called when a connection that was borrowed has ended. */
+  readonly onEnd: () => void;
+}
+
+export class BorrowedSession {
+  readonly #options: BorrowOptions;
+  /** The connections that are known to lead to the expected node. */
+  readonly #checked = new WeakMap<pg.Client, Querying>();
+  #avoidedUntilMs = 0;
+
+  constructor(options: BorrowOptions) {
+    this.#options = options;
+  }
+
+  async use<T>(work: (client: Querying) => Promise<T>): Promise<T> {
+    const { server, lend, useOwn, answerWithinMs } = this.#options;
+    const lent = performance.now() < this.#avoidedUntilMs ? undefined : lend();
+    if (lent === undefined) return useOwn(work);
+    const silence = new PgquorumError('node_unreachable', 'it did not answer in time');
+    const over = Promise.withResolvers<never>();
+    const timer = setTimeout(() => over.reject(silence), answerTimeoutMs(server, answerWithinMs));
+    try {
+      return await Promise.race([this.#check(lent).then(work), over.promise]);
+    } catch (cause) {
+      this.#avoidedUntilMs = performance.now() + avoidedMs;
+      // A second try would make a dead node count as up for longer.
+      if (cause === silence || isConnectionError(cause)) throw cause;
+    } finally {
+      clearTimeout(timer);
+    }
+    return useOwn(work);
+  }
+
+  async #check(lent: LentConnection): Promise<Querying> {
+    const known = this.#checked.get(lent.client);
+    if (known !== undefined) return known;
+    const { server, onEnd } = this.#options;
+    const session = limited(lent);
+    if (server.expected !== undefined) await checkExpected(session, server.expected);
+    this.#checked.set(lent.client, session);
+    lent.client.once('end', onEnd);
+    return session;
+  }
+}
+
+/** Sends each statement in one transaction with its limits. It is planned as on a connection for status. */
+function limited({ client, limitMs }: LentConnection): Querying {
+  const limits = {
+    name: 'lent',
+    text: `select from set_config('statement_timeout', '${limitMs}', true) a,
+      set_config('synchronous_commit', 'off', true) b, set_config('enable_seqscan', 'on', true) c`,
+    values: [],
+  };
+  const query = (statement: string | pg.QueryConfig, values?: unknown[]) =>
+    inOneAnswer(client, () => {
+      runPrepared(client, limits).catch(() => undefined); // the statement after it fails too
+      // Without parameters, the driver would send a text as a transaction of its own.
+      const config = typeof statement === 'string' ? { text: statement, queryMode: 'extended' } : statement;
+      return client.query(config, values);
+    });
+  return { query } as Querying;
+}
