@@ -11,6 +11,7 @@
  *   everything that can go wrong must make a statement fail.
  * - One statement takes the locks and a later one reads. A locking statement may return rows from its older snapshot.
  */
+import type pg from 'pg';
 import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { flushSql } from '../../../postgres/flush.pg.ts';
