@@ -3,7 +3,7 @@
  * statements for the status of a resting node borrow it, so that the node needs no second connection (node.pg.ts).
  *
  * Invariant: a borrowed statement delays Raft by at most `limitMs`. The server cancels it then, and its commit waits
- * for neither the disk nor a standby. After a failure the connection is left alone for a while. It is never closed here.
+ * for neither the disk nor a standby. After a failure the connection is left alone for a while.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';

@@ -133,9 +133,9 @@ export async function writeProgressAlone(session: ApplySession, progress: Progre
 }
 
 /**
- * Like `writeProgressAlone`, on the session that holds the lock of the edge. Returns false if the server has refused, or
- * the lock is no longer valid.
- * The statements are one message, so they are one transaction, and no other statement comes between them.
+ * Like `writeProgressAlone`, on the session that holds the lock of the edge. Returns false if the server has refused,
+ * or the lock is no longer valid. The statements are one message, so they are one transaction, and no other statement
+ * comes between them.
  */
 export async function tryProgress(lock: NodeLock, { origin, log, marks }: ProgressWrite): Promise<boolean> {
   const arrays = (['stream', 'position', 'commitLsn', 'commitTimeMs', 'changes'] as const).map(
