@@ -63,7 +63,7 @@ describe('the cost, from the gateway beside the coordinator', () => {
     expect(leastOpened).toBeLessThan(5);
   });
 
-  test('the gateway asks once, and does not send the row', async () => {
+  test('the gateway asks once, in few bytes, and does not send the row', async () => {
     scene.scale(3);
     const asked: number[] = [];
     await eventually('a write meets no other traffic of the gateway', async () => {
@@ -71,7 +71,7 @@ describe('the cost, from the gateway beside the coordinator', () => {
       await client().vectors.upsert('docs', rows(`counted ${asked.length}`), quorum);
       const sent = scene.regions.traffic({ from: 'n1', application: /^pgquorum gateway( replication)?$/ });
       asked.push(sent.roundTrips);
-      return sent.roundTrips <= 1 && sent.bytesToServer < dimension * 2;
+      return sent.roundTrips <= 1 && sent.bytesToServer + sent.bytesToClient <= 250;
     });
     expect(asked.at(-1)).toBe(1);
   });
