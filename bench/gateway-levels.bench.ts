@@ -6,6 +6,7 @@
  * - `plain`: the statement, sent by the driver to a table without versions on one node. Nothing replicates it.
  * - `direct`: the same statement, sent to the collection's table on one node. The replicators bring it to the others.
  * - `bare`: the plain statement through a minimal HTTP server.
+ * - `bound`: the least that a write at QUORUM can cost (setup/bound.ts).
  * - `native`: the plain statement, with Postgres's own synchronous replication to one peer.
  * - `weaviate`: a running cluster of three at QUORUM, if BENCH_WEAVIATE has its addresses, separated by commas.
  *
@@ -21,6 +22,7 @@ import { connect } from '#core/postgres/connect.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { BareServer } from './setup/bare-server.ts';
+import { boundTablesSql } from './setup/bound.ts';
 import { partsBetween, processCpuMs, serverTimes, type ServerTimes } from './setup/cpu.ts';
 import {
   chosen,
@@ -62,6 +64,7 @@ const ways = chosen([
   'keyed',
   'quorum',
   'all',
+  'bound',
   'native',
   'weaviate',
 ] as const).filter((way) => way !== 'weaviate' || weaviateUrls !== undefined);
@@ -167,6 +170,7 @@ await direct[0]!.query('reset pgquorum.request');
 for (const { url, name } of servers.nodes) {
   const client = await connect({ url, name }, { application: 'bench' });
   while ((await count(client)) < rows) await sleep(200);
+  if (ways.includes('bound')) await client.query(boundTablesSql);
   // The rows count as old: nobody can repeat the requests that wrote them.
   await client.query(
     `select setval('pgquorum.request_horizon', (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16)`,
@@ -204,6 +208,7 @@ async function write(way: Way, client: number, id: string): Promise<void> {
   }
   if (way === 'bare') return bare.run('upsert', [id, pick(texts)]);
   const body = pick(bodies).replace('"id":""', `"id":"${id}"`);
+  if (way === 'bound') return bare.writeBound(body);
   const level = way === 'keyed' ? 'one' : way;
   const headers = way === 'keyed' ? { 'idempotency-key': randomUUID() } : undefined;
   const status = await gateway.send(
@@ -268,6 +273,9 @@ const goals: readonly Goal[] = [
     against: { way: 'one', clients: baseClients },
     goal: 0.7,
   },
+  ...[baseClients, 64].map(
+    (clients): Goal => ({ way: 'quorum', clients, what: 'rate', against: { way: 'bound', clients }, goal: 0.6 }),
+  ),
   {
     way: 'quorum',
     clients: baseClients,

@@ -68,6 +68,11 @@ export class BareServer implements AsyncDisposable {
     return this.#post('/batch', body);
   }
 
+  /** Writes a row to a majority of the nodes (bound.ts). Takes the same body. */
+  writeBound(body: string): Promise<void> {
+    return this.#post('/bound', body);
+  }
+
   async #post(path: string, body: string): Promise<void> {
     this.#check(await this.#sender.send('POST', path, body));
   }

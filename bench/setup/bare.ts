@@ -2,7 +2,8 @@
  * A minimal server for HTTP and gRPC, without validation, routing or versions. The path of a POST request names a
  * statement, and its body is the list of values. The statement runs on the first `?nodes=` nodes in parallel, and the
  * response has all rows. `/batch` and the gRPC method `Upsert` take the same batches as a gateway, and write them to
- * the first node with one statement. bare-server.ts starts this as a separate process.
+ * the first node with one statement. `/bound` takes a batch of one row (bound.ts). bare-server.ts starts this as a
+ * separate process.
  */
 import http from 'node:http';
 import { join } from 'node:path';
@@ -11,6 +12,7 @@ import { loadSync } from '@grpc/proto-loader';
 import pg from 'pg';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { arrayOf, jsonbArray, textArray } from '#core/postgres/binary-array.ts';
+import { Bound } from './bound.ts';
 import { upsertMany, vectorValue } from './rows.ts';
 
 const { port, grpcPort, urls, statements, options } = JSON.parse(process.argv[2]!) as {
@@ -40,20 +42,22 @@ const write = (rows: readonly Row[]): Promise<unknown> =>
     jsonbArray(rows.map(({ metadata }) => metadata)),
   ]);
 
-async function writeBatch(body: string): Promise<unknown> {
+function rowsIn(body: string): Row[] {
   const { vectors } = JSON.parse(body) as {
     readonly vectors: readonly { id: string; embedding: { base64: string }; metadata: object }[];
   };
-  return write(
-    vectors.map(({ id, embedding, metadata }) => ({
-      id,
-      floats: Buffer.from(embedding.base64, 'base64'),
-      metadata: JSON.stringify(metadata),
-    })),
-  );
+  return vectors.map(({ id, embedding, metadata }) => ({
+    id,
+    floats: Buffer.from(embedding.base64, 'base64'),
+    metadata: JSON.stringify(metadata),
+  }));
 }
 
+const bound = new Bound(pools, vectorOid);
+
 async function run(url: string, body: string): Promise<unknown> {
+  if (url === '/batch') return write(rowsIn(body));
+  if (url === '/bound') return Promise.all(rowsIn(body).map(({ id, floats }) => bound.upsert(id, floats)));
   const { pathname, searchParams } = new URL(url, 'http://bare');
   const name = pathname.slice(1);
   const text = statements[name];
@@ -70,7 +74,7 @@ http
     request.on('data', (part: Buffer) => parts.push(part));
     request.on('end', () => {
       const body = Buffer.concat(parts).toString();
-      (request.url === '/batch' ? writeBatch(body) : run(request.url!, body)).then(
+      run(request.url!, body).then(
         (answer) => response.setHeader('content-type', 'application/json').end(JSON.stringify(answer)),
         (cause: unknown) => {
           console.error(cause);
