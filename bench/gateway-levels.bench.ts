@@ -3,6 +3,7 @@
  * random rows of a collection that already has many, each with a remembered request. There are three nodes with
  * replicators, and everything runs on one machine. Baselines:
  *
+ * - `zoned`: QUORUM through a gateway with a zone. One node then takes all writes, instead of each shard's primary.
  * - `plain`: the statement, sent by the driver to a table without versions on one node. Nothing replicates it.
  * - `direct`: the same statement, sent to the collection's table on one node. The replicators bring it to the others.
  * - `bare`: the plain statement through a minimal HTTP server.
@@ -63,6 +64,7 @@ const ways = chosen([
   'one',
   'keyed',
   'quorum',
+  'zoned',
   'all',
   'bound',
   'native',
@@ -78,7 +80,8 @@ const clientsOf: Partial<Record<Way, readonly number[]>> = {
   keyed: [baseClients],
   all: [baseClients],
   native: [baseClients],
-  weaviate: [baseClients],
+  zoned: [baseClients, 64],
+  weaviate: [baseClients, 64],
 };
 
 interface Measured {
@@ -144,6 +147,7 @@ await using replicator = await ReplicatorProcess.start({
   serves: servers.nodes.map(({ name }) => name),
 });
 await using gateway = await GatewayProcess.start(servers);
+await using zoned = await GatewayProcess.start(servers, { PGQUORUM_ZONE: servers.nodes[0]!.zone });
 await using bare = await BareServer.start(servers, {
   upsert: `insert into public.plain (id, embedding, metadata) values ($1, $2::text::public.vector, '{}')
     on conflict (id) do update set embedding = excluded.embedding, metadata = excluded.metadata`,
@@ -190,11 +194,9 @@ async function count(client: pg.Client): Promise<number> {
 
 /** Made beforehand: the clients share the processors with everything else. */
 const vectors = Array.from({ length: 200 }, () => source.vector());
-const bodies = vectors.map((value) => {
-  const base64 = Buffer.from(value.subarray(4)).swap32().toString('base64');
-  return JSON.stringify({ vectors: [{ id: '', embedding: { base64 } }] });
-});
 const texts = vectors.map(vectorText);
+/** Arrays of numbers, as Weaviate gets them. */
+const bodies = texts.map((text) => `{"vectors":[{"id":"","embedding":${text}}]}`);
 const pick = <T>(from: readonly T[]): T => from[Math.floor(Math.random() * from.length)]!;
 
 async function write(way: Way, client: number, id: string): Promise<void> {
@@ -209,9 +211,9 @@ async function write(way: Way, client: number, id: string): Promise<void> {
   if (way === 'bare') return bare.run('upsert', [id, pick(texts)]);
   const body = pick(bodies).replace('"id":""', `"id":"${id}"`);
   if (way === 'bound') return bare.writeBound(body);
-  const level = way === 'keyed' ? 'one' : way;
+  const level = way === 'keyed' ? 'one' : way === 'zoned' ? 'quorum' : way;
   const headers = way === 'keyed' ? { 'idempotency-key': randomUUID() } : undefined;
-  const status = await gateway.send(
+  const status = await (way === 'zoned' ? zoned : gateway).send(
     'POST',
     `/v1/collections/docs/vectors?consistency=${level}`,
     body,
@@ -222,7 +224,7 @@ async function write(way: Way, client: number, id: string): Promise<void> {
 
 const read = async (): Promise<Reading> => ({
   processes: {
-    gateway: processCpuMs(gateway.pid) + processCpuMs(bare.pid),
+    gateway: processCpuMs(gateway.pid) + processCpuMs(zoned.pid) + processCpuMs(bare.pid),
     replicator: processCpuMs(replicator.pid),
     clients: processCpuMs(process.pid),
   },
@@ -273,16 +275,12 @@ const goals: readonly Goal[] = [
     against: { way: 'one', clients: baseClients },
     goal: 0.7,
   },
-  ...[baseClients, 64].map(
-    (clients): Goal => ({ way: 'quorum', clients, what: 'rate', against: { way: 'bound', clients }, goal: 0.6 }),
+  ...(['quorum', 'zoned'] as const).flatMap((way) =>
+    [baseClients, 64].flatMap((clients): Goal[] => [
+      { way, clients, what: 'rate', against: { way: 'bound', clients }, goal: 0.6 },
+      { way, clients, what: 'rate', against: { way: 'weaviate', clients }, goal: 2 },
+    ]),
   ),
-  {
-    way: 'quorum',
-    clients: baseClients,
-    what: 'rate',
-    against: { way: 'weaviate', clients: baseClients },
-    goal: 2,
-  },
   { way: 'quorum', clients: baseClients, what: 'rate', against: { way: 'native', clients: baseClients } },
   { way: 'all', clients: baseClients, what: 'rate', against: { way: 'one', clients: baseClients } },
 ];

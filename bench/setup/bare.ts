@@ -44,11 +44,13 @@ const write = (rows: readonly Row[]): Promise<unknown> =>
 
 function rowsIn(body: string): Row[] {
   const { vectors } = JSON.parse(body) as {
-    readonly vectors: readonly { id: string; embedding: { base64: string }; metadata: object }[];
+    readonly vectors: readonly { id: string; embedding: number[] | { base64: string }; metadata: object }[];
   };
   return vectors.map(({ id, embedding, metadata }) => ({
     id,
-    floats: Buffer.from(embedding.base64, 'base64'),
+    floats: Array.isArray(embedding)
+      ? Buffer.from(Float32Array.from(embedding).buffer)
+      : Buffer.from(embedding.base64, 'base64'),
     metadata: JSON.stringify(metadata),
   }));
 }

@@ -28,6 +28,7 @@ import {
   type WriteOptions,
   type WritePart,
 } from './transaction.pg.ts';
+import { Waves } from './waves.ts';
 
 /** The kind of a write. Only requests with the same object share a transaction. */
 export interface WriteKind<T extends KeyItem, R = NodeOutcome> {
@@ -66,6 +67,8 @@ export interface NodeWrite<T extends KeyItem, R = NodeOutcome> {
   readonly expected: CommitChecks['expected'];
   readonly deadline: Deadline;
   readonly progress: CommitProgress;
+  /** Resolves when the request is answered. Set if later writes may wait for that (waves.ts). */
+  readonly answered?: Promise<void> | undefined;
 }
 
 type Queued = NodeWrite<KeyItem, unknown> & Grouped;
@@ -85,12 +88,16 @@ const transientTries = 5;
 
 export class SharedWrites {
   readonly #queues = new WeakMap<Node, Map<string, Queue>>();
+  readonly #waves = new Map<string, Waves>();
 
   /** Resolves with the outcome of the whole transaction, which may have keys of other requests too. */
   async write<T extends KeyItem, R>(node: Node, write: NodeWrite<T, R>): Promise<R> {
+    const { name } = write.collection;
+    let waves = this.#waves.get(name);
+    if (waves === undefined) this.#waves.set(name, (waves = new Waves(() => this.#waves.delete(name))));
+    await waves.turn(write.answered);
     let queues = this.#queues.get(node);
     if (queues === undefined) this.#queues.set(node, (queues = new Map()));
-    const { name } = write.collection;
     let queue = queues.get(name);
     if (queue === undefined) queues.set(name, (queue = queueFor(node, write.collection)));
     const { verb, part, progress } = write;

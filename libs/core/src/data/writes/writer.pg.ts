@@ -32,6 +32,7 @@ import type { Consistency } from '../../platform/config/levels.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isStaleDefinition, requestError } from '../../postgres/request-error.ts';
+import { distanceOf } from '../../postgres/timeouts.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type CommittedWrite, type LevelContext } from './acknowledgement.ts';
@@ -47,7 +48,13 @@ import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
 import { earlierOutcomes, type EarlierWrite } from './lost-writes.pg.ts';
 import type { QuorumReplicator, ReadBack } from './quorum-replicator.pg.ts';
-import { deleting, upserting, type SharedWrites, type WriteKind } from './shared-writes.pg.ts';
+import {
+  deleting,
+  upserting,
+  type NodeWrite,
+  type SharedWrites,
+  type WriteKind,
+} from './shared-writes.pg.ts';
 import type { Token } from './token.ts';
 import {
   writeName,
@@ -72,6 +79,8 @@ export interface WriteContext extends LevelContext, WriteOrderOptions {
   /** Set for a write without an idempotency key that is tried more than once. All tries then count as one write. */
   readonly requestId?: string;
 }
+
+type InWave = WriteContext & Pick<NodeWrite<KeyItem>, 'answered'>;
 
 export type ItemResult =
   | {
@@ -137,8 +146,21 @@ export class Writer {
     return this.write(context, parsed, deleting);
   }
 
-  async write<T extends KeyItem>(
+  write<T extends KeyItem>(
     context: WriteContext,
+    parsed: readonly ParsedItem<T>[],
+    verb: WriteKind<T>,
+  ): Promise<WriteResults> {
+    // With a vector index the rows cost more than the transactions. With a far node a wave would take too long.
+    const isNear = ({ address }: Node): boolean => distanceOf(address) === 0;
+    if (context.collection.definition.index.type !== 'none' || !this.#router.nodes.live.every(isNear))
+      return this.#write(context, parsed, verb);
+    const { promise: answered, resolve } = Promise.withResolvers<void>();
+    return this.#write({ ...context, answered }, parsed, verb).finally(resolve);
+  }
+
+  async #write<T extends KeyItem>(
+    context: InWave,
     parsed: readonly ParsedItem<T>[],
     verb: WriteKind<T>,
   ): Promise<WriteResults> {
@@ -256,7 +278,7 @@ export class Writer {
 
   /** Commits the items that have no result yet, each on one node. Returns the collection with the newest shard map. */
   async #commit<T extends KeyItem>(
-    context: WriteContext,
+    context: InWave,
     request: RequestIdentity,
     parts: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: WriteKind<T> },
   ): Promise<WriteContext['collection']> {
@@ -292,6 +314,7 @@ export class Writer {
               expected,
               deadline,
               progress,
+              answered: context.answered,
             });
             for (const item of items)
               this.#record(outcomes, item, {

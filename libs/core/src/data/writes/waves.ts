@@ -1,0 +1,94 @@
+/**
+ * Lets many concurrent writes of one collection go in waves.
+ *
+ * A write passes several steps: its commit, the change log, the apply on each replica, and the question whether it is
+ * there. Each step runs one transaction for whatever is waiting, and a transaction costs as much as several rows. If
+ * writes begin as they come, they spread over the steps, and all transactions stay small. So while many writes are
+ * under way, new ones wait until those are answered, and then begin together. They keep their order.
+ */
+
+/** Fewer writes than this never hold up another. */
+const crowd = 8;
+/** This many begin at once. A larger wave would save little, and leave the processors idle between its steps. */
+const waveMax = 32;
+/** The longest that a wave holds up the next, for example if it waits for a lock or for a node. */
+const holdMsMax = 50;
+/** After its answers, the callers of a wave usually send more. The next wave waits this long for each of them. */
+const quietMs = 2;
+
+interface Write {
+  readonly begin: () => void;
+  readonly answered: Promise<void> | undefined;
+}
+
+/** Does the work after this time, unless the result is called before. */
+type After = (ms: number, work: () => void) => () => void;
+
+const withTimer: After = (ms, work) => {
+  const timer = setTimeout(work, ms);
+  return () => clearTimeout(timer);
+};
+
+export class Waves {
+  readonly #after: After;
+  readonly #onIdle: () => void;
+  readonly #underWay = new Set<Write>();
+  /** Null while writes begin at once. */
+  #next: Write[] | null = null;
+  /** The size of the wave that is under way, and once it is answered, of the one to be expected. */
+  #size = 0;
+  #cancelHold: (() => void) | undefined;
+  #cancelQuiet: (() => void) | undefined;
+
+  constructor(onIdle: () => void, after = withTimer) {
+    this.#after = after;
+    this.#onIdle = onIdle;
+  }
+
+  /** Resolves when the write may begin. Without `answered` it keeps its place in the order, but holds up no other. */
+  turn(answered?: Promise<void>): Promise<void> {
+    return new Promise((begin) => {
+      if (this.#next === null) this.#begin([{ begin, answered }]);
+      else this.#next.push({ begin, answered });
+      this.#check();
+    });
+  }
+
+  #begin(writes: readonly Write[]): void {
+    for (const write of writes) {
+      write.begin();
+      if (write.answered === undefined) continue;
+      this.#underWay.add(write);
+      void write.answered.then(() => this.#end(write));
+    }
+    if (this.#underWay.size < crowd) return;
+    this.#size = this.#underWay.size;
+    this.#next = [];
+    this.#cancelHold = this.#after(holdMsMax, () => this.#release());
+  }
+
+  #end(write: Write): void {
+    if (!this.#underWay.delete(write) || this.#underWay.size > 0) return;
+    this.#size += this.#next?.length ?? 0;
+    this.#check();
+  }
+
+  #check(): void {
+    const isAnswered = this.#underWay.size === 0;
+    if (this.#next === null) return isAnswered ? this.#onIdle() : undefined;
+    if (this.#next.length >= (isAnswered ? Math.min(waveMax, this.#size) : waveMax)) return this.#release();
+    if (!isAnswered) return;
+    this.#cancelQuiet?.();
+    this.#cancelQuiet = this.#after(quietMs, () => this.#release());
+  }
+
+  #release(): void {
+    this.#cancelHold?.();
+    this.#cancelQuiet?.();
+    const writes = this.#next!;
+    this.#next = null;
+    this.#underWay.clear();
+    this.#begin(writes);
+    this.#check();
+  }
+}
