@@ -35,15 +35,28 @@ export function parseLossless(text: string): unknown {
 function mayHaveLost(parsed: unknown): boolean {
   const open = [[parsed]];
   for (let values = open.pop(); values !== undefined; values = open.pop())
-    // Uses an index, because this loop visits every number of every embedding. `for … of` took three times as long.
-    for (let at = 0; at < values.length; at += 1) {
-      const value = values[at];
-      if (typeof value === 'number') {
-        if (value > Number.MAX_SAFE_INTEGER || value < -Number.MAX_SAFE_INTEGER) return true;
-      } else if (typeof value === 'object' && value !== null)
-        open.push(Array.isArray(value) ? (value as unknown[]) : Object.values(value));
+    for (const value of values) {
+      if (typeof value === 'number' && !isSafe(value)) return true;
+      if (typeof value !== 'object' || value === null) continue;
+      if (!Array.isArray(value)) open.push(Object.values(value));
+      else if (value.length < vectorLengthMin || !areSafeNumbers(value)) open.push(value);
     }
   return false;
+}
+
+const isSafe = (value: number): boolean => Math.abs(value) <= Number.MAX_SAFE_INTEGER;
+const vectorLengthMin = 64;
+
+/**
+ * Embeddings have a loop of their own. If one loop reads all kinds of arrays, V8 turns each number of an embedding into
+ * an object, which takes as long as parsing it.
+ */
+function areSafeNumbers(values: readonly unknown[]): boolean {
+  for (let at = 0; at < values.length; at += 1) {
+    const value = values[at];
+    if (typeof value !== 'number' || !isSafe(value)) return false;
+  }
+  return true;
 }
 
 /** Numbers with more digits than every double can keep, or possibly too small for a double. */
