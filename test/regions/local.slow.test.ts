@@ -3,6 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { WriteOptions } from '../../libs/client/vectors.ts';
 import type { WrittenItem } from '../../libs/client/types.ts';
+import { startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { startScene, type Place, type Scene } from './scene.ts';
 
@@ -179,6 +180,15 @@ describe('while nothing is replicated', () => {
     const { results } = await third.client.vectors.deleteAll('docs', ids, options);
     if (consistency === 'all') expect(coordinatorsOf(results as WrittenItem[])).toEqual(['n3']);
     expect(results.filter((one) => 'error' in one)).toEqual([]);
+  });
+
+  test('a gateway warns if no node is in its zone', async () => {
+    const { cluster, servers: nodes } = scene.cluster;
+    const warning = 'no node is in the zone';
+    await using lost = await startGateway({ cluster, nodes, env: { PGQUORUM_ZONE: 'nowhere' } });
+    expect(lost.log.join()).toContain(`${warning} nowhere`);
+    expect(lost.log.join()).toContain(nodes.map(({ zone }) => zone).join(', '));
+    expect(first.gateway.log.join()).not.toContain(warning);
   });
 
   test('a read at ONE asks other regions only for the write of its token', async () => {

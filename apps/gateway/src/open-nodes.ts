@@ -21,6 +21,12 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
   const { nodes: members, unreachable, waiting, topology } = await openCluster(opening);
   for (const { name, problem } of [...unreachable, ...waiting])
     logger.warn({ node: name, problem }, `started without node ${name}: ${problem}`);
+  const zones = [...new Set(members.map(({ address }) => address.zone))];
+  if (settings.zone !== undefined && !zones.includes(settings.zone))
+    logger.warn(
+      `no node is in the zone ${settings.zone} of this gateway, so it uses the primary of each shard, wherever ` +
+        `that is; if that is not intended, set PGQUORUM_ZONE to one of ${zones.join(', ')}`,
+    );
   const nodes = new Nodes(members, {
     ...connectionShares(settings),
     zone: settings.zone,
