@@ -6,6 +6,7 @@ import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
+import { attachAll } from '../attach/attaching.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { startScene, type Scene } from './scene.ts';
 
@@ -88,6 +89,9 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     cluster = stack.use(await foundTestCluster({ count: 3, collections: ['docs'] }));
     await cluster.create('siblings', { conflicts: { strategy: 'vector-clock' } });
     await cluster.create('fields', { conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } });
+    await cluster.create('resolved', { conflicts: { strategy: 'custom', resolver: 'sql:public.resolve' } });
+    await cluster.query(0, 'create table papers (id text primary key, embedding vector(3), metadata jsonb)');
+    await attachAll(cluster, 'papers', { table: 'public.papers' });
     const nodes = cluster.servers.map(({ name, url }) => ({ name, url, zone: name }));
     const held = stack.use(await FaultProxy.beforeUrl(nodes[0]!.url));
     const start = async (zone: string, addresses: typeof nodes) =>
@@ -128,8 +132,8 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     return (answer.body as { results: Written[] }).results[0]!.version.text;
   }
 
-  const remove = async (gateway: TestGateway, id: string): Promise<number> =>
-    (await gateway.send('DELETE', pathOf(`/${id}`, {}))).status;
+  const remove = async (gateway: TestGateway, id: string, call: Call = {}): Promise<number> =>
+    (await gateway.send('DELETE', pathOf(`/${id}`, call))).status;
 
   /** While `work` runs, the writes of a node get the times of a clock that is an hour ahead. */
   async function ahead<T>(place: number, work: () => Promise<T>): Promise<T> {
@@ -233,6 +237,42 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     expect(await put(late, 'busy', 'first', { key: 'busy' })).toBe(version);
     expect(await put(early, 'busy', 'first', { key: 'busy', isRetry: true })).toBe(version);
     expect(await outcome('busy')).toMatchObject({ by: 'third', open: 0 });
+  });
+
+  test('an upsert of an attached table keeps the columns that were acknowledged before', async () => {
+    const call = { collection: 'papers' };
+    await put(late, 'kept', 'old', { ...call, level: 'all' });
+    await put(early, 'kept', 'first', call);
+    const body = { vectors: [{ id: 'kept', embedding: [3, 2, 1] }] };
+    expect(await late.send('POST', pathOf('', call), { body })).toMatchObject({ status: 200 });
+    expect(await outcome('kept', 'papers')).toMatchObject({ by: 'first', open: 0 });
+  });
+
+  test('the CRDT fields of a deleted row do not return with the next upsert', async () => {
+    const call = { collection: 'fields' };
+    await put(late, 'anew', 'old', { ...call, level: 'all' });
+    const body = { crdt: { n: { increment: 5 } } };
+    await late.send('PATCH', pathOf('/anew', { ...call, level: 'all' }), { body });
+    const fields = () => cluster.query(0, `select pgquorum.crdt_get('fields', 'anew') as fields`);
+    expect(await fields()).toEqual([{ fields: { n: 5 } }]);
+    expect(await remove(early, 'anew', call)).toBe(200);
+    await put(late, 'anew', 'second', call);
+    await outcome('anew', 'fields');
+    expect(await fields()).toEqual([{ fields: { n: 0 } }]);
+  });
+
+  test('no resolver gets the chance to prefer a write that was acknowledged before', async () => {
+    const call = { collection: 'resolved' };
+    for (const id of ['written', 'deleted']) {
+      await put(late, id, 'old', { ...call, level: 'all' });
+      await put(early, id, 'first', call);
+    }
+    await put(late, 'written', 'second', call);
+    expect(await remove(late, 'deleted', call)).toBe(200);
+    expect([await outcome('written', 'resolved'), await outcome('deleted', 'resolved')]).toMatchObject([
+      { by: 'second', open: 0 },
+      { by: null, open: 0 },
+    ]);
   });
 
   test('imported values of CRDT fields replace those that were acknowledged before', async () => {

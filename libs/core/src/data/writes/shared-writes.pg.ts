@@ -42,8 +42,15 @@ export interface WriteKind<T extends KeyItem, R = NodeOutcome> {
    * Whether the write depends on the row as it is. Then the coordinator first gets what a majority has of the row.
    * Other writes are checked afterwards (beaten-writes.pg.ts).
    */
-  readonly readsRows?: (item: T) => boolean;
+  readonly readsRows?: (collection: CollectionRow) => boolean;
 }
+
+/** An earlier write that the coordinator lacks would become a conflict, and the resolver might prefer it. */
+const hasResolver = ({ definition }: CollectionRow): boolean => definition.conflicts.strategy === 'custom';
+
+/** An upsert keeps the other columns of an attached table, and CRDT fields unless the row was deleted. */
+const keepsParts = ({ definition: { attached, conflicts } }: CollectionRow): boolean =>
+  attached !== undefined || Object.keys(conflicts.crdt ?? {}).length > 0;
 
 export const upserting: WriteKind<WriteItem> = {
   writeOn: async (node, { table, definition }, options) => {
@@ -52,11 +59,11 @@ export const upserting: WriteKind<WriteItem> = {
     return upsertOn({ ...options, table, vectorOid, vectorType, models: conflicts.models });
   },
   bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
-  // The values of CRDT fields become operations, which are the difference to the present values.
-  readsRows: ({ crdt }) => crdt !== undefined,
+  readsRows: (collection) => keepsParts(collection) || hasResolver(collection),
 };
 export const deleting: WriteKind<KeyItem> = {
   writeOn: (_node, { table }, options) => deleteOn({ ...options, table }),
+  readsRows: hasResolver,
   bytesOf: () => 0,
 };
 

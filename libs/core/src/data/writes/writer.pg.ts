@@ -216,11 +216,10 @@ export class Writer {
       verb,
     }: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: WriteKind<T> },
   ): Promise<boolean> {
+    if (verb.readsRows?.(context.collection)) return false;
     const { results, committed } = outcomes;
     const blind = { id: request.id, deletes: verb === deleting };
-    const contested = items.flatMap((item) =>
-      verb.readsRows?.(item) === true ? [] : (outcomes.contested.get(item.id) ?? []),
-    );
+    const contested = items.flatMap(({ id }) => outcomes.contested.get(id) ?? []);
     const fail = (id: string, error: PgquorumError): void => {
       const degrades = context.onTimeout === 'degrade' && error.entry.retry;
       results.set(id, degrades ? { ...(results.get(id) as Written), reached: 'one' } : { id, error });
@@ -303,8 +302,7 @@ export class Writer {
           const items = routed.filter(({ id }) => !outcomes.results.has(id));
           if (items.length === 0) return [];
           const { expected, readBack } = this.#replicator.committingOn(node, current, items, states);
-          const reading = items.filter((item) => parts.verb.readsRows?.(item));
-          if (reading.length > 0) await this.#replicator.catchUpAll(current, node, reading);
+          if (parts.verb.readsRows?.(collection)) await this.#replicator.catchUpAll(current, node, items);
           const timed = afterEarlierTries(current, this.#router.nodes, request, doubtful.length > 0);
           try {
             const outcome = await this.#shared.write(node, {
