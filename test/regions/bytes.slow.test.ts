@@ -3,6 +3,7 @@ import { describe, expect, test } from '@jest/globals';
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
 import { SlotStream } from '#core/changelog/wal/slot.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
 import { Regions, type TrafficFilter } from '#embedded/regions.ts';
 import { foundOn, foundTestCluster, listeningLogger, TestCluster } from '#testing/cluster.pg.ts';
@@ -250,6 +251,21 @@ describe('the WAL', () => {
     }
     const origins = `select from pg_replication_origin where starts_with(roname, 'pgquorum_${cluster.cluster}/n2/')`;
     expect(await cluster.query(1, origins)).not.toEqual([]);
+  });
+
+  test('has no more origins than doctor counts on, however many gateways deliver at once', async () => {
+    await using cluster = await foundTestCluster({ count: 1 });
+    await using stack = new AsyncDisposableStack();
+    const options = { node: cluster.nodes[0]!.address, application: 'pgquorum test', originName: null };
+    const deliver = async (left: number): Promise<boolean[]> => {
+      if (left === 0) return [];
+      const session = stack.adopt(await ApplySession.open(options), (one) => one.close());
+      return session.whileMarked(async () => {
+        await session.client.query('select');
+        return [session.marked, ...(await deliver(left - 1))];
+      });
+    };
+    expect(await deliver(4)).toEqual([true, true, false, false]);
   });
 
   test('of tables that are not replicated costs a reader a few messages a second, however many commits', async () => {

@@ -37,3 +37,9 @@ export const runsAtOnce = 8;
  */
 export const transactionsAtOnce = ({ openTransactionsMax }: Pick<Settings, 'openTransactionsMax'>): number =>
   openTransactionsMax + runsAtOnce;
+
+/**
+ * The replication origins that all gateways share on a node. An origin keeps its place on the server and on its
+ * standbys for ever, so their number must not grow with that of the gateways. Further deliveries stay unmarked.
+ */
+export const briefOriginsMax = 2;

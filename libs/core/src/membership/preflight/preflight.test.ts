@@ -160,6 +160,7 @@ test('a node that sends on the rows that it has received gets advice, with the c
   expect(said(nodes(4))).toEqual([]);
   expect(report(nodes(5)).findings[0]).toMatchObject({
     check: 'max_replication_origins',
+    why: expect.stringContaining('standbys'),
     fix: { statements: [`alter system set max_active_replication_origins = '17'`], restart: true },
   });
 });

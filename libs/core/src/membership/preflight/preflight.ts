@@ -3,7 +3,7 @@
  * findings. Each finding has a reason, and the statements that fix the problem. Pure.
  */
 import { drifts, offsetsAgainstMedian, type ClockSample } from '../../model/clock-drift.ts';
-import { transactionsAtOnce } from '../../postgres/connection-shares.ts';
+import { briefOriginsMax, transactionsAtOnce } from '../../postgres/connection-shares.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { byCondition, isCondition } from '../../postgres/sqlstate.ts';
 import type { DoubtFact, Finding, Fix, Inspection, PreflightNeeds, ServerFacts, Severity } from './facts.ts';
@@ -790,8 +790,8 @@ const server: Rule = (inspection) => {
   return found;
 };
 
-/** Besides the appliers, these need an origin each: parked changes, a copy, and two deliveries of gateways. */
-const otherOrigins = 4;
+/** Besides the appliers, these need an origin each: parked changes, a copy, and deliveries of gateways. */
+const otherOrigins = 2 + briefOriginsMax;
 
 /** Finds the reasons, other than the role's rights, why a node cannot leave out the rows that it has applied. */
 const origins: Rule = (inspection, { applyLanes = 2 }, nodes) => {
@@ -819,7 +819,9 @@ const origins: Rule = (inspection, { applyLanes = 2 }, nodes) => {
   return [
     finding(inspection, 'max_replication_origins', 'advice', {
       seen: `${max} replication origins: others use ${found.others}, and pgquorum needs ${need}`,
-      why: `for appliers that get none, ${sentAgain}`,
+      why:
+        `for appliers that get none, ${sentAgain}. Set the same value on the standbys of this server first, or ` +
+        'they stop replaying',
       fix: afterRestart(`alter system set ${setting} = '${enough}'`),
     }),
   ];

@@ -7,6 +7,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
+import { briefOriginsMax } from '../../../postgres/connection-shares.ts';
 import { destroySocket } from '../../../postgres/driver/fields.pg.ts';
 import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../../postgres/identifier.ts';
@@ -22,9 +23,15 @@ const resetMs = 2000;
 const setTime = `pg_replication_origin_xact_setup('0/0', clock_timestamp())`;
 const resetSql = 'select pg_replication_origin_session_reset()';
 
-function takeSql(prefix: string): string {
+/** The origins of which a session may take one. */
+interface Origins {
+  readonly prefix: string;
+  readonly count: number;
+}
+
+function takeSql({ prefix, count }: Origins): string {
   const block = `declare origin text; begin
-    for place in 1..${originsMax} loop
+    for place in 1..${count} loop
       origin := ${quoteText(prefix)} || place;
       begin
         perform pg_replication_origin_create(origin) where pg_replication_origin_oid(origin) is null;
@@ -45,7 +52,7 @@ export class OriginMark {
   readonly #client: pg.Client;
   readonly #node: NodeAddress;
   /** Null while the session is not meant to be marked. */
-  #prefix: string | null = null;
+  #origins: Origins | null = null;
   #isSet = false;
   #lifted: Promise<void> | null = null;
 
@@ -59,9 +66,9 @@ export class OriginMark {
   }
 
   /** Call this between transactions. If the server has no room for another origin, the session stays unmarked. */
-  async take(prefix: string): Promise<void> {
-    this.#prefix = prefix;
-    const results: unknown = await this.#client.query(takeSql(prefix));
+  async take(prefix: string, count = originsMax): Promise<void> {
+    this.#origins = { prefix, count };
+    const results: unknown = await this.#client.query(takeSql(this.#origins));
     this.#isSet = (results as pg.QueryResult<{ marked: boolean | null }>[])[1]!.rows[0]!.marked === true;
   }
 
@@ -72,7 +79,7 @@ export class OriginMark {
   async during<T>(prefix: string, work: () => Promise<T>): Promise<T> {
     // After a failure nobody knows whether the session is marked, so it must not be used again.
     const giveUp = (): void => destroySocket(this.#client);
-    const taken = this.take(prefix).catch(giveUp);
+    const taken = this.take(`${prefix}brief/`, briefOriginsMax).catch(giveUp);
     try {
       return await work();
     } finally {
@@ -84,7 +91,7 @@ export class OriginMark {
           .catch(giveUp)
           .finally(() => clearTimeout(timer));
       }
-      [this.#prefix, this.#isSet] = [null, false];
+      [this.#origins, this.#isSet] = [null, false];
     }
   }
 
@@ -107,6 +114,7 @@ export class OriginMark {
   async restore(): Promise<void> {
     const wasLifted = this.#lifted !== null;
     this.#lifted = null;
-    if (wasLifted && !this.#isSet && this.#prefix !== null) await this.take(this.#prefix);
+    if (wasLifted && !this.#isSet && this.#origins !== null)
+      await this.take(this.#origins.prefix, this.#origins.count);
   }
 }
