@@ -11,6 +11,7 @@ import { openTarget } from '#core/backup/targets/open.ts';
 import { newestTopology } from '#core/cluster/control/store.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
 import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
 import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -239,10 +240,12 @@ test('a node that is down converges, and its own write of a restored row is kept
   await restoreInto({ nodes }, taking, { as: 'before' });
 
   await cluster.stopEdges();
-  await reconcileNode(await cluster.client(2), await newestTopology(addresses(cluster)), {
-    peers: addresses(cluster).slice(0, 2),
-    logger,
-  });
+  await withConnection(addresses(cluster)[2]!, { application: 'a replicator' }, async (client) =>
+    reconcileNode(client, await newestTopology(addresses(cluster)), {
+      peers: addresses(cluster).slice(0, 2),
+      logger,
+    }),
+  );
   cluster.replicate();
   for (const origin of [0, 1]) cluster.copier(origin, 2);
   await cluster.applied();

@@ -5,6 +5,7 @@ import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { CollectionChange } from '#core/cluster/topology/collection-commands.ts';
 import { decideOn, newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { collectionNamed } from '#core/cluster/topology/topology.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
 import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
 import { attachRequest, parseAttach } from '#core/schema/attach/attach-request.ts';
 import { ownTable } from '#core/collections/definition.ts';
@@ -37,11 +38,13 @@ async function decideOnly(name: string, change: (epoch: number) => CollectionCha
   });
 }
 
-const catchUp = async (place: number): Promise<boolean> =>
-  reconcileNode(await cluster.client(place), await newestTopology(nodes), {
-    peers: [nodes[1 - place]!],
-    logger: listeningLogger().logger,
-  });
+const catchUp = (place: number): Promise<boolean> =>
+  withConnection(nodes[place]!, { application: 'a replicator' }, async (client) =>
+    reconcileNode(client, await newestTopology(nodes), {
+      peers: [nodes[1 - place]!],
+      logger: listeningLogger().logger,
+    }),
+  );
 const drop = (epoch: number): CollectionChange => ({ kind: 'drop-collection', epoch });
 const request = (body: object) => parseAttach(parseWith(attachRequest, body), { shards: 8, strategy: 'lww' });
 
