@@ -65,7 +65,6 @@ export async function grantOrigins(client: pg.Client, role: string): Promise<voi
   const functions = rows.map((row) => row.signature).join(', ');
   const name = client.escapeIdentifier(role);
   await client.query(`grant execute on function ${functions} to ${name}`);
-  await client.query(`grant select on pg_catalog.pg_replication_origin_status to ${name}`);
 }
 
 export function withDatabase(url: string, database: string): string {

@@ -66,20 +66,51 @@ test('a slot that is gone, or made anew under the same name, is position_lost an
   ).toEqual([{ told: true }]);
 });
 
-test('writes under a foreign replication mark are sent; if the slot would skip them, the stream restarts', async () => {
+test('writes under a foreign replication mark are sent; if the slot may have skipped some, it says so', async () => {
   await using servers = await startServers({ count: 2 });
   await using cluster = await foundOn(servers.nodes, { cluster: 'marks', collections: ['docs'] });
   const before = await SlotReading.start(cluster);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await before.until('the write without a mark', ({ writes }) => writes.length === 1);
   await cluster.asSuper(0, `select pg_replication_origin_create('theirs')`);
-  expect(codeOf(await eventually('the mark is noticed', () => before.failure))).toBe('not_ready');
+  expect(codeOf(await eventually('the mark is noticed', () => before.failure))).toBe('position_lost');
   await using after = await SlotReading.start(cluster);
   await cluster.asSuper(
     0,
     `select pg_replication_origin_session_setup('theirs'); insert into docs values ('b', '[1,2,3]')`,
   );
   await after.until('the write under the mark', ({ writes }) => writes.some(({ key }) => key[0] === 'b'));
+});
+
+test.each([
+  ['always', 'position_lost'],
+  ['', 'not_ready'],
+])('a new subscription to a table with "enable %s trigger" ends the stream with %s', async (when, code) => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  const table = 'create table fed (id int primary key) partition by hash (id)';
+  await cluster.asSuper(
+    1,
+    `${table}; create publication feeding for table fed with (publish_via_partition_root)`,
+  );
+  await cluster.asSuper(
+    0,
+    `${table}; create table fed_0 partition of fed for values with (modulus 1, remainder 0);
+    create trigger own before update on fed_0 for each row execute function suppress_redundant_updates_trigger();
+    alter table fed_0 enable ${when} trigger own`,
+  );
+  await using reading = await SlotReading.start(cluster);
+  await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
+  await reading.until('the stream runs', ({ writes }) => writes.length === 1);
+  await cluster.asSuper(
+    0,
+    `create subscription feeding connection '${cluster.servers[1]!.superUrl}' publication feeding
+      with (create_slot = false, slot_name = none, enabled = false, copy_data = false)`,
+  );
+  try {
+    expect(codeOf(await eventually('the origin is noticed', () => reading.failure))).toBe(code);
+  } finally {
+    await cluster.asSuper(0, 'drop subscription feeding');
+  }
 });
 
 test('a slot of another plugin or database is not taken for ours', async () => {

@@ -14,6 +14,15 @@ export const foreignMarksSql = `exists (select from pg_replication_origin o wher
   select from pg_subscription s join pg_database d on d.oid = s.subdbid where d.datname <> current_database()
   and o.roname ~ ('^pg_' || s.oid || '(_|$)')))`;
 
+/**
+ * Whether a foreign origin may mark a write to a collection. A subscription can cause one only through a trigger that
+ * fires on a replica. Nothing is known about the origins of other programs.
+ */
+export const foreignWritesSql = `exists (select from pg_replication_origin o where o.roname not like 'pgquorum\\_%'
+    and not exists (select from pg_subscription s where o.roname ~ ('^pg_' || s.oid || '(_|$)')))
+  or exists (select from pg_subscription_rel r left join pg_partition_tree(r.srrelid) p on true
+    join pg_trigger t on t.tgrelid = coalesce(p.relid, r.srrelid) where t.tgenabled in ('R', 'A'))`;
+
 /** Whether a slot may leave out marked changes. This needs Postgres 16 or later. */
 export async function maySkipMarked(client: pg.Client): Promise<boolean> {
   const { rows } = await client.query<{ skips: boolean }>(

@@ -14,7 +14,7 @@ import { publicationName } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { foreignMarksSql } from './marks.pg.ts';
+import { foreignMarksSql, foreignWritesSql } from './marks.pg.ts';
 import type { OriginSession } from './origin-session.pg.ts';
 
 const checkSql = `select c.name, array_agg(t.relation::text) filter (where t.member is null) as missing
@@ -127,9 +127,9 @@ export class PublicationCheck {
   /**
    * Throws `position_lost` if changes may have been skipped.
    *
-   * Throws only `not_ready` if someone has created a replication origin. The reader then starts again and also gets the
-   * changes that the origin marks. A user who creates a subscription for other tables must not cause a copy of all
-   * collections. If a trigger wrote to a collection under this mark before the check, verification finds it.
+   * That includes writes under a replication origin that someone has just created. But a subscription that cannot write
+   * to a collection must not cause a copy of all of them. Then this throws only `not_ready`. In both cases the reader
+   * starts again, and also gets the changes that origins mark.
    */
   async run(nowMs: number): Promise<void> {
     const lost = (why: string) =>
@@ -167,11 +167,16 @@ export class PublicationCheck {
       members.set(relation, member);
     }
     this.members = members;
-    if (this.skipsMarked && rows.some(({ foreign }) => foreign))
-      throw new PgquorumError(
-        'not_ready',
-        `slot ${this.slot} skips the changes of replication origins, and somebody has created an origin for ` +
-          'another use: the slot is read again with these changes included',
+    if (!this.skipsMarked || !rows.some(({ foreign }) => foreign)) return;
+    const writing = await this.session.short((client) => client.query(`select where ${foreignWritesSql}`));
+    if (writing.rowCount !== 0)
+      throw lost(
+        'left out all replication origins, and somebody has created one that may write to collections',
       );
+    throw new PgquorumError(
+      'not_ready',
+      `slot ${this.slot} skips the changes of replication origins, and somebody has created an origin for ` +
+        'another use: the slot is read again with these changes included',
+    );
   }
 }

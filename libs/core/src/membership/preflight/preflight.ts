@@ -228,10 +228,7 @@ function usefulRights({ role, may }: ServerFacts): Right[] {
       lacks: may.originsRefused.length > 0,
       seen: `role ${role.name} may not use replication origins`,
       why: sentAgain,
-      fix: bySuperuser(
-        `grant execute on function ${may.originsRefused.join(', ')} to ${name}`,
-        `grant select on pg_catalog.pg_replication_origin_status to ${name}`,
-      ),
+      fix: bySuperuser(`grant execute on function ${may.originsRefused.join(', ')} to ${name}`),
     },
   ];
 }

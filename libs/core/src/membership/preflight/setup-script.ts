@@ -104,7 +104,6 @@ grant usage, create on schema public to ${role};
 alter role ${role} replication;
 grant set on parameter session_replication_role to ${role};
 grant execute on function ${Object.keys(originTrials).join(',\n  ')} to ${role};
-grant select on pg_catalog.pg_replication_origin_status to ${role};
 alter system set wal_level = 'logical';
 \\if :no_prepared
   -- For transactions that write on several nodes. Set the same value on the standbys of this server first.
