@@ -22,11 +22,13 @@ const pendingMax = 16;
 
 interface Place {
   readonly link: Promise<LeaseLink>;
+  /** No report on the link counts before this has resolved. */
+  readonly prepared: Promise<void>;
   pending: number;
 }
 
 export interface LinksOptions {
-  /** Runs on each new link before anything else. */
+  /** The first call on each new link. Further calls do not wait for its answer, which saves a round trip. */
   readonly prepare?: (link: LeaseLink) => Promise<void>;
   /** Called for each report of a node, also for one that comes too late for its caller. */
   readonly onReport?: (name: string, report: Report, askedAtMs: number) => void;
@@ -82,9 +84,9 @@ export class Links {
 
   /** Returns the reports that have come when there are enough, when no more can come, or when the time is over. */
   async read(question: Question, patience: Patience<Report>): Promise<Map<string, Report>> {
-    const reports = await this.ask(async (link, name) => {
+    const reports = await this.ask(async (link, name, prepared) => {
       const askedAtMs = this.#network.timers.now();
-      const report = await link.read(question, this.#topology.index);
+      const [report] = await Promise.all([link.read(question, this.#topology.index), prepared]);
       if (report.topology !== null && report.topology.index > this.#topology.index)
         this.#follow(report.topology);
       if (!this.#isNode(name, report)) throw new PgquorumError('node_removed', `node ${name}`);
@@ -97,7 +99,7 @@ export class Links {
 
   /** Runs `work` on all links at once. A link on which it fails is closed, and gives no answer. */
   async ask<T>(
-    work: (link: LeaseLink, name: string) => Promise<T>,
+    work: (link: LeaseLink, name: string, prepared: Promise<void>) => Promise<T>,
     { withinMs, isEnough, only }: Patience<T>,
   ): Promise<Map<string, T>> {
     const answers = new Map<string, T>();
@@ -110,7 +112,10 @@ export class Links {
       for (const name of [...names].filter((one) => !asked.has(one) && only?.includes(one) !== false)) {
         asked.add(name);
         open += 1;
-        void this.on(name, async (link) => void answers.set(name, await work(link, name))).then(() => {
+        void this.on(
+          name,
+          async (link, prepared) => void answers.set(name, await work(link, name, prepared)),
+        ).then(() => {
           open -= 1;
           askOthers();
         });
@@ -123,12 +128,12 @@ export class Links {
   }
 
   /** Runs `work` on one link, if the node can be asked now. Never rejects. */
-  async on(name: string, work: (link: LeaseLink) => Promise<void>): Promise<void> {
+  async on(name: string, work: (link: LeaseLink, prepared: Promise<void>) => Promise<void>): Promise<void> {
     const place = this.#placeOf(name);
     if (place === undefined || place.pending >= pendingMax) return;
     place.pending += 1;
     try {
-      await work(await place.link);
+      await Promise.all([place.prepared, place.link.then((link) => work(link, place.prepared))]);
       this.#failures.delete(name);
     } catch (cause) {
       this.#failures.set(name, { cause, atMs: this.#network.timers.now() });
@@ -186,20 +191,10 @@ export class Links {
     const open = this.#places.get(name);
     if (open !== undefined || this.#isClosed) return open;
     if (this.#network.timers.now() < (this.#failures.get(name)?.atMs ?? -Infinity) + restMs) return undefined;
-    const place: Place = { pending: 0, link: this.#open(name, () => this.#drop(name, place)) };
+    const link = this.#network.open(name, () => this.#drop(name, place));
+    const place: Place = { pending: 0, link, prepared: link.then((one) => this.#options.prepare?.(one)) };
     this.#places.set(name, place);
     return place;
-  }
-
-  async #open(name: string, onLost: () => void): Promise<LeaseLink> {
-    const link = await this.#network.open(name, onLost);
-    try {
-      await this.#options.prepare?.(link);
-      return link;
-    } catch (cause) {
-      await link.close();
-      throw cause;
-    }
   }
 
   #drop(name: string, place: Place): void {

@@ -88,13 +88,17 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
       throw cause;
     });
     try {
-      if (!(await hasOwnProcess(client))) await refusePooler(server);
-      await this.#checkIdentity(client, name);
+      await settled([
+        hasOwnProcess(client).then((isDirect) => (isDirect ? undefined : refusePooler(server))),
+        this.#checkIdentity(client, name),
+      ]);
     } catch (cause) {
       await closeClient(client);
       throw cause;
     }
     client.once('end', onLost);
+    // Otherwise the server would plan a statement with array parameters at each execution.
+    client.query('set plan_cache_mode = force_generic_plan').catch(() => undefined); // the next call rejects too
     return new PostgresLink(client, ({ index, nodes }) => {
       if (index > this.#urls.index)
         this.#urls = { index, byName: new Map(nodes.map((node) => [node.name, node.url])) };
@@ -102,16 +106,12 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   }
 
   async #checkIdentity(client: pg.Client, name: string): Promise<void> {
-    const [, { rows }] = await settled([
-      // Otherwise the server would plan a statement with array parameters at each execution.
-      client.query('set plan_cache_mode = force_generic_plan'),
-      client
-        .query<{ cluster: string; name: string }>('select t.cluster, t.name from pgquorum.topology t')
-        .catch((cause: unknown) => {
-          if (!hasCondition(cause, 'undefined_table')) throw cause;
-          return { rows: [] };
-        }),
-    ]);
+    const { rows } = await client
+      .query<{ cluster: string; name: string }>('select t.cluster, t.name from pgquorum.topology t')
+      .catch((cause: unknown) => {
+        if (!hasCondition(cause, 'undefined_table')) throw cause;
+        return { rows: [] };
+      });
     const cluster = this.#cluster;
     if (rows[0]?.cluster !== cluster || rows[0].name !== name)
       throw new PgquorumError(

@@ -69,13 +69,14 @@ export class RenewedLeases {
     };
     if (request === undefined) return acquire(options.waitMs);
     // If the lease is free, this is no repeat of a request that has it. That saves the read of a majority.
-    const tryFirst = (): Promise<Renewed | Held | null> =>
-      acquire(0).catch((cause: unknown) => {
+    const first = await this.#storeFor(ttlMs)
+      .seemsFree(resource)
+      .then((isFree) => (isFree ? acquire(0) : null))
+      .catch((cause: unknown) => {
         // A caller that waits for the lease also waits for the nodes.
         if (options.waitMs === 0 || !isPassing(cause)) throw cause;
         return null;
       });
-    const first = (await this.reader.seemsFree(resource)) ? await tryFirst() : null;
     if (first?.kind === 'granted') return first;
     const before = await this.reader.get(resource);
     if (before !== null && before.request === request && before.holder === options.holder) {

@@ -176,7 +176,10 @@ export class LeaseSession {
 
   #enqueue(queued: Queued): void {
     this.#queue.push(queued);
-    if (this.#sent === null) this.#hurry();
+    if (this.#sent !== null) return;
+    // The loop may be waiting for a round, and the command need not. Steps of the same moment still go together.
+    void Promise.resolve().then(() => this.presence.isAlive() && this.#sendNext());
+    this.#hurry();
   }
 
   #hurry(): void {
@@ -293,7 +296,9 @@ export class LeaseSession {
     if (this.#isTouched) this.#hurry();
     this.#state = session;
     if (this.#sent !== null && session.last === this.#commands) {
-      if (this.#sent.isRead) this.#noteDecided(this.#sent.batch);
+      // The question may be older than the command.
+      if (this.#sent.batch.every(({ step }) => resources.has(step.resource)))
+        this.#noteDecided(this.#sent.batch);
       else {
         this.#sent.isRead = true;
         this.#hurry();

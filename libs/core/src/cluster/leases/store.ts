@@ -134,6 +134,11 @@ export class LeaseStore implements AsyncDisposable {
     return now;
   }
 
+  /** A guess that costs no round trip beside a node. It opens the session, which an acquisition needs next. */
+  seemsFree(resource: string): Promise<boolean> {
+    return this.#using(({ reader }) => reader.seemsFree(resource));
+  }
+
   /** Returns null if the resource is free. */
   async get(resource: string): Promise<LeaseInfo | null> {
     checkResource(resource, { mayBeOwn: true });
