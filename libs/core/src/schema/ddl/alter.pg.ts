@@ -5,7 +5,8 @@
  *
  * Each node first tries the statement and rolls it back, in one message. If it has read no rows, later writes cannot
  * make it fail. Then it is decided while the table is free, and readers wait for one round trip: from the statement to
- * the commit. A statement that checks or rewrites rows keeps the table locked from its start until it is decided.
+ * the commit. A statement that checks or rewrites rows keeps the table locked from its start until it is decided
+ * (docs/internals/decisions.md says why), unless it only validates constraints.
  *
  * A node that is down, or whose commit is lost, runs the statement later (schema/reconcile-node.pg.ts). Until
  * then its edges pause for this collection, as for any table that differs.
@@ -65,6 +66,8 @@ export interface AlterOptions {
   readonly table: string;
   /** Changes that are still on their way can be applied after the statement too. */
   readonly additive: boolean;
+  /** The statement needs no lock that blocks readers or writers. */
+  readonly admitsUsers?: boolean;
   /** How often to send a query to a node that waits for the others. */
   readonly awakeEveryMs?: number;
 }
@@ -160,7 +163,8 @@ function stayAwake(open: readonly OpenNode[], options: AlterOptions): Disposable
   return { [Symbol.dispose]: () => clearInterval(timer) };
 }
 
-const lockSql = ({ table }: AlterOptions): string => `lock table ${table} in access exclusive mode`;
+const lockSql = ({ table, admitsUsers = false }: AlterOptions): string =>
+  `lock table ${table} in ${admitsUsers ? 'share update' : 'access'} exclusive mode`;
 
 /** Sends the statements in one message. Returns the rows of all of them, and throws if the table is not ours. */
 async function send<R>(

@@ -12,7 +12,7 @@ import { alterOnAll, hasStatement } from './alter.pg.ts';
 import { checkDdl, findIndex, fullName } from './check.pg.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { changeIndexes } from './index-job.pg.ts';
-import { alterSql, createIndexSql, parseDdl, type DdlStatement } from './statement.ts';
+import { alterSql, createIndexSql, onlyValidates, parseDdl, type DdlStatement } from './statement.ts';
 import { type Place, waitForOthers, withCurrentNodes, type OpenNode } from './nodes.pg.ts';
 
 export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
@@ -39,6 +39,7 @@ export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
           statement: alterSql(statement, table),
           table,
           additive,
+          admitsUsers: onlyValidates(statement),
         });
       }
       case 'create-index':

@@ -58,6 +58,10 @@ export const convertedBy = ({ actions }: DdlStatement & { kind: 'alter' }): stri
     .filter((tokens) => isWord(tokens[0], 'alter') && tokens.some((token) => isWord(token, 'using')))
     .map((tokens) => tokens[isWord(tokens[1], 'column') ? 2 : 1]!.value);
 
+/** Whether the statement only validates constraints. Users can read and write meanwhile. */
+export const onlyValidates = ({ actions }: DdlStatement & { kind: 'alter' }): boolean =>
+  split(tokensOf(actions)).every((tokens) => isWord(tokens[0], 'validate'));
+
 export const createIndexSql = (
   { unique, index, definition }: DdlStatement & { kind: 'create-index' },
   table: string,
