@@ -1,9 +1,11 @@
 /** The round trips of the control plane: changes of collections, the locks that they take, and leases. */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { eventually } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/client.ts';
-import { nearestMs, startScene, type Scene } from './scene.ts';
+import { startScene, type Scene } from './scene.ts';
 
 const farthestMs = 150;
 let scene: Scene;
@@ -27,7 +29,7 @@ const watchProposalsSql = `create table proposed (kind text, blocks_readers bool
 beforeAll(async () => {
   // No distance of these tests may cause an election.
   const env = { PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '5000', PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '6000' };
-  scene = await startScene({ env, collections: { altered: {}, dropped: {}, busy: {} } });
+  scene = await startScene({ env, scale: 0.5, collections: { altered: {}, dropped: {}, busy: {} } });
   ({ client } = scene.places[0]);
   await scene.cluster.everywhere(watchProposalsSql);
 });
@@ -66,16 +68,44 @@ async function watch(application: RegExp, work: () => Promise<unknown>) {
   return { trips, proposed, sent: (pattern: RegExp) => flights.filter(({ text }) => pattern.test(text)) };
 }
 
+/** Repeats the request until the node leads. */
+const lead = (to: string): Promise<unknown> =>
+  eventually(`${to} leads`, () =>
+    client.cluster.transferLeader({ to }).then(
+      () => true,
+      () => false,
+    ),
+  );
+
 const alter = async (name: string, rest: string): Promise<unknown> =>
   client.jobs.wait((await client.collections.ddl(name, `alter table ${name} ${rest}`)).job.id);
 
-test('creating a collection takes ten round trips to the farthest node, with new connections', async () => {
+// This test is the first, because a gateway lends no connection to a node that has once been near.
+test('creating a collection takes three round trips to the farthest node, and the decision', async () => {
   let made = 0;
-  const create = () => client.collections.put(`made_${made++}`, { dimension: 3 });
-  const atMost = (10 * farthestMs) / nearestMs;
-  scene.regions.clearTraffic();
-  expect(await scene.roundTrips(create, { atMost, scale: 1 })).toBeLessThanOrEqual(atMost);
-  expect(farTrips(/^pgquorum change/) / made).toBeLessThanOrEqual(7);
+  const create = () => client.collections.put(`made_${++made}`, { dimension: 3 });
+  let opened = 0;
+  scene.regions.link('n1', 'n3').toServer.swallowFrom = (piece) => {
+    if (/application_name\0pgquorum (change|control)/.test(piece.toString('latin1'))) opened += 1;
+    return false;
+  };
+  // The gateway must have found that the node is far, and other work adds to the counts now and then.
+  await eventually('a creation opens no connection', async () => {
+    opened = 0;
+    scene.regions.clearTraffic();
+    await create();
+    const { roundTrips } = scene.regions.traffic({ from: 'n1', to: 'n3', application: /^pgquorum gateway$/ });
+    expect({ opened, roundTrips }).toEqual({ opened: 0, roundTrips: 3 });
+    return true;
+  });
+  await scene.cluster.everywhere(`select from made_${made}`);
+  const row = { id: 'first', embedding: [1, 2, 3] };
+  for (const place of scene.places)
+    await place.client.vectors.upsert(`made_${made}`, [row], { consistency: 'all' });
+
+  // The links alone take 7.4. One more round trip to the farthest node is above the limit.
+  await lead('n1');
+  expect(await scene.roundTrips(create, { atMost: 9.5, scale: 2 })).toBeLessThanOrEqual(9.5);
 });
 
 test('add column is decided while the table is free, and then locks out readers for one round trip', async () => {
@@ -97,6 +127,17 @@ test('a statement that rows can refuse keeps the table locked until it is decide
   );
   expect(proposed).toContainEqual({ kind: 'alter-table', blocks_readers: true });
   expect(proposed).not.toContainEqual({ kind: 'alter-table', blocks_readers: false });
+});
+
+test('a check that is added as not valid and then validated is decided while the table is free', async () => {
+  const { proposed, sent } = await watch(/^pgquorum ddl/, async () => {
+    await alter('altered', 'add constraint some_n check (n > 0) not valid');
+    await alter('altered', 'validate constraint some_n');
+  });
+  expect(proposed).toContainEqual({ kind: 'alter-table', blocks_readers: false });
+  expect(proposed).not.toContainEqual({ kind: 'alter-table', blocks_readers: true });
+  expect(sent(/access exclusive.*validate constraint/s)).toEqual([]);
+  expect(await onAll(`select from pg_constraint where conname = 'some_n' and convalidated`)).toHaveLength(3);
 });
 
 test('a reader that begins after the trial delays the statement on all nodes', async () => {
@@ -134,7 +175,7 @@ test('a drop locks out readers for no round trip', async () => {
   await expect(scene.cluster.query(2, 'select from dropped')).rejects.toMatchObject({ code: '42P01' });
 });
 
-test('attach and detach need few round trips, and the wait for other changes grows with the distance', async () => {
+test('attach needs few round trips, and the wait for other changes grows with the distance', async () => {
   await scene.cluster.everywhere('create table items (id text primary key, embedding vector(3))');
   const attach = await watch(/^pgquorum change/, () =>
     client.collections.attach('items', { table: 'public.items' }),
@@ -146,28 +187,56 @@ test('attach and detach need few round trips, and the wait for other changes gro
     .map(({ text }) => Number(/lock_timeout = '(\d+)'/.exec(text)?.[1]));
   // The links have a tenth of their length.
   expect(Math.max(...waits.filter(Number.isFinite))).toBeGreaterThanOrEqual(10_000 + (200 * farthestMs) / 10);
-
-  await eventually(
-    'the attach is done',
-    async () => (await client.jobs.list({ kind: 'attach' })).items[0]?.state === 'done',
-  );
-  const detach = await watch(/^pgquorum change/, () => client.collections.detach('items'));
-  const lock = detach.sent(/"items" in access exclusive mode nowait/).at(-1)!;
-  const commit = detach.sent(/^Q.{4}commit\0/s).find(({ after }) => after > lock.after);
-  expect(commit!.after - lock.after).toBe(2);
 });
 
-// With the farthest leader the links alone take about four, so the limit leaves room for the work of the servers.
-test.each([
-  [4, 'n1'],
-  [4.5, 'n3'],
-])('acquiring a lease takes at most %d round trips to the nearest region if %s leads', async (atMost, to) => {
-  await eventually(`${to} leads`, () =>
-    client.cluster.transferLeader({ to }).then(
-      () => true,
-      () => false,
-    ),
+const untilAttached = (): Promise<unknown> =>
+  eventually('the attach is done', async () =>
+    (await client.jobs.list({ kind: 'attach' })).items.every(({ state }) => state === 'done'),
   );
+const triggersSql = `select from pg_trigger where tgrelid = 'items'::regclass`;
+
+test('a detach locks out readers for no round trip', async () => {
+  await untilAttached();
+  const { proposed, sent } = await watch(/^pgquorum change/, () => client.collections.detach('items'));
+  expect(proposed).toContainEqual({ kind: 'drop-collection', blocks_readers: false });
+  expect(proposed).not.toContainEqual({ kind: 'drop-collection', blocks_readers: true });
+  expect(sent(/access exclusive/)).toEqual([]);
+  expect(await onAll(triggersSql)).toEqual([]);
+});
+
+test('an attach that keeps the rows of one node admits the readers of that node', async () => {
+  await scene.cluster.everywhere(`insert into items values (current_database(), '[1,2,3]')`);
+  const { sent } = await watch(/^pgquorum change/, () =>
+    client.collections.attach('items', { table: 'public.items', merge: 'only:n3' }),
+  );
+  expect(sent(/"items" in share row exclusive/)).toHaveLength(1);
+  expect(sent(/access exclusive/)).toEqual([]);
+});
+
+test('a forced detach does not wait for a reader, and the triggers are dropped after it', async () => {
+  await untilAttached();
+  const reader = new pg.Client(scene.cluster.nodes[2]!.address.url);
+  await reader.connect();
+  try {
+    await reader.query('begin; select from items');
+    const { proposed } = await watch(/^pgquorum change/, () =>
+      client.collections.detach('items', { force: true }),
+    );
+    expect(proposed).toContainEqual({ kind: 'drop-collection', blocks_readers: false });
+    expect(proposed).not.toContainEqual({ kind: 'drop-collection', blocks_readers: true });
+    expect(await scene.cluster.query(2, triggersSql)).not.toEqual([]);
+    await reader.query(`insert into items values ('own', '[1,2,3]'); commit`);
+  } finally {
+    await reader.end();
+  }
+  await eventually('the triggers are gone', async () => (await onAll(triggersSql)).length === 0);
+  expect(await onAll(`select from items where id = 'own'`)).toHaveLength(1);
+});
+
+// The links alone take 3.1 and 3.5.
+test.each(['n1', 'n3'])('acquiring a lease takes at most four round trips if %s leads', async (to) => {
+  const atMost = 4;
+  await lead(to);
   const acquire = async (turn: number): Promise<void> => {
     const headers = { 'idempotency-key': `the key of request ${to} ${turn}` };
     const options = { body: { holder: 'one', ttlMs: 60_000 }, headers };
@@ -179,4 +248,18 @@ test.each([
   };
   await acquire(1000);
   expect(await scene.roundTrips(acquire, { atMost })).toBeLessThanOrEqual(atMost);
+});
+
+test('the first lease of a process takes four round trips more, of which two open the connections', async () => {
+  await lead('n1');
+  const nodes = scene.regions.seenFrom('n1').map(({ name, zone, url }) => ({ name, zone, url, weight: 1 }));
+  await using stack = new AsyncDisposableStack();
+  const acquire = async (turn: number): Promise<void> => {
+    const leases = new RenewedLeases(new PostgresLeaseNetwork(scene.cluster.cluster, nodes));
+    stack.defer(() => leases.close());
+    const wish = { holder: 'one', ttlMs: 60_000, waitMs: 0, request: `request ${turn}` };
+    expect(await leases.acquire(`first-${turn}`, wish)).toMatchObject({ kind: 'granted' });
+  };
+  // The links alone take 6, because the farthest node does not take part yet.
+  expect(await scene.roundTrips(acquire, { atMost: 6.9 })).toBeLessThanOrEqual(6.9);
 });

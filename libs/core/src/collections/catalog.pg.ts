@@ -126,9 +126,11 @@ export async function measureCollection(
   return { rows: Number(result.rows[0]!.rows), bytes: result.rows[0]!.bytes };
 }
 
+export const lockCollectionsSql = `select pg_advisory_xact_lock(${locks.collections})`;
+
 /** Locks the collections of the node until the end of the transaction. Only one session at a time may change them. */
 export async function lockCollections(client: pg.Client): Promise<void> {
-  await client.query(`select pg_advisory_xact_lock(${locks.collections})`);
+  await client.query(lockCollectionsSql);
 }
 
 /** Like `lockCollections`, but returns false instead of waiting. */

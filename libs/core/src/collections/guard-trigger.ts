@@ -28,7 +28,7 @@ export function refuseChangedKey({ collection, schema, table }: CollectionTable)
  * other triggers. Triggers run in the order of their names, and no name sorts before this one.
  */
 const guardName = `U&"\\0001"`;
-export const guardFunctionName = (table: CollectionTable): string =>
+export const guardFunctionName = (table: Pick<CollectionTable, 'collection'>): string =>
   `pgquorum.${quoteName(`guard_${table.collection}`)}`;
 
 /** Condition: a user created the trigger `g`. */

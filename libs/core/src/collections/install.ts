@@ -208,15 +208,42 @@ export const dropStatements = (table: CollectionTable): string[] => [
  */
 export const detachStatements = (table: CollectionTable): string[] => [
   ...unwatchStatements(table),
+  ...unlistStatements(table),
+];
+
+/**
+ * Like `detachStatements`, but takes no lock that blocks the readers of the table. So its triggers stay, and do
+ * nothing. `dropTriggerStatements` removes them.
+ */
+export const releaseStatements = (table: CollectionTable): string[] => [
+  unpublishSql(table),
+  ...triggerFunctionNames(table).map(
+    (name) =>
+      `create or replace function ${name}() returns trigger language plpgsql as 'begin return null; end'`,
+  ),
+  `drop table if exists ${versionTable(table)}`,
+  ...unlistStatements(table),
+];
+
+/** `cascade` drops the triggers too, whatever the name of their table is now. */
+export const dropTriggerStatements = (collection: string): string[] =>
+  triggerFunctionNames({ collection }).map((name) => `drop function if exists ${name}() cascade`);
+
+const unlistStatements = (table: CollectionTable): string[] => [
   `delete from pgquorum.collection where name = ${quoteText(table.collection)}`,
   reconcileDumpRights,
 ];
 
-function unwatchStatements(table: CollectionTable): string[] {
+const unwatchStatements = (table: CollectionTable): string[] => [
+  unpublishSql(table),
+  ...dropTriggerStatements(table.collection),
+  `drop table if exists ${versionTable(table)}`,
+];
+
+function unpublishSql(table: CollectionTable): string {
   const target = quoteText(quoteTable({ schema: table.schema, name: table.table }));
   const functions = triggerFunctionNames(table);
-  return [
-    `do ${quoteText(`declare published regclass;
+  return `do ${quoteText(`declare published regclass;
 begin
   for published in select r.prrelid
     from pg_publication_rel r join pg_publication p on p.oid = r.prpubid and p.pubname = 'pgquorum'
@@ -225,11 +252,7 @@ begin
   loop
     execute format('alter publication pgquorum drop table %s', published);
   end loop;
-end`)}`,
-    // `cascade` drops the triggers too, whatever the name of their table is now.
-    ...functions.map((name) => `drop function ${name}() cascade`),
-    `drop table if exists ${versionTable(table)}`,
-  ];
+end`)}`;
 }
 
 /** Creates the trigger of the version table. */
@@ -246,7 +269,7 @@ function versionTriggerStatements(table: CollectionTable): string[] {
 }
 
 /** The names of all trigger functions of a collection. */
-const triggerFunctionNames = (table: CollectionTable): string[] => [
+const triggerFunctionNames = (table: Pick<CollectionTable, 'collection'>): string[] => [
   ...triggerEvents.map((event) => triggerFunctionName(table, event)),
   guardFunctionName(table),
 ];

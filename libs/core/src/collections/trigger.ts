@@ -37,8 +37,10 @@ export const triggerEvents: readonly TriggerEvent[] = ['insert', 'update', 'dele
 
 export const versionTable = (table: CollectionTable): string =>
   `pgquorum.${quoteName(`version_${table.collection}`)}`;
-export const triggerFunctionName = (table: CollectionTable, event: TriggerEvent): string =>
-  `pgquorum.${quoteName(`bump_${event}_${table.collection}`)}`;
+export const triggerFunctionName = (
+  table: Pick<CollectionTable, 'collection'>,
+  event: TriggerEvent,
+): string => `pgquorum.${quoteName(`bump_${event}_${table.collection}`)}`;
 
 const keyList = (table: CollectionTable, prefix: string): string =>
   table.key.map((column) => `${prefix}${quoteName(column.name)}`).join(', ');

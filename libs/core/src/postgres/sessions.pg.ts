@@ -13,12 +13,24 @@ export interface Session<N extends Place = Place> {
   readonly client: pg.Client;
 }
 
+/** An open connection of a pool. If it is closed instead of given back, the pool forgets it. */
+export interface Loan {
+  readonly client: pg.Client;
+  giveBack(): void;
+}
+
+/** Returns null if the caller should open a connection of its own. */
+export type Lender = (node: string) => Promise<Loan | null>;
+
 export class Sessions<N extends Place> implements AsyncDisposable {
   readonly #nodes: readonly N[];
   readonly #options: ConnectOptions;
   readonly #opened = new Map<string, Promise<pg.Client>>();
+  readonly #lend: Lender | undefined;
+  readonly #loans = new WeakMap<pg.Client, Loan>();
 
-  constructor(nodes: readonly N[], options: ConnectOptions) {
+  constructor(nodes: readonly N[], options: ConnectOptions, lend?: Lender) {
+    this.#lend = lend;
     this.#nodes = nodes;
     this.#options = options;
   }
@@ -30,7 +42,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
     const node = this.#nodes.find((one) => one.name === name);
     if (node === undefined)
       throw new PgquorumError('node_unreachable', `node ${name} is not known to this process`);
-    const opening = connect('address' in node ? node.address : node, this.#options);
+    const opening = this.#open(node);
     this.#opened.set(name, opening);
     try {
       return await opening;
@@ -38,6 +50,21 @@ export class Sessions<N extends Place> implements AsyncDisposable {
       this.#opened.delete(name);
       throw cause;
     }
+  }
+
+  async #open(node: N): Promise<pg.Client> {
+    const loan = this.#lend === undefined ? null : await this.#lend(node.name);
+    if (loan === null) return connect('address' in node ? node.address : node, this.#options);
+    this.#loans.set(loan.client, loan);
+    return loan.client;
+  }
+
+  /** Ends the session if its connection is borrowed. It must have no transaction, and no settings of its own. */
+  giveBack({ name, client }: Session<N>): void {
+    const loan = this.#loans.get(client);
+    if (loan === undefined) return;
+    this.#opened.delete(name);
+    loan.giveBack();
   }
 
   /** Returns null if the node cannot be reached now, or is not known here. */

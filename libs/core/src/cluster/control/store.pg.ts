@@ -47,7 +47,7 @@ export interface ReachedMember extends MemberStatus {
 const decidedWithinMs = 10_000;
 /** If the decision takes longer, the next node is asked too. */
 const askNextMs = 1000;
-const pollBackoff = { firstMs: 4, maxMs: 100, growth: 1.15 };
+const pollBackoff = { firstMs: 4, maxMs: 100, growth: 1.05 };
 /** A proposal relies on the answers to `prepare` for this long. */
 const preparedForMs = 500;
 /** The history shows this name for the decisions that pgquorum makes by itself. */
@@ -65,12 +65,25 @@ const transactionDecidedSql = 'select from pgquorum.transaction_decision d where
 
 interface Voting {
   readonly reached: readonly ReachedMember[];
+  readonly voters: readonly number[];
   readonly voting: readonly ReachedMember[];
   readonly isMajority: (some: readonly ReachedMember[]) => boolean;
 }
 
 const nearestFirst = (a: ReachedMember, b: ReachedMember): number =>
   distanceOf(a.address) - distanceOf(b.address);
+
+const newestOf = (reached: readonly ReachedMember[]): ReachedMember | undefined =>
+  reached.toSorted((a, b) => b.index - a.index || nearestFirst(a, b))[0];
+
+function votingOf(reached: readonly ReachedMember[]): Voting {
+  const voters = latestStatus(reached.filter((one) => one.voters.length > 0))?.voters ?? [];
+  const voting = reached.filter(({ member }) => voters.includes(member));
+  return { reached, voters, voting, isMajority: (some) => some.length * 2 > voters.length };
+}
+
+const hasLeader = ({ voting, isMajority }: Voting): boolean =>
+  isMajority(voting.filter(({ isRunning, leader }) => isRunning && leader !== null));
 
 export class TopologyStore implements AsyncDisposable {
   readonly #connections: ControlConnections;
@@ -95,6 +108,26 @@ export class TopologyStore implements AsyncDisposable {
 
   async read(): Promise<Topology> {
     await this.#reach();
+    return this.#known;
+  }
+
+  /**
+   * Like `read`, for a caller that has just read the status of writable nodes on its own connections. If these are a
+   * majority with a leader, the store connects only to the node at which it proposes.
+   */
+  async readWith(answers: readonly ReachedMember[]): Promise<Topology> {
+    const reached = answers.filter(
+      ({ cluster, name, address }) => cluster === answers[0]!.cluster && name === address.name,
+    );
+    const found = votingOf(reached);
+    if (!hasLeader(found)) return this.read();
+    const topology = await readTopology(newestOf(reached)!.client).catch((cause: unknown) => {
+      if (!isUnreachable(cause)) throw cause;
+      return noTopology;
+    });
+    if (reached.some(({ name, member }) => nodeNamed(topology, name)?.member !== member)) return this.read();
+    if (topology.index > this.#known.index) this.#known = topology;
+    this.#rely(found);
     return this.#known;
   }
 
@@ -277,8 +310,18 @@ export class TopologyStore implements AsyncDisposable {
 
   /** Like `requireMajority`. A proposal that follows at once does not ask the nodes again, and saves a round trip. */
   async prepare(): Promise<void> {
-    const found = await this.#voting();
+    const [nearest] = this.#relied?.reached.toSorted(nearestFirst) ?? [];
+    // Opens the connection for the proposal.
+    if (nearest === undefined || (await this.#on(nearest, () => Promise.resolve(true))) === undefined)
+      this.#rely(await this.#voting());
+  }
+
+  #rely(found: Voting): void {
     this.#prepared = { found, untilMs: performance.now() + this.#timeoutMs(preparedForMs) };
+  }
+
+  get #relied(): Voting | undefined {
+    return performance.now() < (this.#prepared?.untilMs ?? 0) ? this.#prepared?.found : undefined;
   }
 
   #timeoutMs(workMs: number): number {
@@ -315,12 +358,8 @@ export class TopologyStore implements AsyncDisposable {
 
   /** Throws at once if too few voters can be reached. */
   async #voting(): Promise<Voting> {
-    const reached = await this.#reachWritable();
-    const { voters } = latestStatus(reached.filter((one) => one.voters.length > 0)) ?? {
-      voters: [] as number[],
-    };
-    const voting = reached.filter(({ member }) => voters.includes(member));
-    const isMajority = (some: readonly ReachedMember[]): boolean => some.length * 2 > voters.length;
+    const found = votingOf(await this.#reachWritable());
+    const { voters, voting, isMajority } = found;
     if (!isMajority(voting))
       throw new PgquorumError(
         'replicas_unavailable',
@@ -328,18 +367,16 @@ export class TopologyStore implements AsyncDisposable {
           this.#whyNot() +
           (voters.length === 2 ? witnessAdvice : ''),
       );
-    return { reached, voting, isMajority };
+    return found;
   }
 
   /** Returns the nodes at which to propose. */
   async #runningMajority(): Promise<ReachedMember[]> {
-    const prepared = this.#prepared;
+    const found = this.#relied ?? (await this.#voting());
     this.#prepared = undefined;
-    const isFresh = prepared !== undefined && performance.now() < prepared.untilMs;
-    const { reached, voting, isMajority } = isFresh ? prepared.found : await this.#voting();
-    const running = reached.filter(({ isRunning }) => isRunning);
+    const { reached, voting } = found;
     // A member whose server was restarted needs the answers of most others. So all voters must run if none leads.
-    if (isMajority(voting.filter(({ isRunning, leader }) => isRunning && leader !== null))) return running;
+    if (hasLeader(found)) return reached.filter(({ isRunning }) => isRunning);
     await this.#standIns.standIn(voting.filter(({ isRunning }) => !isRunning).map(({ address }) => address));
     return voting.toSorted((a, b) => a.member - b.member);
   }
@@ -371,7 +408,7 @@ export class TopologyStore implements AsyncDisposable {
       const answers = await settled([...this.#nodes.values()].map((address) => this.#statusOf(address)));
       const all = answers.flatMap((answer) => answer ?? []);
       const ours = all.filter(({ cluster }) => cluster === all[0]!.cluster);
-      const [newest] = ours.toSorted((a, b) => b.index - a.index || nearestFirst(a, b));
+      const newest = newestOf(ours);
       if (newest === undefined)
         throw new PgquorumError('replicas_unavailable', `no node can be reached${this.#whyNot()}`);
       if (newest.index > this.#known.index) await this.#readFrom(newest);

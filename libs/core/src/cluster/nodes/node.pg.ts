@@ -20,6 +20,7 @@ import { statusConnections } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
+import type { Loan } from '../../postgres/sessions.pg.ts';
 import type { LentConnection, StatusSession } from '../../postgres/status-session.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { deadlineIn, remainingMs, withSession, type SessionOptions } from '../../postgres/session.pg.ts';
@@ -157,6 +158,7 @@ export class Node implements StatusSession {
   #requestedAtMs = -Infinity;
   /** A probe has the connection of the pool. */
   #isLent = false;
+  #hasLoan = false;
   /** Resolves when the last statement for status has ended. */
   #turn: Promise<unknown> = Promise.resolve();
 
@@ -229,17 +231,17 @@ export class Node implements StatusSession {
     return performance.now() < this.#diskFull.untilMs ? this.#diskFull.sinceMs : undefined;
   }
 
-  get #isFar(): boolean {
+  get isFar(): boolean {
     return this.#answered.count >= far.probes && this.#answered.leastMs >= far.ms;
   }
 
   get isResting(): boolean {
-    return this.isUp && this.#isFar && this.#options.isQuiet?.() === true;
+    return this.isUp && this.isFar && this.#options.isQuiet?.() === true;
   }
 
   /** Ends the long pause of a node that has rested. */
   wake(): void {
-    if (this.#isFar) this.#schedule(0);
+    if (this.isFar) this.#schedule(0);
   }
 
   /** The callers take turns, because their rounds begin at the same moments and would each need a connection. */
@@ -251,7 +253,7 @@ export class Node implements StatusSession {
 
   /** When the rest ends, the status needs its own connection again. Nobody waits until that is open. */
   #toBorrow(): LentConnection | undefined {
-    const lent = this.isUp && this.#isFar && !this.#closed ? this.#options.lend?.(this.address) : undefined;
+    const lent = this.isUp && this.isFar && !this.#closed ? this.#options.lend?.(this.address) : undefined;
     if (lent === undefined || (lent.isIdle && this.isResting)) return lent;
     if (this.statusPool.totalCount === 0)
       borrow(this.statusPool, () => Promise.resolve()).catch(() => undefined); // the next call tries again
@@ -369,6 +371,33 @@ export class Node implements StatusSession {
     }
   }
 
+  /**
+   * Lends an open connection to a far node, for work that would otherwise open its own. Returns null if none is free.
+   * It is cut when the node is found to be down. There is one loan at a time, because such work may wait for locks.
+   */
+  async lend(): Promise<Loan | null> {
+    if (!this.isFar) return null;
+    this.#requestedAtMs = performance.now();
+    if (this.#isLent) await this.isProbed(2 * this.#roundTripMs);
+    if (this.#hasLoan || !this.takesWrites || this.pool.idleCount <= this.pool.waitingCount) return null;
+    this.#hasLoan = true;
+    // The connection may have ended just now. The caller then opens its own, and learns the reason.
+    const client = await this.pool.connect().catch(() => null);
+    this.#hasLoan = client !== null;
+    if (client === null) return null;
+    const stop = this.whenLost(() => destroySocket(client));
+    let isOver = false;
+    const giveBack = (): void => {
+      if (isOver) return;
+      [isOver, this.#hasLoan] = [true, false];
+      stop();
+      client.off('end', giveBack);
+      client.release();
+    };
+    client.once('end', giveBack);
+    return { client: client as pg.PoolClient & pg.Client, giveBack };
+  }
+
   /** Like `run`, for work that only reads a collection. If its table is locked, this gives up with `table_busy`. */
   async read<T>(
     use: TableUse,
@@ -481,7 +510,7 @@ export class Node implements StatusSession {
   get #mayLend(): boolean {
     const { idleCount, totalCount } = this.pool;
     const isUnused = idleCount === totalCount && performance.now() - this.#requestedAtMs > unusedMs;
-    return this.#options.staysReady === true && this.isUp && this.#isFar && isUnused;
+    return this.#options.staysReady === true && this.isUp && this.isFar && isUnused;
   }
 
   /** Connections for requests have no time limit of their own. */

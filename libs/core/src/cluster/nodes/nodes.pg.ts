@@ -23,7 +23,7 @@ import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { CatchingUp } from './catching-up.ts';
 import { Node, type KnownNode, type NodeOptions } from './node.pg.ts';
 import type { ProbeAnswer } from './probe.pg.ts';
-import { Revisions } from './revisions.ts';
+import { Revisions, type Committed } from './revisions.ts';
 
 export interface NodesOptions {
   /** Connections to each node, without those for probes and status. */
@@ -202,8 +202,11 @@ export class Nodes {
    * Probes all nodes now. Used if another process has learned of a change earlier than this one. Does
    * not wait for nodes that count as down.
    */
-  async probeNow(deadline: Deadline): Promise<void> {
-    const asked = this.#all.map((node) => ({ waited: node.isUp, answer: node.probeNow() }));
+  async probeNow(deadline: Deadline, unawaited: readonly Node[] = []): Promise<void> {
+    const asked = this.#all.map((node) => ({
+      waited: node.isUp && !unawaited.includes(node),
+      answer: node.probeNow(),
+    }));
     await within(deadline, Promise.all(asked.flatMap(({ waited, answer }) => (waited ? [answer] : []))));
   }
 
@@ -212,9 +215,17 @@ export class Nodes {
     await Promise.all(this.#all.map((node) => node.isProbed(firstProbeMs)));
   }
 
-  /** Call this after changing a collection. A node that still lacks the change has missed it. */
-  async learnChange(collection: string, deadline: Deadline): Promise<void> {
-    await this.probeNow(deadline);
+  /**
+   * Call this after changing a collection. A node that still lacks the change has missed it. This does not wait for far
+   * nodes that are known to have it.
+   */
+  async learnChange(collection: string, deadline: Deadline, committed?: Committed): Promise<void> {
+    if (committed !== undefined) this.#revisions.committed(collection, committed, performance.now());
+    const isKnown = ({ name, isFar, changedTables }: Node): boolean =>
+      isFar &&
+      committed?.nodes.includes(name) === true &&
+      !changedTables.some((one) => one.collection === collection);
+    await this.probeNow(deadline, this.#all.filter(isKnown));
     this.#revisions.changeEnded(collection);
   }
 

@@ -19,6 +19,18 @@ test('a node that still reports the old revision later lacks this collection, an
   );
 });
 
+test('a probe from before the commit of this process says nothing, and a later one counts', () => {
+  const revisions = probed(['a', 1, 0], ['b', 1, 0], ['c', 1, 0]);
+  const answer = (askedAtMs: number) =>
+    revisions.answered('b', { docs: 1 }, { askedAtMs, atMs: 7000, wasAway: false });
+  revisions.committed('docs', { revision: 2, nodes: ['a', 'b'] }, 5000);
+  revisions.changeEnded('docs');
+  answer(4900);
+  expect(['a', 'b', 'c'].filter((node) => revisions.lacks(node, 'docs'))).toEqual(['c']);
+  answer(6000);
+  expect(revisions.lacks('b', 'docs')).toBe(true);
+});
+
 test('a node that was away lacks a change at once', () => {
   expect(probed(['a', 1, 0], ['b', 1, 0], ['a', 2, 5000], ['b', 1, 5001, true]).lacks('b', 'docs')).toBe(
     true,

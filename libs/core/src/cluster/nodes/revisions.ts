@@ -14,9 +14,23 @@ interface Report {
   readonly lacking: ReadonlySet<string>;
 }
 
+/** The nodes on which this process has committed a revision of a collection. */
+export interface Committed {
+  readonly revision: number;
+  readonly nodes: readonly string[];
+}
+
+interface Newest {
+  readonly revision: number;
+  /** From when on every node should have it. */
+  readonly dueMs: number;
+  /** These nodes have it, whatever a probe from before `atMs` says. */
+  readonly committed?: { readonly nodes: readonly string[]; readonly atMs: number };
+}
+
 export class Revisions {
-  /** Collection -> its highest revision, and from when on every node should have it. */
-  readonly #newest = new Map<string, { readonly revision: number; readonly dueMs: number }>();
+  /** By collection. */
+  readonly #newest = new Map<string, Newest>();
   readonly #reports = new Map<string, Report>();
 
   /** `wasAway`: the node did not answer before, so it has taken no part in any recent change. */
@@ -43,11 +57,19 @@ export class Revisions {
     const newest = this.#newest.get(collection);
     const report = this.#reports.get(node);
     if (newest === undefined || report === undefined) return false;
+    if (newest.committed?.nodes.includes(node) === true && report.askedAtMs < newest.committed.atMs)
+      return false;
     if (report.lacking.has(collection)) return true;
     return report.askedAtMs >= newest.dueMs && (report.revisions.get(collection) ?? 0) < newest.revision;
   }
 
-  /** The last change of the collection is over, and all nodes were asked since. */
+  /** Saves the wait for the next probes of these nodes. */
+  committed(collection: string, { revision, nodes }: Committed, atMs: number): void {
+    if (revision >= (this.#newest.get(collection)?.revision ?? 0))
+      this.#newest.set(collection, { revision, dueMs: atMs, committed: { nodes, atMs } });
+  }
+
+  /** The last change of the collection is over, and all nodes have committed it or were asked since. */
   changeEnded(collection: string): void {
     const newest = this.#newest.get(collection);
     if (newest !== undefined) this.#newest.set(collection, { ...newest, dueMs: -Infinity });

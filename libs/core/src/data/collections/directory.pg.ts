@@ -31,6 +31,7 @@ import { newest } from '../../model/shards/entry.ts';
 import { checkCollectionName } from '../../platform/requests/fields.ts';
 import { firstAnswer } from '../../cluster/nodes/first-answer.ts';
 import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Committed } from '../../cluster/nodes/revisions.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import {
   type CreateOptions,
@@ -265,8 +266,14 @@ export class CollectionDirectory {
   async #changing<T>(name: string, change: (request: CollectionRequest) => Promise<T>): Promise<T> {
     checkCollectionName(name);
     try {
-      const result = await change({ nodes: this.#nodes.all.map((node) => node.address), name });
-      await this.#nodes.learnChange(name, deadlineIn(rereadWithinMs));
+      let committed: Committed | undefined;
+      const result = await change({
+        nodes: this.#nodes.all.map((node) => node.address),
+        name,
+        lend: async (node) => (await this.#nodes.byName(node)?.lend()) ?? null,
+        onCommitted: (where) => (committed = where),
+      });
+      await this.#nodes.learnChange(name, deadlineIn(rereadWithinMs), committed);
       return result;
     } finally {
       this.forget(name);

@@ -94,10 +94,12 @@ export async function attachCollection(options: AttachOptions): Promise<AttachOu
     throw rowsDiffer(name, plan.definition.attached?.updatedAt ?? null, rows);
   // Dropping triggers or deleting rows needs the strongest lock. Take it at once. Taking it later may cause a deadlock
   // with readers that are about to write.
-  const isDestructive = plan.mode !== 'begin' || request.merge?.kind === 'only';
-  const lock = isDestructive ? 'access exclusive' : 'share row exclusive';
+  const modeOn = (node: string): LockMode =>
+    plan.destroysOn.includes(node) ? 'access exclusive' : 'share row exclusive';
   return changing({ ...options, needsAll }, async (change) => {
-    await change.onEach(({ client, node }) => lockTable(client, { table: request.table, mode: lock }, node));
+    await change.onEach(({ client, node }) =>
+      lockTable(client, { table: request.table, mode: modeOn(node.name) }, node),
+    );
     return install(options, change, await inspectAll(change, options));
   });
 }
@@ -181,7 +183,7 @@ async function lockTable(
   if (known.rows[0]!.found) await lockOutWriters(client, target, node.name, mode);
 }
 
-export type LockMode = 'share row exclusive' | 'access exclusive';
+type LockMode = 'share row exclusive' | 'access exclusive';
 
 /** Waits for running writes, and keeps new ones out. */
 export async function lockOutWriters(
@@ -211,6 +213,8 @@ interface Plan {
   readonly like: ExistingTable;
   /** Nodes without the table. */
   readonly missing: readonly string[];
+  /** Nodes on which triggers are dropped or rows deleted. */
+  readonly destroysOn: readonly string[];
   readonly sequences: KeySequences;
   readonly warnings: readonly string[];
 }
@@ -268,8 +272,17 @@ function check(
         wayOut: 'create the table here with the same definition, without rows, and repeat the request',
       })),
     );
-  return { mode, definition, like, missing, warnings, sequences: keySequences(inspected) };
+  const destroysOn = toInstall(found, mode)
+    .filter((one) => one.existing !== null || losesRows(one, request.merge))
+    .map(({ node }) => node.name);
+  return { mode, definition, like, missing, destroysOn, warnings, sequences: keySequences(inspected) };
 }
+
+const toInstall = (found: readonly Found[], mode: AttachMode): Found[] =>
+  found.filter(({ existing, changed }) => existing === null || changed !== null || mode === 'reset');
+
+const losesRows = ({ node }: Found, merge: Merge | null): boolean =>
+  merge?.kind === 'only' && merge.node !== node.name;
 
 function refuseUnknown(merge: Merge | null, found: readonly Found[]): void {
   if (merge?.kind !== 'only') return;
@@ -313,13 +326,11 @@ async function install(
   const { merge } = options.request;
   const table = attachedTable(options.name, like, definition);
   const epoch = mode === 'reset' ? change.nextEpoch : change.decided.epoch;
-  const todo = found.filter(
-    ({ existing, changed }) => existing === null || changed !== null || mode === 'reset',
-  );
+  const todo = toInstall(found, mode);
   const notes = await settled(
     todo.map(async (one) => {
       if (one.inspected.table === null) return createTable(one, plan);
-      if (merge?.kind === 'only' && merge.node !== one.node.name) await empty(one.client, like);
+      if (losesRows(one, merge)) await empty(one.client, like);
       return [];
     }),
   );

@@ -7,6 +7,8 @@
  * closed, the last changes are drained, and it is detached. Only locks close it, and they end with their sessions: an
  * interrupted detach leaves nothing behind. Once it is decided, nodes that have not committed catch up by themselves.
  *
+ * The closed table admits readers. Dropping its triggers does not, so until the commit they only do nothing.
+ *
  * The losing rows of open conflicts exist only in the conflict records, which are deleted too. So a detach is refused
  * while there are open conflicts, unless the request names a table in which to keep them.
  */
@@ -19,7 +21,11 @@ import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
-import { lockOutWriters, type LockMode } from './attach.pg.ts';
+import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
+import { lockCollectionsSql } from '../../collections/catalog.pg.ts';
+import type { DecidedCollection } from '../../cluster/topology/topology.ts';
+import { finishDetachSql } from '../create/reconcile-collection.pg.ts';
+import { lockOutWriters } from './attach.pg.ts';
 import { detachWaitMsDefault, type DetachRequest } from './attach-request.ts';
 import { detachRefused, Drain } from './drain.pg.ts';
 import { buildDeferredIfEmpty } from '../indexes/deferred.pg.ts';
@@ -30,16 +36,9 @@ export type DetachOptions = CollectionRequest & Partial<DetachRequest>;
 const needsAll =
   'a table can be detached only while all nodes can be reached, because each may have rows that the others lack';
 
-/**
- * How the table is closed in each attempt. The weaker lock admits readers, and the change log has to read rows whose
- * large values are not in the WAL. But it can become the strongest lock only at a moment without readers.
- */
-const attempts: readonly LockMode[] = [
-  'share row exclusive',
-  'access exclusive',
-  'share row exclusive',
-  'access exclusive',
-];
+const attempts = 4;
+/** Users have to wait behind a lock request that waits, so it must not wait long. */
+const triggersWithinMs = 3000;
 /** Limits how long writers are locked out during the last drain: `factor` times as long as the previous drain took. */
 const closed = { leastMs: 2000, mostMs: 10_000, factor: 3 };
 
@@ -58,21 +57,19 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
     if (force) {
       await drain.trySettling(waitMs);
       await drain.wait(waitMs, { parked: true });
-      return void (await detachIf(options, epoch, (change) =>
-        lockAll(change, 'access exclusive').then(() => true),
-      ));
+      return void (await detachIf({ ...options, epoch, open }, (change) => lockAll(change).then(() => true)));
     }
     await drain.requireApplied(waitMs);
     await refuseOpen(open, options);
     await drain.requireSameRows(waitMs);
-    for (const mode of attempts) {
+    for (let left = attempts; left > 0; left--) {
       const writer = await drain.lastWriter();
       const beganMs = performance.now();
       await drain.requireApplied(waitMs);
       const tookMs = performance.now() - beganMs;
       const leastMs = spreadTimeoutMs(nodes, 'catchUp', closed.leastMs);
       const withinMs = Math.min(closed.mostMs, Math.max(leastMs, closed.factor * tookMs));
-      if (await detachIf(options, epoch, (change) => close(change, { drain, writer, mode, withinMs })))
+      if (await detachIf({ ...options, epoch, open }, (change) => close(change, { drain, writer, withinMs })))
         return;
     }
   } catch (cause) {
@@ -86,56 +83,46 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
 }
 
 /**
- * Detaches the table if `isClosed` has locked out its writers and returns true, and nobody reads it then. Otherwise its
- * locks are released, and nothing is changed.
+ * Detaches the table if `isClosed` has locked out its writers and returns true. Otherwise its locks are released, and
+ * nothing is changed.
  */
-function detachIf(
-  options: DetachOptions,
-  epoch: number,
+async function detachIf(
+  options: DetachOptions & { readonly epoch: number; readonly open: readonly Session[] },
   isClosed: (change: OpenChange) => Promise<boolean>,
 ): Promise<boolean> {
-  const { name, losers = null } = options;
-  return changing({ ...options, needsAll }, async (change) => {
+  const { name, losers = null, epoch, open } = options;
+  const decided = await changing({ ...options, needsAll }, async (change) => {
     const { table } = change.live;
     if (change.decided.epoch !== epoch)
       throw new PgquorumError('not_ready', `another request has just attached ${name} again: try again`);
     await change.dropEarlier();
-    const isReady = async (): Promise<boolean> => {
-      const [targets] = await settled([
-        settled(change.open.map(({ client }) => attachedHere(client, name))),
-        refuseOpen(change.open, options),
-        change.onEach(({ client }) =>
-          buildDeferredIfEmpty(client, { schema: table.schema, name: table.table }),
-        ),
-      ]);
-      return lockOutReaders(change, targets);
-    };
-    if (!(await isClosed(change)) || !(await isReady())) {
+    if (!(await isClosed(change))) {
       change.discard();
-      return false;
+      return null;
     }
-    await change.make({ kind: 'drop-collection', epoch: change.nextEpoch, losers });
-    return true;
+    await settled([
+      refuseOpen(change.open, options),
+      change.onEach(({ client }) =>
+        buildDeferredIfEmpty(client, { schema: table.schema, name: table.table }),
+      ),
+    ]);
+    await change.detach(losers);
+    return change.decided;
   });
+  if (decided === null) return false;
+  await settled(open.map(({ client }) => dropTriggers(client, decided)));
+  return true;
 }
 
-/**
- * Dropping triggers needs the strongest lock. Returns false if a node has a reader. Waiting for it would cause a
- * deadlock if it is about to write, and its transaction could be the one to fail.
- */
-async function lockOutReaders({ open }: OpenChange, targets: readonly (string | null)[]): Promise<boolean> {
+/** One message, so readers wait for no round trip. If the table is busy or the node lost, its replicator does this. */
+async function dropTriggers(client: pg.Client, decided: DecidedCollection): Promise<void> {
   try {
-    await settled(
-      targets.map((target, at) =>
-        target === null
-          ? null
-          : open[at]!.client.query(`lock table ${target} in access exclusive mode nowait`),
-      ),
+    await client.query(
+      `set local lock_timeout = ${triggersWithinMs}; ${lockCollectionsSql}; ${finishDetachSql(decided)}`,
     );
-    return true;
   } catch (cause) {
-    if (!hasCondition(cause, 'lock_not_available')) throw cause;
-    return false;
+    const isBusy = hasCondition(cause, 'lock_not_available', 'deadlock_detected');
+    if (!isBusy && !isConnectionError(cause) && !isWriteRefused(cause)) throw cause;
   }
 }
 
@@ -143,7 +130,6 @@ interface Closing {
   readonly drain: Drain;
   /** The name of the node that is closed first. */
   readonly writer: string;
-  readonly mode: LockMode;
   readonly withinMs: number;
 }
 
@@ -152,23 +138,23 @@ interface Closing {
  * replicated changes either. So the node that is being written is closed first, and the others when they have its
  * changes.
  */
-async function close(change: OpenChange, { drain, writer, mode, withinMs }: Closing): Promise<boolean> {
+async function close(change: OpenChange, { drain, writer, withinMs }: Closing): Promise<boolean> {
   const { name } = change.decided;
   const first = change.open.find((one) => one.name === writer)!;
-  await lockAttached(first, name, mode);
+  await lockAttached(first, name);
   if ((await drain.wait(withinMs, { parked: false, origin: writer })).length > 0) return false;
-  await lockAll(change, mode);
+  await lockAll(change);
   if ((await drain.wait(withinMs, { parked: true })).length > 0) return false;
   await drain.requireNoDeadLetters();
   return true;
 }
 
-const lockAll = (change: OpenChange, mode: LockMode): Promise<void> =>
-  change.onEach((one) => lockAttached(one, change.decided.name, mode));
+const lockAll = (change: OpenChange): Promise<void> =>
+  change.onEach((one) => lockAttached(one, change.decided.name));
 
-async function lockAttached(one: Session<NodeAddress>, name: string, mode: LockMode): Promise<void> {
+async function lockAttached(one: Session<NodeAddress>, name: string): Promise<void> {
   const target = await attachedHere(one.client, name);
-  if (target !== null) await lockOutWriters(one.client, target, one.name, mode);
+  if (target !== null) await lockOutWriters(one.client, target, one.name, 'share row exclusive');
 }
 
 /** The table that has the triggers, by its present name. Null if it was dropped, or the node has no such collection. */

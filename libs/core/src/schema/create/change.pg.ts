@@ -5,14 +5,15 @@
  * (schema/reconcile-node.pg.ts).
  *
  * All nodes work at once. On open connections, a creation takes one round trip for the locks and the state, one for the
- * statements, those of the decision, and one for the commit.
+ * statements, those of the decision, and one for the commit. A gateway lends its open connections to far nodes.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import { type CollectionDefinition, sameDefinition, ownTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
+import { Sessions, type Lender, type Session } from '../../postgres/sessions.pg.ts';
+import type { TableName } from '../../postgres/identifier.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { isConnectionError, hasCondition, isTransient } from '../../postgres/sqlstate.ts';
 import { lockCollections, tryLockCollections } from '../../collections/catalog.pg.ts';
@@ -33,8 +34,11 @@ import {
   changedCollection,
   type CollectionCommand,
 } from '../../cluster/topology/collection-commands.ts';
-import { storedIndex, storeTopology } from '../../cluster/control/tables.pg.ts';
+import type { MemberStatus } from '../../cluster/topology/member-status.ts';
+import type { Committed } from '../../cluster/nodes/revisions.ts';
+import { readMemberStatus, storeTopology } from '../../cluster/control/tables.pg.ts';
 import {
+  beginDetach,
   takesCollections,
   readState,
   reconcileCollection,
@@ -51,6 +55,9 @@ export interface CollectionRequest {
   readonly name: string;
   /** Who asks for it, for the history. */
   readonly by?: string | undefined;
+  /** This and `onCommitted` save round trips. Work that needs all nodes uses neither: it may run for long. */
+  readonly lend?: Lender;
+  readonly onCommitted?: (committed: Committed) => void;
 }
 
 /** Throws if the node cannot support the definition. */
@@ -122,20 +129,20 @@ export async function changing<T>(
   work: (change: OpenChange) => Promise<T>,
 ): Promise<T> {
   const { nodes, name, needsAll } = options;
+  const { lend, onCommitted }: Partial<CollectionRequest> = needsAll === undefined ? options : {};
+  const connection = { application: `pgquorum change ${name}`, patience: 'brief', pipeline: true } as const;
   for (let tries = 1; ; tries += 1) {
     // When these connections close, the servers roll back all transactions that were not committed.
-    const sessions = new Sessions(inLockOrder(nodes), {
-      application: `pgquorum change ${name}`,
-      patience: 'brief',
-      pipeline: true,
-    });
+    const sessions = new Sessions(inLockOrder(nodes), connection, lend);
     const store = new TopologyStore(nodes);
     let isCommitted = false;
     try {
       const change = await OpenChange.begin(options, store, sessions);
       const result = await work(change);
       const closing = store.release();
-      await settled([change.commit(), closing]);
+      const [committed] = await settled([change.commit(), closing]);
+      for (const one of committed) sessions.giveBack(one);
+      onCommitted?.({ revision: change.decided.revision, nodes: committed.map((one) => one.name) });
       isCommitted = change.open.length > 0;
       return result;
     } catch (cause) {
@@ -167,8 +174,7 @@ const commitWithinMs = 5000;
 /** A node answers with this when it gives its collections lock. */
 interface Locked {
   readonly isReady: boolean;
-  /** The index of its topology. */
-  readonly index: number | null;
+  readonly status: MemberStatus | null;
   readonly state: CollectionState;
 }
 
@@ -198,11 +204,12 @@ export class OpenChange {
   ): Promise<OpenChange> {
     const { needsAll } = options;
     const change = new OpenChange(options, store);
-    const lock = async (): Promise<boolean> => {
+    const lock = async (): Promise<void> => {
       change.open = await (needsAll === undefined ? sessions.onLive() : sessions.onAll(needsAll));
       return change.#lockAll();
     };
-    const [hasWaited, topology] = await settled([lock(), store.read()]);
+    // Work that needs all nodes locks out users. So the store opens its connections before that.
+    await settled([lock(), needsAll === undefined ? undefined : store.read()]);
     const locked = change.open.map((one) => ({ one, ...change.#locked.get(one)! }));
     const unready = locked.find(({ isReady }) => !isReady);
     if (unready !== undefined && needsAll !== undefined)
@@ -212,25 +219,22 @@ export class OpenChange {
       );
     change.open = locked.flatMap(({ one, isReady }) => (isReady ? [one] : []));
     for (const { one, state } of locked) change.#states.set(one, state);
-    // Another change may have ended between the read of the topology and the locks.
-    const { revision } = collectionNamed(topology, options.name);
-    const isOld = locked.some(
-      ({ index, state }) => (index ?? 0) > topology.index || state.done.revision > revision,
+    change.#topology = await store.readWith(
+      locked.flatMap(({ one: { node: address, client }, status }) =>
+        status === null ? [] : { ...status, address, client },
+      ),
     );
-    change.#topology = hasWaited || isOld ? await store.read() : topology;
     if (needsAll !== undefined) change.#refuseMissing();
     return change;
   }
 
-  /** Returns true if another session had one of the locks. */
-  async #lockAll(): Promise<boolean> {
+  async #lockAll(): Promise<void> {
     await this.onEach((one) => this.#lock(one, tryLockCollections));
-    if (this.open.every((one) => this.#locked.has(one))) return false;
+    if (this.open.every((one) => this.#locked.has(one))) return;
     await Promise.all(this.open.map(({ client }) => rollBack(client)));
     const wait = (client: pg.Client): Promise<boolean> => lockCollections(client).then(() => true);
     // One node after the other, so that two changes wait for each other instead of causing a deadlock.
     for (const next of this.open) await this.onEach((one) => this.#lock(one, wait), [next]);
-    return true;
   }
 
   /** Begins the transaction, and reads what the node has once `take` has the lock. */
@@ -243,16 +247,16 @@ export class OpenChange {
       if (why !== null && why !== 'disk_full') throw cannotWrite(name, why);
     };
     const waitMs = collectionsLockWithinMs + changesAhead * spreadTimeoutMs(nodes, 'change', 0);
-    const [, , isHeld, , isReady, index, state] = await settled([
+    const [, , isHeld, , isReady, status, state] = await settled([
       requireWritable(),
-      begin(client, { settings: { lock_timeout: waitMs } }),
+      begin(client, { settings: { lock_timeout: waitMs, enable_seqscan: 'on' } }),
       take(client),
       client.query(`set local lock_timeout = ${tableWithinMs}`),
       takesCollections(client),
-      storedIndex(client),
+      readMemberStatus(client),
       readState(client, collection),
     ]);
-    if (isHeld) this.#locked.set(one, { isReady, index, state });
+    if (isHeld) this.#locked.set(one, { isReady, status, state });
   }
 
   /** A process that has not heard of a new node yet would leave it out. */
@@ -360,6 +364,13 @@ export class OpenChange {
     });
   }
 
+  /** Like `make`, for detaching the table. Its triggers stay, because dropping them locks out readers. */
+  detach(losers: TableName | null): Promise<void> {
+    return this.#decideAfter({ kind: 'drop-collection', epoch: this.nextEpoch, losers }, async (one, next) =>
+      beginDetach(one.client, next, await this.#takeState(one)),
+    );
+  }
+
   /** For a caller that makes the change itself. `statementsOn` gives the rest of it for each node. */
   decide(change: CollectionChange, statementsOn: (node: string) => readonly string[]): Promise<void> {
     return this.#decideAfter(change, ({ client, name }, next) =>
@@ -385,18 +396,23 @@ export class OpenChange {
     this.open = [];
   }
 
-  /** A node that is lost now does not keep the others from committing what is decided. */
-  async commit(): Promise<void> {
+  /** Returns the nodes that have committed. A node that is lost now does not keep the others from it. */
+  async commit(): Promise<Open[]> {
     const failures: unknown[] = [];
+    const committed: Open[] = [];
     await withFailpointAfterFirst('collections-committed', this.open, (one) =>
-      this.#commitOn(one).catch((cause: unknown) => void failures.push(cause)),
+      this.#commitOn(one).then(
+        (isDone) => void (isDone && committed.push(one)),
+        (cause: unknown) => void failures.push(cause),
+      ),
     );
     const unexpected = failures.find((cause) => !isConnectionError(cause) && !isWriteRefused(cause));
     const isEnough = this.#options.needsAll === undefined && failures.length < this.open.length;
     if (unexpected !== undefined || (failures.length > 0 && !isEnough)) throw unexpected ?? failures[0];
+    return committed;
   }
 
-  async #commitOn(one: Open): Promise<void> {
+  async #commitOn(one: Open): Promise<boolean> {
     const { client, node } = one;
     const last = this.#last.get(one) ?? [];
     const withinMs = commitWithinMs + (last.length === 0 ? 0 : tableWithinMs);
@@ -404,10 +420,12 @@ export class OpenChange {
     try {
       // With the topology the node knows of the decision, even if its Raft member does not run.
       await settled([client.query(commit), storeTopology(client, this.#topology, this.#before)]);
+      return true;
     } catch (cause) {
       // A user has locked the table since the trial. The change is decided, so the node makes it later.
       if (last.length === 0 || !hasCondition(cause, 'lock_not_available', 'deadlock_detected')) throw cause;
       await closeClient(client);
+      return false;
     }
   }
 }

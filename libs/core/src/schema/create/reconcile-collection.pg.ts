@@ -19,10 +19,13 @@ import {
   adoptStatements,
   dropStatements,
   detachStatements,
+  dropTriggerStatements,
+  releaseStatements,
   installStatements,
   createTableStatements,
 } from '../../collections/install.ts';
 import { forgetStatements, resetStatements } from '../../collections/forget.ts';
+import { guardFunctionName } from '../../collections/guard-trigger.ts';
 import { triggerFunctions } from '../../collections/trigger.ts';
 import { putMap } from '../../collections/shard-map.pg.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
@@ -69,20 +72,23 @@ export interface CollectionState {
   readonly done: Reconciled;
   readonly here: CollectionRow | null;
   readonly hasItsTable: boolean;
+  /** A detach may have left them, although the collection is gone. */
+  readonly hasTriggers: boolean;
   readonly loaded: Loaded | null;
   /** The role of the session. */
   readonly role: string;
 }
 
 export async function readState(client: pg.Client, name: string): Promise<CollectionState> {
-  const [done, here, hasTable, loaded, role] = await settled([
+  const [done, here, hasTable, guard, loaded, role] = await settled([
     readReconciled(client, name),
     readCollection(client, name),
     hasItsTable(client, name),
+    client.query('select where to_regproc($1) is not null', [guardFunctionName({ collection: name })]),
     readLoaded(client, name),
     sessionRole(client),
   ]);
-  return { done, here, hasItsTable: hasTable, loaded, role };
+  return { done, here, hasItsTable: hasTable, hasTriggers: guard.rowCount === 1, loaded, role };
 }
 
 export async function readReconciled(client: pg.Client, name: string): Promise<Reconciled> {
@@ -139,10 +145,11 @@ export async function prepareDrop(
   client: pg.Client,
   decided: DecidedCollection,
   when: ReconcileContext['when'],
-  { here, hasItsTable: isOurs }: CollectionState,
+  { here, hasItsTable: isOurs, hasTriggers }: CollectionState,
 ): Promise<string[]> {
   const { name, epoch, live, losers = null } = decided;
-  if (here === null || here.epoch >= epoch) return [];
+  if (here === null) return hasTriggers ? dropTriggerStatements(name) : [];
+  if (here.epoch >= epoch) return [];
   const { table, definition } = here;
   const isAttachedAgain =
     live?.definition.attached !== undefined &&
@@ -153,6 +160,30 @@ export async function prepareDrop(
   const isDropped = definition.attached === undefined && (when === 'now' || isOurs);
   return [...(isDropped ? dropStatements(table) : detachStatements(table)), ...forgetStatements(name)];
 }
+
+/**
+ * Detaches the table and admits its readers meanwhile. The revision stays behind until the triggers are dropped, so
+ * `reconcileCollection` drops them if `finishDetachSql` does not.
+ */
+export async function beginDetach(
+  client: pg.Client,
+  { name, epoch, losers = null }: DecidedCollection,
+  { here, done }: CollectionState,
+): Promise<void> {
+  if (here !== null && losers !== null) await keepLosers(client, here.table, losers);
+  await runAll(client, [
+    ...(here === null ? [] : [...releaseStatements(here.table), ...forgetStatements(name)]),
+    markReconciledSql({ name, epoch, revision: done.revision, live: null }),
+  ]);
+}
+
+/** SQL, for a session with the collections lock. It does nothing if the table is attached again. */
+export const finishDetachSql = (decided: DecidedCollection): string =>
+  `do ${quoteText(`begin
+  if exists (select from pgquorum.reconciled c where c.collection = ${quoteText(decided.name)}
+    and c.revision >= ${decided.revision}) then return; end if;
+  ${[...dropTriggerStatements(decided.name), markReconciledSql(decided)].join(';\n')};
+end`)}`;
 
 /** SQL: false if the name of the collection's table leads to another table, or to none. */
 export const hasItsTableSql = (name: string): string => `exists (select from pgquorum.collection c
