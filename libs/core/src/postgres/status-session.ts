@@ -1,5 +1,4 @@
 /** The session that a process has on a node for probes and status (cluster/nodes/node.pg.ts), as other work sees it. */
-import type pg from 'pg';
 import type { Querying } from './driver/statements.pg.ts';
 
 export interface StatusSession {
@@ -14,7 +13,7 @@ export interface StatusSession {
 
 /** An open, pipelined connection of other work, which statements for status may use. */
 export interface LentConnection {
-  readonly client: pg.Client;
+  readonly client: Querying & { once(event: 'end', listener: () => void): unknown };
   /** The other work has little to do. */
   readonly isIdle: boolean;
   /** How long such a statement may run. */

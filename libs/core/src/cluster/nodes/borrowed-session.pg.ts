@@ -30,7 +30,7 @@ interface BorrowOptions {
 export class BorrowedSession {
   readonly #options: BorrowOptions;
   /** The connections that are known to lead to the expected node. */
-  readonly #checked = new WeakMap<pg.Client, Querying>();
+  readonly #checked = new WeakMap<Querying, Querying>();
   #avoidedUntilMs = 0;
 
   constructor(options: BorrowOptions) {

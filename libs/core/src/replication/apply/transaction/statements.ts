@@ -507,5 +507,6 @@ export const progressSql = progressOn('');
 /** Runs outside a transaction, so the setting applies to this statement only. */
 export const progressAloneSql = `with later as materialized (select set_config('synchronous_commit', 'off', true))
   ${progressOn('later,')}`;
-/** Writes nothing if the subquery has no row. */
-export const progressIfSql = (subquery: string): string => progressOn(`${subquery} required,`);
+/** The same as two statements, for one message. Writes nothing if the subquery has no row. */
+export const progressIfSql = (subquery: string): string =>
+  `set local synchronous_commit = off; ${progressOn(`${subquery} required,`)}`;

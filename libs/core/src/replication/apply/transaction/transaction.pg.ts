@@ -148,9 +148,7 @@ export async function tryProgress(lock: NodeLock, { origin, log, marks }: Progre
     (_, place: string) => values[Number(place) - 1]!,
   );
   try {
-    const results = await lock.query(
-      `set local lock_timeout = 100; set local synchronous_commit = off; ${text}`,
-    );
+    const results = await lock.query(`set local lock_timeout = 100; ${text}`);
     return (results as unknown as pg.QueryResult[]).at(-1)!.rowCount !== 0;
   } catch (cause) {
     if (isConnectionError(cause)) throw cause;
