@@ -108,6 +108,10 @@ test('a statement for status that waits for a lock does not hold up the messages
         'select sum(max)::integer from (select max(number) from pgquorum.raft_message group by sender) m';
       return (await cluster.query<{ sum: number }>(1, sql))[0]!.sum;
     };
+    // Without a limit, such a wait would end only after the peer has given up its connection.
+    const isFree = async () =>
+      (await cluster.query(1, waiting.replace('watch status', 'control'))).length === 0;
+    await eventually('no connection of Raft waits', isFree);
     const first = await received();
     await eventually('messages arrive', async () => (await received()) > first);
     expect(await sessionsOn(1, 'control')).toEqual(before);
