@@ -176,7 +176,8 @@ describe('on three nodes', () => {
     await load.goesOn();
     expect(await load.checkOpen(old)).toHaveLength(shards);
     await load.stop();
-    for (const { body } of load.failures) expect(body).toMatchObject({ code: 'write_outcome_unknown' });
+    const codeOf = (body: unknown): unknown => (body as { code?: string }).code;
+    expect(load.failures.filter(({ body }) => codeOf(body) !== 'write_outcome_unknown')).toEqual([]);
     await convergedServers(cluster.nodes, name);
     await load.checkFinal(old);
     await drop(name);
