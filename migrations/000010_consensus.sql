@@ -62,8 +62,11 @@ create unlogged table pgquorum.raft_message (
   sender integer not null,
   number bigint not null,
   body text collate "C" not null,
+  is_answered boolean,
   constraint raft_message_pkey primary key (sender, number)
 );
 alter table pgquorum.raft_message alter column body set storage external;
 comment on table pgquorum.raft_message is
   'Raft messages to this node. Their senders write them here. They may get lost: Raft sends again what matters.';
+comment on column pgquorum.raft_message.is_answered is
+  'False: the sender of this heartbeat fetches the answer here. True: the answer is the same as the last one.';

@@ -4344,7 +4344,8 @@ COMMENT ON TABLE pgquorum.raft_entry IS 'The Raft log, from the entry after raft
 CREATE UNLOGGED TABLE pgquorum.raft_message (
     sender integer NOT NULL,
     number bigint NOT NULL,
-    body text NOT NULL COLLATE pg_catalog."C"
+    body text NOT NULL COLLATE pg_catalog."C",
+    is_answered boolean
 );
 ALTER TABLE ONLY pgquorum.raft_message ALTER COLUMN body SET STORAGE EXTERNAL;
 
@@ -4353,6 +4354,12 @@ ALTER TABLE ONLY pgquorum.raft_message ALTER COLUMN body SET STORAGE EXTERNAL;
 --
 
 COMMENT ON TABLE pgquorum.raft_message IS 'Raft messages to this node. Their senders write them here. They may get lost: Raft sends again what matters.';
+
+--
+-- Name: COLUMN raft_message.is_answered; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.raft_message.is_answered IS 'False: the sender of this heartbeat fetches the answer here. True: the answer is the same as the last one.';
 
 --
 -- Name: reconciled; Type: TABLE; Schema: pgquorum; Owner: -

@@ -3,13 +3,14 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { RaftNode } from '#core/raft/raft-node.ts';
+import type { Envelope } from '#core/raft/core/recovery.ts';
 import type { StateMachine } from '#core/raft/ports.ts';
 import { lineageSql, PostgresRaftStorage } from '#core/raft/storage.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
 import { copyFolder, promote } from '../identity/scene.ts';
 import { mailboxOn } from '#testing/mailbox.pg.ts';
 
@@ -108,6 +109,53 @@ test('a leader that is cut off answers nothing, and what it was asked is done on
   for (const node of nodes) {
     await node.readIndex();
     expect(node.stateMachine.list).toEqual(['before', 'meanwhile', 'late']);
+  }
+});
+
+test('a far follower answers in place, but only while it runs and reaches the leader', async () => {
+  await using fresh = await freshNodes({ count: 2 });
+  const [first, second] = [fresh.nodes[0]!, fresh.nodes[1]!];
+  await using there = await FaultProxy.beforeUrl(second.url);
+  await using back = await FaultProxy.beforeUrl(first.url);
+  there.toServer.delayMs = 15;
+  const mailbox = (member: number, ...urls: string[]) =>
+    mailboxOn(member, new Map(urls.map((url, at) => [at + 1, { url }])), 5);
+  const leader = mailbox(1, first.url, there.through(second.url));
+  const follower = mailbox(2, back.through(first.url), second.url);
+  const envelope = (from: number, kind: 'heartbeat' | 'heartbeat-answer'): Envelope => {
+    const ends = { from, to: 3 - from };
+    return { ...ends, starts: {}, kind: 'message', message: { ...ends, term: 1, kind, commit: 0, reads: 0 } };
+  };
+  let [heard, answers, isAnswering] = [0, 0, true];
+  await leader.start(() => answers++);
+  await follower.start(() => {
+    heard += 1;
+    if (isAnswering) follower.send([envelope(2, 'heartbeat-answer')]);
+  });
+  /** Returns how many answers the leader has received meanwhile. */
+  const beat = async (times: number): Promise<number> => {
+    const before = answers;
+    for (const last = heard + times; heard < last;) {
+      const had = heard;
+      leader.send([envelope(1, 'heartbeat')]);
+      await eventually('the follower has the heartbeat', () => heard > had, { everyMs: 20 });
+    }
+    return answers - before;
+  };
+  try {
+    await eventually('most answers do not travel', async () => {
+      back.clearTraffic();
+      return (await beat(10)) >= 8 && totalTraffic(back.traffic.values()).roundTrips <= 2;
+    });
+    isAnswering = false;
+    await eventually('no answer is made up', async () => (await beat(4)) === 0);
+    isAnswering = true;
+    await eventually('it is heard again', async () => (await beat(4)) > 0);
+    back.blackHole();
+    await eventually('it is no longer heard', async () => (await beat(10)) === 0);
+  } finally {
+    back.reset();
+    await Promise.all([leader.stop(), follower.stop()]);
   }
 });
 

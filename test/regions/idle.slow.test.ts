@@ -5,16 +5,17 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, jest, test } from '@jest/globals';
 import pg from 'pg';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startScene, type Scene } from './scene.ts';
 
-/** For each second. The bytes are those of all links, and the statements those of all processes. */
-const idleMax = { bytes: 8000, statements: 80 };
+/** For each second, on all links and of all processes. The bytes are 0.3 GB a day. */
+const idleMax = { bytes: 0.3e9 / 86_400, statements: 64, tableChecks: 5 };
 /** On each node: for its own region, and for each other one. */
 const connections = { itself: 9, eachOther: 3 };
 /** All regular work happens at least once in this time. */
-const windowMs = 4000;
+const windowMs = 10_000;
 
 let servers: Servers;
 let scene: Scene;
@@ -56,6 +57,11 @@ async function expectIdle(): Promise<void> {
     const bytes = [...scene.regions.wireBytes().values()].reduce((sum, one) => sum + one, 0);
     expect(perSecond(bytes)).toBeLessThanOrEqual(idleMax.bytes);
     expect(perSecond(query.mock.calls.length)).toBeLessThanOrEqual(idleMax.statements);
+    // These statements look up each table in the catalog. Only the probes of the gateways need that.
+    const checks = query.mock.calls.filter(([one]) =>
+      (one as unknown as pg.QueryConfig).text?.includes('changed_table'),
+    );
+    expect(perSecond(checks.length)).toBeLessThanOrEqual(idleMax.tableChecks);
     return true;
   });
 }
@@ -76,7 +82,7 @@ async function expectFewConnections(of: Scene): Promise<void> {
       async () => {
         await cluster.query(place, unused);
         const names = (await sessionsOn(place, '^pgquorum', of)).map(({ name }) => name);
-        if (names.length <= connectionsMax) return performance.now() - fewSinceMs > windowMs;
+        if (names.length <= connectionsMax) return performance.now() - fewSinceMs > windowMs / 2;
         fewSinceMs = performance.now();
         throw new Error(names.join(', '));
       },
@@ -120,7 +126,7 @@ test('a statement for status that waits for a lock does not hold up the messages
   }
 });
 
-test('it sends no more with many collections', async () => {
+test('it sends no more bytes and statements with many collections', async () => {
   for (let at = 0; at < 12; at++) await scene.cluster.create(`many_${at}`, { shards: 1 });
   await expectIdle();
 });
@@ -158,6 +164,31 @@ test('the first request after a pause finds a connection to a far node', async (
     expect(await scene.places[0].gateway.send('GET', path)).toMatchObject({ status: 200 });
     return !sent.pieces.some((piece) => piece.includes('application_name\0pgquorum gateway\0'));
   });
+});
+
+test('a process whose far nodes rest still sees that a node has caught up', async () => {
+  const seen = scene.regions.seenFrom('n1');
+  const far = scene.cluster.nodes.map((node, at) => ({
+    ...node,
+    address: { ...node.address, url: seen[at]!.url },
+  }));
+  const nodes = new Nodes(far, { poolMax: 1, application: 'test' });
+  try {
+    await eventually('the far nodes rest', () => nodes.all.slice(1).every((node) => node.isResting));
+    await eventually('n1 has caught up', () => nodes.hasCaughtUp('n1', 'its return'));
+  } finally {
+    await nodes.close();
+  }
+});
+
+test('G5: a reader that rests notices that a table of pgquorum has left the publication', async () => {
+  const { cluster, places } = scene;
+  await eventually('the readers rest', async () => (await sessionsOn(2, 're-read')).length === 0);
+  await cluster.query(2, 'alter publication pgquorum drop table pgquorum.gap');
+  const problem = /does not get the changes of pgquorum.gap|did not get the changes of pgquorum.gap/;
+  await eventually('a reader reports it', () =>
+    problem.test(JSON.stringify(places.map((one) => one.replicatorLog))),
+  );
 });
 
 test('a peer that has the token of another database is noticed, although the rounds are short', async () => {

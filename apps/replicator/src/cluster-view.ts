@@ -24,6 +24,7 @@ export class ClusterView {
     this.nodes = new Nodes(nodes, {
       poolMax: 1,
       application: 'pgquorum watch',
+      onlyWatches: true,
       topology,
       lend: (address) => [...members].flatMap((member) => member.lend(address) ?? [])[0],
     });

@@ -163,7 +163,13 @@ async function serve(
     await starting.close();
   }
   const { http, grpc } = applications.addresses;
-  const watched = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up', probeEveryMs: 5000, topology });
+  const watched = new Nodes(nodes, {
+    poolMax: 1,
+    application: 'pgquorum up',
+    probeEveryMs: 5000,
+    onlyWatches: true,
+    topology,
+  });
   const updateClusterFile = (): void =>
     writeClusterFile(folder.clusterFile, {
       http,

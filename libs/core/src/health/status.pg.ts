@@ -26,6 +26,8 @@ import type { Nodes } from '../cluster/nodes/nodes.pg.ts';
 import { livenessNamed } from '../cluster/topology/topology.ts';
 
 const keptDefaultMs = 250;
+/** With the time of a replicator, this still gives each sample a reading (traffic/samples.ts). */
+const restingTimes = 4.7;
 /** How long readiness waits for all nodes. Load balancers often wait for only a second. */
 const readinessPatienceMs = 250;
 
@@ -80,11 +82,12 @@ export class StatusBoard {
     return this.#readNow();
   }
 
-  /** For loops: like `read`, but while an idle cluster has far nodes, a reading serves for twice as long. */
+  /** For loops: like `read`, but while an idle cluster has far nodes, a reading serves for longer. */
   readRarely(): Promise<ClusterStatus> {
     const kept = this.#kept;
     const rests = this.#isIdle && this.#nodes.all.some((node) => node.isResting);
-    const isGood = kept !== null && rests && performance.now() < kept.untilMs + this.#keptMs;
+    const isGood =
+      kept !== null && rests && performance.now() < kept.untilMs + (restingTimes - 1) * this.#keptMs;
     return isGood ? Promise.resolve(kept.status) : this.read();
   }
 

@@ -1,9 +1,16 @@
 /** The session that a process has on a node for probes and status (cluster/nodes/node.pg.ts), as other work sees it. */
-import type { Querying } from './driver/statements.pg.ts';
+import type { Prepared, Querying } from './driver/statements.pg.ts';
 
 export interface StatusSession {
   /** The node is in another region, and nothing has happened for a while. Regular questions may be rarer then. */
   readonly isResting: boolean;
+  /** When a probe last found a change in anything but times and positions, by `performance.now()`. */
+  readonly changedAtMs: number;
+  /**
+   * Sends an `update` and a probe as one statement, which saves a probe. The parameters of the update begin with $3.
+   * Returns whether it has changed a row. The rules of `useStatus` apply.
+   */
+  probeWith(update: Prepared): Promise<boolean>;
   /**
    * Lends the session for a short statement that waits for no lock. The statement is given up after two seconds. It may
    * run twice, and a crash of the server in the next moment may undo it.

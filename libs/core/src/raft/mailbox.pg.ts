@@ -2,12 +2,15 @@
  * Carries Raft messages through the nodes' databases, so that no port has to be opened. A message is a row in the table
  * pgquorum.raft_message of its receiver (migrations/000010_consensus.sql). Its sender numbers it.
  *
- * The receiver reads above the last number that it knows, and later deletes all rows but the last of each sender: the
- * sender continues from it when it connects again. The table is unlogged. If the server crashes, both connect again and
- * begin with an empty table.
+ * The receiver reads above the last number that it knows, and later deletes all but the last rows of each sender: the
+ * sender continues from them when it connects again. The table is unlogged. If the server crashes, both connect again
+ * and begin with an empty table.
  *
  * NOTIFY only wakes the receiver earlier. It is sent apart from the rows, because it takes a lock of the whole server
  * until its transaction ends. Heartbeats do without it.
+ *
+ * In an idle group, a far follower answers in place: it marks the row of the heartbeat, and the next heartbeat fetches
+ * the mark. The leader then receives the last answer again, which is safe: any message may arrive twice.
  */
 import type pg from 'pg';
 import { pause } from '../platform/loops.ts';
@@ -46,29 +49,47 @@ const flightsMax = 8;
 const nearMs = 10;
 const readMax = 1_000;
 const deleteEveryMs = 10_000;
+/** A mark is looked for in so many rows. */
+const keptRows = 4;
+/** After so many heartbeats one answer must travel. This shows that the follower still reaches the leader. */
+const inPlaceMax = 20;
 
 const lastSql = 'select coalesce(max(m.number), 0) as last from pgquorum.raft_message m where m.sender = $1';
 const insertSql = `insert into pgquorum.raft_message (sender, number, body)
   select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)`;
-/** An idle group sends the same message again and again. The receiver keeps the last one, so it need not travel. */
-const repeatSql = `insert into pgquorum.raft_message (sender, number, body)
-  select m.sender, m.number + 1, m.body from pgquorum.raft_message m where m.sender = $1 and m.number = $2`;
+/**
+ * An idle group sends the same message again and again. The receiver keeps the last one, so it need not travel. This
+ * also fetches the marks. It returns no row if it finds both the message and a mark.
+ */
+const repeatSql = (isAnswered: 'null' | 'false'): string => `with repeated as (
+    insert into pgquorum.raft_message (sender, number, body, is_answered)
+    select m.sender, m.number + 1, m.body, ${isAnswered} from pgquorum.raft_message m
+    where m.sender = $1 and m.number = $2 returning true
+  ), fetched as (
+    update pgquorum.raft_message m set is_answered = null
+    where m.sender = $1 and m.number > $2 - ${keptRows} and m.is_answered returning true
+  )
+  select r as "isRepeated", a as "isAnswered"
+  from (select exists (select from repeated) as r, exists (select from fetched) as a offset 0) o where not (r and a)`;
+const repeats = {
+  plain: { name: 'again', text: repeatSql('null') },
+  inPlace: { name: 'ping', text: repeatSql('false') },
+};
+const markSql = 'update pgquorum.raft_message m set is_answered = true where m.sender = $1 and m.number = $2';
 const hintSql = `select pg_notify('${channel}', '')`;
-const readSql = `select m.sender, m.number, m.body
+const readSql = `select m.sender, m.number, m.body, m.is_answered is false as "isFetched"
   from unnest($1::integer[], $2::bigint[]) as k (sender, after)
     cross join lateral (
-      select m.sender, m.number, m.body from pgquorum.raft_message m
+      select m.sender, m.number, m.body, m.is_answered from pgquorum.raft_message m
       where m.sender = k.sender and m.number > k.after order by m.number limit ${readMax}
     ) m`;
 const deleteSql = `delete from pgquorum.raft_message m
-  using unnest($1::integer[], $2::bigint[], $3::bigint[]) as k (sender, deleted, read)
-  where m.sender = k.sender and m.number > k.deleted and m.number < k.read`;
+  using unnest($1::integer[], $2::bigint[], $3::bigint[]) as k (sender, deleted, old)
+  where m.sender = k.sender and m.number > k.deleted and m.number <= k.old`;
 
-function isUrgent(envelope: Envelope): boolean {
-  if (envelope.kind !== 'message') return true;
-  const { kind } = envelope.message;
-  return kind !== 'heartbeat' && kind !== 'heartbeat-answer';
-}
+const kindOf = (envelope: Envelope) => (envelope.kind === 'message' ? envelope.message.kind : envelope.kind);
+const isUrgent = (envelope: Envelope): boolean =>
+  kindOf(envelope) !== 'heartbeat' && kindOf(envelope) !== 'heartbeat-answer';
 
 /** Such a message only carries the commit index. While proposals come, the next entries follow in a moment. */
 const mayLinger = (envelope: Envelope): boolean =>
@@ -85,6 +106,11 @@ class Outbox {
   #last = 0;
   /** The body of the message with the number `#last`, if it is a heartbeat or the answer to one. */
   #repeatable: string | undefined;
+  readonly #receive: (envelope: Envelope) => void;
+  /** The last envelope from the node, if it answers a heartbeat, and the number of heartbeats since. */
+  #answer: { readonly envelope: Envelope; beats: number } | undefined;
+  /** The number of the last message from the node, if the node fetches the answer to it. */
+  #toMark: number | undefined;
   #restsUntil = 0;
   /** The time that the last batch took. */
   #tookMs = 0;
@@ -94,10 +120,18 @@ class Outbox {
   readonly #flights = new Set<Promise<void>>();
   #lingering: NodeJS.Timeout | undefined;
 
-  constructor(sender: NodeId, receiver: NodeId, connections: MemberConnections) {
-    this.#sender = sender;
+  constructor(options: MailboxOptions, receiver: NodeId, receive: (envelope: Envelope) => void) {
+    this.#sender = options.member;
     this.#receiver = receiver;
-    this.#connections = connections;
+    this.#connections = options.connections;
+    this.#receive = receive;
+  }
+
+  /** Call this for each envelope from the node. Call it without one if envelopes may have been missed. */
+  heard(envelope?: Envelope, toMark?: number): void {
+    const isAnswer = envelope !== undefined && kindOf(envelope) === 'heartbeat-answer';
+    this.#answer = isAnswer ? { envelope, beats: 0 } : undefined;
+    this.#toMark = toMark;
   }
 
   send(envelope: Envelope): void {
@@ -160,23 +194,42 @@ class Outbox {
   /** The server runs the batches of a connection in their order, so the receiver sees the numbers in order. */
   async #write(client: pg.Client, batch: readonly Envelope[]): Promise<void> {
     const bodies = batch.map(encode);
-    const values = [this.#sender, this.#last];
     const isRepeat = bodies.length === 1 && bodies[0] === this.#repeatable;
+    // While the last answer is on its way, it may still get lost.
+    if (isRepeat && this.#toMark !== undefined && this.#flights.size === 0) return this.#mark(this.#toMark);
+    const values = [this.#sender, this.#last];
     this.#last += batch.length;
     this.#repeatable = isUrgent(batch.at(-1)!) ? undefined : bodies.at(-1);
     const beganMs = performance.now();
     // Two transactions, but one round trip.
-    const [{ rowCount }] = await settled([
+    await settled([
       isRepeat
-        ? runPrepared(client, { name: 'again', text: repeatSql, values })
+        ? this.#repeat(client, values)
         : runPrepared(client, { name: 'raft send', text: insertSql, values: [...values, bodies] }),
       batch.some(isUrgent)
         ? runPrepared(client, { name: 'raft hint', text: hintSql, values: [] })
         : undefined,
     ]);
-    // Somebody has deleted the last message. This one is lost, and the next one travels whole.
-    if (rowCount === 0) this.#repeatable = undefined;
     this.#tookMs = performance.now() - beganMs;
+  }
+
+  async #repeat(client: pg.Client, values: unknown[]): Promise<void> {
+    const beats = this.#answer === undefined ? Infinity : ++this.#answer.beats;
+    // The answer that travels has the time of a few heartbeats to arrive.
+    const isInPlace = this.#tookMs >= nearMs && beats !== inPlaceMax && beats < inPlaceMax + keptRows;
+    const { rows } = await runPrepared<{ isRepeated: boolean; isAnswered: boolean }>(client, {
+      ...(isInPlace ? repeats.inPlace : repeats.plain),
+      values,
+    });
+    const { isRepeated = true, isAnswered = true } = rows[0] ?? {};
+    // Somebody has deleted the last message. This one is lost, and the next one travels whole.
+    if (!isRepeated) this.#repeatable = undefined;
+    if (isAnswered && this.#answer !== undefined) this.#receive(this.#answer.envelope);
+  }
+
+  async #mark(number: number): Promise<void> {
+    const own = (await this.#connections.on(this.#sender))!;
+    await runPrepared(own, { name: 'raft mark', text: markSql, values: [this.#receiver, number] });
   }
 }
 
@@ -193,6 +246,7 @@ export class PostgresMailbox implements RaftTransport {
   /** Resolved when there may be envelopes. */
   #hint = Promise.withResolvers<void>();
   #receiving: Promise<void> | undefined;
+  #receive: (envelope: Envelope) => void = () => undefined;
 
   constructor(options: MailboxOptions) {
     this.#options = options;
@@ -200,18 +254,19 @@ export class PostgresMailbox implements RaftTransport {
 
   /** Resolves when the mailbox receives, or its first attempt has failed. */
   start(receive: (envelope: Envelope) => void): Promise<void> {
-    this.#receiving = this.#receiveAll(receive);
+    this.#receive = receive;
+    this.#receiving = this.#receiveAll();
     return this.#started.promise;
   }
 
   send(envelopes: readonly Envelope[]): void {
-    const { member, connections } = this.#options;
-    for (const envelope of envelopes) {
-      const { to } = envelope;
-      const outbox = this.#outboxes.get(to) ?? new Outbox(member, to, connections);
-      this.#outboxes.set(to, outbox);
-      outbox.send(envelope);
-    }
+    for (const envelope of envelopes) this.#outbox(envelope.to).send(envelope);
+  }
+
+  #outbox(to: NodeId): Outbox {
+    const outbox = this.#outboxes.get(to) ?? new Outbox(this.#options, to, (one) => this.#receive(one));
+    this.#outboxes.set(to, outbox);
+    return outbox;
   }
 
   async stop(): Promise<void> {
@@ -221,11 +276,11 @@ export class PostgresMailbox implements RaftTransport {
     await Promise.all([...this.#outboxes.values()].map((outbox) => outbox.close()));
   }
 
-  async #receiveAll(receive: (envelope: Envelope) => void): Promise<void> {
+  async #receiveAll(): Promise<void> {
     const { signal } = this.#stopping;
     while (!signal.aborted) {
       try {
-        await this.#receiveOnce(receive);
+        await this.#receiveOnce();
       } catch {
         // The database does not answer. Then the storage fails too, and reports the reason.
         this.#started.resolve();
@@ -236,7 +291,7 @@ export class PostgresMailbox implements RaftTransport {
   }
 
   /** Reads until the connection is lost. */
-  async #receiveOnce(receive: (envelope: Envelope) => void): Promise<void> {
+  async #receiveOnce(): Promise<void> {
     const { member, connections, everyMs } = this.#options;
     const { signal } = this.#stopping;
     const client = (await connections.on(member))!;
@@ -249,7 +304,7 @@ export class PostgresMailbox implements RaftTransport {
       let deletedAt = performance.now();
       while (!signal.aborted) {
         this.#hint = Promise.withResolvers();
-        const isMore = await this.#read(client, positions, receive);
+        const isMore = await this.#read(client, positions);
         this.#started.resolve();
         if (performance.now() - deletedAt > deleteEveryMs) {
           await this.#delete(client, positions);
@@ -266,26 +321,27 @@ export class PostgresMailbox implements RaftTransport {
   }
 
   /** True if there may be more. */
-  async #read(
-    client: pg.Client,
-    positions: Map<NodeId, Position>,
-    receive: (envelope: Envelope) => void,
-  ): Promise<boolean> {
+  async #read(client: pg.Client, positions: Map<NodeId, Position>): Promise<boolean> {
     const { member, members } = this.#options;
     for (const sender of members()) {
       if (sender === member || positions.has(sender)) continue;
       // Messages that were sent before this process started are out of date.
       const { rows } = await client.query<{ last: string }>(lastSql, [sender]);
       positions.set(sender, { read: Number(rows[0]!.last), deleted: 0 });
+      this.#outbox(sender).heard();
     }
-    const { rows } = await client.query<{ sender: NodeId; number: string; body: string }>({
-      name: 'raft receive',
-      text: readSql,
-      values: [[...positions.keys()], [...positions.values()].map(({ read }) => read)],
-    });
-    for (const { sender, number, body } of rows) {
+    const { rows } = await client.query<{ sender: NodeId; number: string; body: string; isFetched: boolean }>(
+      {
+        name: 'raft receive',
+        text: readSql,
+        values: [[...positions.keys()], [...positions.values()].map(({ read }) => read)],
+      },
+    );
+    for (const { sender, number, body, isFetched } of rows) {
       positions.get(sender)!.read = Number(number);
-      receive(decode(body) as Envelope);
+      const envelope = decode(body) as Envelope;
+      this.#outbox(sender).heard(envelope, isFetched ? Number(number) : undefined);
+      this.#receive(envelope);
     }
     return rows.length >= readMax;
   }
@@ -295,8 +351,8 @@ export class PostgresMailbox implements RaftTransport {
     await client.query(deleteSql, [
       [...positions.keys()],
       all.map(({ deleted }) => deleted),
-      all.map(({ read }) => read),
+      all.map(({ read }) => read - keptRows),
     ]);
-    for (const position of all) position.deleted = Math.max(position.deleted, position.read - 1);
+    for (const position of all) position.deleted = Math.max(position.deleted, position.read - keptRows);
   }
 }

@@ -44,6 +44,11 @@ export class OriginSession implements AsyncDisposable {
     return performance.now() - this.#neededAtMs > idleMs && this.#options.status?.()?.isResting === true;
   }
 
+  /** It rests, and no probe has found a change since this time. */
+  restsSince(atMs: number): boolean {
+    return this.isResting && (this.#options.status?.()?.changedAtMs ?? Infinity) < atMs;
+  }
+
   /** Returns the session itself. Throws `node_unreachable`. */
   own(): Promise<pg.Client> {
     if (this.#isEnded) return Promise.reject(new PgquorumError('node_unreachable', 'the stream has ended'));

@@ -64,7 +64,7 @@ export async function publishMissing(
   return names;
 }
 
-/** How often a running stream checks. An idle stream of a far origin checks half as often. */
+/** How often a running stream checks. An idle stream of a far origin checks only if a probe finds a change. */
 export const publicationCheckMs = 2000;
 
 /** Reads only the catalog tables, in one MVCC snapshot. */
@@ -73,6 +73,9 @@ const publishedSql = `select p.oid::text as publication, p.pubinsert and p.pubup
   from pg_class t left join pg_publication p on p.pubname = '${publicationName}'
   left join pg_publication_rel r on r.prpubid = p.oid and r.prrelid = t.oid
   where t.relnamespace = 'pgquorum'::regnamespace and t.relname in ('heartbeat', 'conflict', 'gap')`;
+
+/** SQL: changes whenever `PublicationCheck` would read something else. Probes ask for it. */
+export const publishedMarkSql = `(select sum(hashtext(p::text)) from (${publishedSql}) p)`;
 
 /**
  * Checks that the publication is the one for which the slot was created, and that it has pgquorum's own tables, which
@@ -119,7 +122,7 @@ export class PublicationCheck {
    */
   startIfDue(nowMs: number): void {
     if (nowMs - this.atMs < publicationCheckMs) return;
-    if (nowMs - this.atMs < 2 * publicationCheckMs && this.session.isResting) return;
+    if (this.session.restsSince(this.atMs)) return;
     this.atMs = Infinity;
     this.run(nowMs).catch((cause: unknown) => this.failure.abort(cause));
   }

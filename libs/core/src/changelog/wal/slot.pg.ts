@@ -124,6 +124,7 @@ export class SlotStream {
   private pid = 0;
   private askedForWork = false;
   private awakeUntilMs = 0;
+  private skippedStatus = false;
   private readonly arena = new Arena();
   private readonly keepalives = new KeepaliveLimit({
     mute: (lsn, wantsReply) => muteKeepalives(this.client, lsn, wantsReply),
@@ -391,7 +392,7 @@ export class SlotStream {
     if (!this.keepalives.isResting) this.sendStatus();
   }
 
-  /** While a stream rests, it gets no keepalives, and confirms only with its regular status. Changes come as always. */
+  /** While a stream rests, it gets no keepalives, and confirms at every second interval. Changes come as always. */
   rest(mayRest: boolean): void {
     if (!this.ended) this.keepalives.rest(mayRest && performance.now() >= this.awakeUntilMs);
   }
@@ -411,7 +412,9 @@ export class SlotStream {
     const isSilent = silentMs > 4 * (this.options.statusIntervalMs ?? 5000);
     if (!isSilent || this.paused || this.held !== null) {
       // Heartbeats show that the server is there.
-      this.sendStatus(!this.keepalives.isResting || silentMs > (this.options.statusIntervalMs ?? 5000));
+      const wantsReply = !this.keepalives.isResting || silentMs > (this.options.statusIntervalMs ?? 5000);
+      this.skippedStatus = !wantsReply && !this.skippedStatus;
+      if (!this.skippedStatus) this.sendStatus(wantsReply);
       return;
     }
     if (this.askedForWork) return;

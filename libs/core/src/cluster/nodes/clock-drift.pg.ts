@@ -45,7 +45,7 @@ const hasChanged = (found: Findings, before: Findings): boolean =>
     ([node, [offsetMs]]) => !(Math.abs(offsetMs - (before.get(node)?.[0] ?? NaN)) < changeMinMs),
   );
 
-/** The findings are part of each status, and more digits would mean nothing. */
+/** The findings are part of each status, so they have few digits. Only differences of offsets matter. */
 const inTenths = (ms: number): number => Math.round(10 * ms) / 10;
 
 class WatchedClock {
@@ -61,7 +61,8 @@ class WatchedClock {
   /** Returns [number of the node, [offset, round trip]], or nothing if the node has not answered for a while. */
   finding(number: number): [string, [number, number]][] {
     const best = performance.now() - this.#atMs > keptMs ? null : bestSample(this.#samples);
-    return best === null ? [] : [[String(number), [inTenths(best.offsetMs), inTenths(best.roundTripMs)]]];
+    if (best === null) return [];
+    return [[String(number), [inTenths(best.offsetMs - performance.timeOrigin), inTenths(best.roundTripMs)]]];
   }
 }
 

@@ -19,7 +19,7 @@ import { ConnectionBudget, detectLostClient } from '../../postgres/connection-bu
 import { statusConnections } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
-import type { Querying } from '../../postgres/driver/statements.pg.ts';
+import type { Prepared, Querying } from '../../postgres/driver/statements.pg.ts';
 import type { Loan } from '../../postgres/sessions.pg.ts';
 import type { LentConnection, StatusSession } from '../../postgres/status-session.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
@@ -30,7 +30,7 @@ import { BorrowedSession } from './borrowed-session.pg.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
 import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { Probe, type ProbeAnswer } from './probe.pg.ts';
+import { Probe, type ProbeAnswer, type Probed } from './probe.pg.ts';
 import { StalledCommits } from './stalled-commits.pg.ts';
 import { answerTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { TableLocks, type TableUse } from './table-locks.pg.ts';
@@ -102,6 +102,8 @@ export interface NodeOptions {
   readonly staysReady?: boolean | undefined;
   /** Returns a connection of other work that the status may use while the node rests. */
   readonly lend?: ((address: NodeAddress) => LentConnection | undefined) | undefined;
+  /** The process writes to no collection through this node, so it needs no `changedTables`. */
+  readonly onlyWatches?: boolean | undefined;
   /** Whether nothing has happened for a while. */
   readonly isQuiet?: () => boolean;
   /** Called for each request, and if a probe fails or finds a change. */
@@ -110,7 +112,7 @@ export interface NodeOptions {
   readonly onAnswer: (
     node: Node,
     answer: ProbeAnswer,
-    probe: { wasAway: boolean; askedAtMs: number },
+    probe: { wasAway: boolean; askedAtMs: number; hasPositions: boolean },
   ) => void;
 }
 
@@ -152,10 +154,11 @@ export class Node implements StatusSession {
 
   readonly #options: NodeOptions;
   readonly #borrowed: BorrowedSession;
-  readonly #probes = new Probe();
+  readonly #probes: Probe;
   /** The probes that were answered since the last one that failed, and the time of the quickest. */
   #answered = { count: 0, leastMs: Infinity };
   #requestedAtMs = -Infinity;
+  #changedAtMs = Infinity;
   /** A probe has the connection of the pool. */
   #isLent = false;
   #hasLoan = false;
@@ -165,6 +168,7 @@ export class Node implements StatusSession {
   constructor(node: KnownNode, options: NodeOptions) {
     const { poolMax, othersMax = 0, application } = options;
     this.#options = options;
+    this.#probes = new Probe({ checksTables: options.onlyWatches !== true });
     this.name = node.name;
     this.number = node.number;
     this.spare = node.spare;
@@ -237,6 +241,10 @@ export class Node implements StatusSession {
 
   get isResting(): boolean {
     return this.isUp && this.isFar && this.#options.isQuiet?.() === true;
+  }
+
+  get changedAtMs(): number {
+    return this.#changedAtMs;
   }
 
   /** Ends the long pause of a node that has rested. */
@@ -460,6 +468,15 @@ export class Node implements StatusSession {
     return () => this.#inflight.delete(cut);
   }
 
+  /** A failure may be that of the update. So it does not count against the node, and the next probe comes as planned. */
+  async probeWith(update: Prepared): Promise<boolean> {
+    const probed = await this.useStatus((client) => this.#probes.ask(client, this.isResting, update));
+    this.#accept(probed);
+    // A common moment could be just before the next update.
+    this.#askIn(this.#pauseMs);
+    return probed.hasUpdated;
+  }
+
   /** Sends a new probe, even if an earlier one is still running. */
   async probeNow(): Promise<void> {
     if (!this.#closed) await this.#probe((work) => borrow(this.statusPool, work));
@@ -490,9 +507,13 @@ export class Node implements StatusSession {
   }
 
   #schedule(afterMs = this.#pauseMs): void {
+    this.#askIn(toCommonMoment(afterMs, Date.now()));
+  }
+
+  #askIn(ms: number): void {
     if (this.#closed) return;
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => void this.#ask(), toCommonMoment(afterMs, Date.now()));
+    this.#timer = setTimeout(() => void this.#ask(), ms);
     this.#timer.unref();
   }
 
@@ -531,28 +552,7 @@ export class Node implements StatusSession {
   /** The time counts from when the connection is open, which takes many round trips and does not make the node slow. */
   async #probe(use: Use): Promise<void> {
     try {
-      const { answer, askedAtMs: beganMs, hasChanged } = await use((client) => this.#probes.ask(client));
-      const { count, leastMs } = this.#answered;
-      this.#answered = { count: count + 1, leastMs: Math.min(leastMs, performance.now() - beganMs) };
-      if (hasChanged) this.#options.onActivity?.();
-      this.#joining = answer.joining;
-      this.#leaving = answer.leaving;
-      this.#changed = answer.changedTables;
-      const was = this.#unwritable;
-      this.#unwritable = answer.unwritable;
-      if (was === null && this.unwritable !== null) this.#lostAtMs = performance.now();
-      if (was === 'disk_full' && answer.unwritable === null) this.#diskFull.untilMs = 0;
-      // Report the answer before the node counts as up. By then it must be known what the node has missed.
-      if (!this.#closed)
-        this.#options.onAnswer(this, answer, {
-          wasAway: this.#breaker.rejectsRequests || was !== null,
-          askedAtMs: beganMs,
-        });
-      const atMs = performance.now();
-      this.#clock = { ...takeSample(answer.nowMs, beganMs, atMs), atMs };
-      this.#problem = null;
-      this.#breaker.answered({ atMs, tookMs: atMs - beganMs });
-      if (this.#breaker.rejectsRequests) this.#cutInflight();
+      this.#accept(await use((client) => this.#probes.ask(client, this.isResting)));
     } catch (cause) {
       this.#problem = connectionProblem(cause);
       // The address may lead to another region after a failover.
@@ -566,6 +566,34 @@ export class Node implements StatusSession {
       }
     }
     this.#schedule();
+  }
+
+  #accept({ answer, askedAtMs: beganMs, hasChanged, hasPositions }: Probed): void {
+    const { count, leastMs } = this.#answered;
+    this.#answered = { count: count + 1, leastMs: Math.min(leastMs, performance.now() - beganMs) };
+    if (hasChanged) {
+      this.#changedAtMs = performance.now();
+      this.#options.onActivity?.();
+    }
+    this.#joining = answer.joining;
+    this.#leaving = answer.leaving;
+    this.#changed = answer.changedTables ?? [];
+    const was = this.#unwritable;
+    this.#unwritable = answer.unwritable;
+    if (was === null && this.unwritable !== null) this.#lostAtMs = performance.now();
+    if (was === 'disk_full' && answer.unwritable === null) this.#diskFull.untilMs = 0;
+    // Report the answer before the node counts as up. By then it must be known what the node has missed.
+    if (!this.#closed)
+      this.#options.onAnswer(this, answer, {
+        wasAway: this.#breaker.rejectsRequests || was !== null,
+        askedAtMs: beganMs,
+        hasPositions,
+      });
+    const atMs = performance.now();
+    this.#clock = { ...takeSample(answer.nowMs, beganMs, atMs), atMs };
+    this.#problem = null;
+    this.#breaker.answered({ atMs, tookMs: atMs - beganMs });
+    if (this.#breaker.rejectsRequests) this.#cutInflight();
   }
 
   /**

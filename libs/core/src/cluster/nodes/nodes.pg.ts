@@ -41,6 +41,8 @@ export interface NodesOptions {
   /** The process serves requests, so it keeps a connection to each far node ready for them. */
   readonly staysReady?: boolean;
   readonly lend?: NodeOptions['lend'];
+  /** The process writes to no collection through these nodes. `checkTables` then finds nothing. */
+  readonly onlyWatches?: boolean;
   /** Listed nodes that could not join yet. */
   readonly waiting?: readonly WaitingNode[];
   /** The topology from which the caller has the nodes. */
@@ -88,16 +90,19 @@ export class Nodes {
       probeEveryMs,
       staysReady: this.#options.staysReady,
       lend: this.#options.lend,
+      onlyWatches: this.#options.onlyWatches,
       isQuiet: () => this.#isQuiet,
       onActivity: () => this.#noteActivity(),
-      onAnswer: (from, answer, { wasAway, askedAtMs }) => {
+      onAnswer: (from, answer, { wasAway, askedAtMs, hasPositions }) => {
         if (!this.#all.includes(from)) return;
         if (answer.isClosed || isRemovedNumber(this.#topology, answer.number))
           throw new PgquorumError(
             'node_unreachable',
             'the database at its address belongs to a removed node',
           );
-        this.#catchingUp.answered(from.name, answer, wasAway);
+        if (hasPositions || wasAway) this.#catchingUp.answered(from.name, answer, wasAway);
+        // Resting nodes send no positions. Those of all nodes are needed to see that one has caught up.
+        else if (this.#all.some((one) => one.isUp && this.isBehind(one))) this.#noteActivity();
         this.#revisions.answered(from.name, answer.revisions, {
           askedAtMs,
           atMs: performance.now(),

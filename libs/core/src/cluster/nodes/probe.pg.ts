@@ -5,15 +5,17 @@
  */
 import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { publishedMarkSql } from '../../changelog/wal/publication.pg.ts';
 import { changedTablesSql, type ChangedTable } from '../../collections/changed-table.ts';
-import type { Querying } from '../../postgres/driver/statements.pg.ts';
+import type { Prepared, Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { msSql } from '../../postgres/time.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
+import { limitsSql } from '../throttle/throttle-store.pg.ts';
 import { topologyOf, type TopologyPart, type NodeTopology } from '../topology/topology.ts';
 import { graceMs, type Followed } from './catching-up.ts';
-import { questionSql, RepeatedQuestion } from './repeated-question.pg.ts';
+import { isKnownSql, questionSql, RepeatedQuestion, type Question } from './repeated-question.pg.ts';
 import type { Unwritable } from '../../postgres/cluster-node.ts';
 
 /** Who a node is, and whether it can serve. Both the probe and the report begin with this. */
@@ -26,8 +28,6 @@ export interface NodeState {
   readonly leaving: boolean;
   /** Null if the node can write. */
   readonly unwritable: Unwritable | null;
-  /** Collections whose table was dropped, renamed or replaced on this node. */
-  readonly changedTables: readonly ChangedTable[];
   readonly topology: NodeTopology;
 }
 
@@ -35,7 +35,7 @@ export interface NodeState {
 export const nodeStateSql = `'number', n.number, 'started', pg_postmaster_start_time(),
   'joining', n.joining_since is not null,
   'leaving', exists (select from pgquorum.member m where m.number = n.number and m.change is not null),
-  'unwritable', ${unwritableSql}, 'changedTables', ${changedTablesSql},
+  'unwritable', ${unwritableSql},
   'topology', json_build_object('index', (select coalesce(max(t.index), 0) from pgquorum.topology t), 'parts',
     (select coalesce(json_agg(p), '[]') from pgquorum.topology_part p where p.kind in ('nodes', 'liveness')))`;
 
@@ -49,6 +49,8 @@ export function parseState<S extends Pick<NodeState, 'topology'>>(
 }
 
 export interface ProbeAnswer extends NodeState, Followed {
+  /** Collections whose table was dropped, renamed or replaced on this node. Missing if the probe does not ask. */
+  readonly changedTables?: readonly ChangedTable[];
   /** The node was declared lost, and was told so when it came back. Its own topology does not show that. */
   readonly isClosed: boolean;
   /** The highest node number that its statements accept. It follows the topology after a moment. */
@@ -61,7 +63,9 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly hasTransactions: boolean;
 }
 
+/** Nobody reads `published` and `limits` here. A change of them ends the rest, so that their readers ask soon. */
 const steady = `${nodeStateSql},
+  'published', ${publishedMarkSql}, 'limits', (${limitsSql}),
   'isClosed', (select coalesce(bool_and(m.retired), false) from pgquorum.member m where m.name = n.name),
   'highestNumber', (select coalesce(max(m.number), 0) from pgquorum.member m),
   'reconciled', (select coalesce(max(t.reconciled), 0) from pgquorum.topology t),
@@ -73,7 +77,8 @@ const steady = `${nodeStateSql},
   'beats', exists (select from pgquorum.pulse b
     where b.at between statement_timestamp() - interval '2 minutes' and statement_timestamp() + interval '2 minutes')`;
 
-const moving = `${msSql('clock_timestamp()')},
+/** $2: the client needs no positions unless something has changed. */
+const moving = `${msSql('clock_timestamp()')}, case when not ($2 and ${isKnownSql}) then json_build_array(
   (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end
     - '0/0'::pg_lsn)::float8,
   (select coalesce(max(b.position), 0)::float8 from pgquorum.pulse b
@@ -82,29 +87,64 @@ const moving = `${msSql('clock_timestamp()')},
     from (select g.origin, min(${reachedSql('g')})::float8 as reached,
         case when bool_and(g.commit_time is not null) then ${msSql('min(g.commit_time)')} end as at_ms
       from pgquorum.progress g join pgquorum.source s on s.origin = g.origin and s.log = g.log
-      where s.log <> 'capture' group by g.origin) p)`;
+      where s.log <> 'capture' group by g.origin) p)) end`;
 
 type Steady = Omit<ProbeAnswer, 'nowMs' | 'position' | 'before' | 'applied'>;
-type Moving = [
-  nowMs: number,
+type Positions = [
   position: number,
   before: number,
   applied: [origin: number, position: number, ms: number | null][],
 ];
+type Moving = [nowMs: number, positions: Positions | null, updated?: number];
 
-const question = { name: 'probe', text: questionSql({ steady, moving }) };
+/** Only the check of the tables costs more with each collection. */
+const steadyWithTables = `${steady}, 'changedTables', ${changedTablesSql}`;
+
+export interface Probed {
+  readonly answer: ProbeAnswer;
+  readonly askedAtMs: number;
+  /** Something else than times and positions differs from the last answer. */
+  readonly hasChanged: boolean;
+  /** False if the answer has the positions of an earlier one. */
+  readonly hasPositions: boolean;
+  readonly hasUpdated: boolean;
+}
 
 /** The probes of one node. */
 export class Probe {
-  readonly #question = new RepeatedQuestion<Steady, Moving>(question, parseState<Steady>);
+  readonly #question = new RepeatedQuestion<Steady, Moving>(parseState<Steady>);
+  /** The first answer always has them. */
+  #positions: Positions = [0, 0, []];
 
-  /** `hasChanged`: something else than times and positions differs from the last answer. */
-  async ask(client: Querying): Promise<{ answer: ProbeAnswer; askedAtMs: number; hasChanged: boolean }> {
+  readonly #steady: string;
+  readonly #plain: Question;
+
+  constructor({ checksTables }: { readonly checksTables: boolean }) {
+    this.#steady = checksTables ? steadyWithTables : steady;
+    this.#plain = {
+      name: checksTables ? 'probe' : 'watch',
+      text: questionSql({ steady: this.#steady, moving }),
+    };
+  }
+
+  #with({ name, text }: Prepared): Question {
+    const head = `with updated as (${text} returning true)`;
+    return {
+      name,
+      text: questionSql({ head, steady: this.#steady, moving: `${moving}, (select count(*) from updated)` }),
+    };
+  }
+
+  /** For `update`, see `StatusSession.probeWith`. */
+  async ask(client: Querying, isResting: boolean, update?: Prepared): Promise<Probed> {
     const askedAtMs = performance.now();
-    const found = await this.#question.ask(client);
-    const [nowMs, position, before, edges] = found.moving;
+    const asked = update === undefined ? this.#plain : this.#with(update);
+    const found = await this.#question.ask(client, asked, isResting ? 't' : 'f', ...(update?.values ?? []));
+    const [nowMs, positions, updated = 0] = found.moving;
+    const [position, before, edges] = (this.#positions = positions ?? this.#positions);
     const applied = Object.fromEntries(edges.map(([origin, at, ms]) => [origin, { position: at, ms }]));
     const answer = { ...found.steady, nowMs, position, before, applied };
-    return { answer, askedAtMs, hasChanged: found.hasChanged };
+    const { hasChanged } = found;
+    return { answer, askedAtMs, hasChanged, hasPositions: positions !== null, hasUpdated: updated > 0 };
   }
 }

@@ -22,36 +22,40 @@ export const isKnownSql = 'hashed.hash = $1';
  */
 export const questionSql = (parts: { head?: string; steady: string; moving: string }): string =>
   `${parts.head ?? ''} select replace(json_build_array(${parts.moving})::text, ' ', '') as moving,
-    case when not ${isKnownSql} then hashed.hash || ' ' || steady.body end as changed
+    case when not ${isKnownSql} then hashed.hash::text || ' ' || steady.body end as changed
   from pgquorum.node n, lateral (select json_build_object(${parts.steady})::text as body offset 0) steady,
-    lateral (select to_hex(hashtextextended(steady.body, 0)) as hash offset 0) hashed`;
+    lateral (select hashtextextended(steady.body, 0) as hash offset 0) hashed`;
 
 export class RepeatedQuestion<Steady, Moving> {
-  readonly #question: Question;
   readonly #parse: (json: never) => Steady;
-  #known: { readonly hash: string; readonly steady: Steady } | undefined;
+  #known: { readonly hash: Buffer; readonly steady: Steady } | undefined;
 
-  constructor(question: Question, parse: (json: never) => Steady) {
-    this.#question = question;
+  constructor(parse: (json: never) => Steady) {
     this.#parse = parse;
   }
 
-  /** `more` has the parameters from $2 on. Throws if a new, empty database has replaced the one of the node. */
+  /**
+   * Each question must have the same steady part. `more` has the parameters from $2 on. Throws if a new, empty database
+   * has replaced the one of the node.
+   */
   async ask(
     client: Querying,
+    question: Question,
     ...more: unknown[]
   ): Promise<{ steady: Steady; moving: Moving; hasChanged: boolean }> {
     // Another call may replace it before the answer arrives.
     let known = this.#known;
     const { rows } = await runPrepared<{ moving: string; changed: string | null }>(client, {
-      ...this.#question,
-      values: [known?.hash ?? '', ...more],
+      ...question,
+      values: [known?.hash ?? Buffer.alloc(8), ...more],
     });
     if (rows[0] === undefined) throw new PgquorumError('node_unreachable', 'its database is new');
     const { moving, changed } = rows[0];
     if (changed !== null) {
-      const hash = changed.slice(0, changed.indexOf(' '));
-      this.#known = known = { hash, steady: this.#parse(JSON.parse(changed.slice(hash.length)) as never) };
+      const space = changed.indexOf(' ');
+      const hash = Buffer.alloc(8);
+      hash.writeBigInt64BE(BigInt(changed.slice(0, space)));
+      this.#known = known = { hash, steady: this.#parse(JSON.parse(changed.slice(space)) as never) };
     }
     return { steady: known!.steady, moving: JSON.parse(moving) as Moving, hasChanged: changed !== null };
   }

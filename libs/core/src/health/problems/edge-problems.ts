@@ -21,7 +21,7 @@ export function edgeFindings({ nodes, edges, limits }: Evidence): Finding[] {
     const ends = { edge, from: byName.get(edge.from)!, to: byName.get(edge.to)!, limits };
     const paused = failing.has(edge) || edge.state === 'paused' ? pauses(ends) : [];
     // A table that was changed, or that is behind, is a problem of its own, and causes its pauses.
-    const causing = [...(ends.to.facts?.changedTables ?? []), ...(ends.to.details?.behind ?? [])];
+    const causing = [...(ends.to.details?.changedTables ?? []), ...(ends.to.details?.behind ?? [])];
     const ownPauses = paused.filter(
       (one) => !causing.some(({ collection }) => collection === one.collection),
     );

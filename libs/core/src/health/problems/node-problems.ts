@@ -277,7 +277,7 @@ function deadLetters({ name, facts, details }: Reached): OfNode[] {
 }
 
 const tables = ({ name, facts, details }: Reached): OfNode[] => [
-  ...facts.changedTables.map((changed): OfNode => ({
+  ...(details?.changedTables ?? []).map((changed): OfNode => ({
     code: 'table_changed',
     collection: changed.collection,
     cause: 'other',
@@ -302,7 +302,7 @@ const tables = ({ name, facts, details }: Reached): OfNode[] => [
     why: 'only the triggers give rows their versions, and bulk loaders often disable triggers',
     ...unversionedAdvice(name, collection),
   })),
-  ...facts.children.map((child): OfNode => ({
+  ...(details?.children ?? []).map((child): OfNode => ({
     code: 'table_inherited',
     collection: child.collection,
     object: child.table,

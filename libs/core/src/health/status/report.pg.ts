@@ -1,7 +1,7 @@
 /**
  * Reads the report of a node (report.ts). Replicators read its facts all the time, so these must not scan the locks or
- * the sessions of the server, and only what has changed is sent. A caller of the other sections names those that it
- * needs, and gets them in one statement.
+ * the sessions of the server, nor look up each table, and only what has changed is sent. A caller of the other sections
+ * names those that it needs, and gets them in one statement.
  */
 import type pg from 'pg';
 import { archiveFactsSql } from '../../backup/archive/state.ts';
@@ -12,6 +12,7 @@ import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
 import { backupRunsSql, backupScheduleSql } from '../../cluster/topology/backup-schedule.ts';
 import { lastFailureSql } from '../../cluster/transactions/events.pg.ts';
 import { brokenIndexesSql } from '../../collections/broken-index.ts';
+import { changedTablesSql } from '../../collections/changed-table.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
 import { unconfirmed } from '../../membership/identity/identity.ts';
@@ -63,7 +64,6 @@ const steady = `${nodeStateSql},
        from (select origin, at from pgquorum.parked order by id limit ${countedMax}) p group by p.origin) o),
   'brokenIndexes', ${brokenIndexesSql},
   'unversioned', ${unversionedWritesSql},
-  'children', ${childTablesSql},
   'joiningShards', (select count(*) from pgquorum.shard_role where role = 'joining'),
   'leavingShards', (select count(*) from pgquorum.shard_role where role = 'leaving'),
   'shards', (select count(*) from pgquorum.shard_role where role = 'replica'),
@@ -72,34 +72,39 @@ const steady = `${nodeStateSql},
   'inDoubt', ${inDoubtSql(5)},
   'limits', (${limitsSql})`;
 
+const baseSql = `floor(${msSql('statement_timestamp()')})`;
+/** SQL: a time in ms before the base, which takes few digits. */
+const beforeSql = (time: string): string => `${baseSql} - floor(${msSql(time)})`;
+
 /** $2 is the position of the last pulse that the client has. */
-const moving = `${msSql('clock_timestamp()')},
+const moving = `${baseSql}, ${beforeSql('clock_timestamp()')},
   case when pg_is_in_recovery() then null else (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text end,
-  (select ${msSql('h.at')} from pgquorum.heartbeat h where h.number = n.number),
+  (select ${beforeSql('h.at')} from pgquorum.heartbeat h where h.number = n.number),
   (select last_value::float8 from pgquorum.dot),
-  (select coalesce(json_agg(json_build_array(${msSql('p.at')}, p.dot, p.position) order by p.position), '[]')
+  (select coalesce(json_agg(json_build_array(${beforeSql('p.at')}, p.dot, p.position) order by p.position), '[]')
     from pgquorum.pulse p where p.position > case when ${isKnownSql} then $2::bigint else -1 end),
   (select coalesce(json_agg(json_build_array(p.origin, p.log, p.reached, p.commit_time_ms, p.changes)), '[]')
     from (select origin, log, min(${reachedSql('g')})::float8 as reached, sum(changes)::text as changes,
-        case when bool_or(commit_time is null) then null else ${msSql('min(commit_time)')} end as commit_time_ms
+        case when bool_or(commit_time is null) then null else ${beforeSql('min(commit_time)')} end as commit_time_ms
       from pgquorum.progress g group by origin, log) p),
   array(select case when pg_is_in_recovery() then null else greatest(0, pg_current_wal_lsn() - restart_lsn)::float8 end
     from slot order by slot_name),
-  (select json_build_object('atMs', ${msSql('c.at')}, 'found', c.found) from pgquorum.clock_view c)`;
+  (select json_build_array(${beforeSql('c.at')}, c.found) from pgquorum.clock_view c)`;
 
 type Steady = Omit<
   NodeFacts,
   'nowMs' | 'flushPosition' | 'heartbeatMs' | 'dot' | 'pulses' | 'progress' | 'slots' | 'clocks'
 > & { readonly slots: readonly Omit<NodeFacts['slots'][number], 'kept'>[] };
 type Moving = [
-  nowMs: number,
+  baseMs: number,
+  now: number,
   flushPosition: string | null,
-  heartbeatMs: number | null,
+  heartbeat: number | null,
   dot: number,
   pulses: NodeFacts['pulses'],
-  progress: [origin: number, log: string, reached: number, commitTimeMs: number | null, changes: string][],
+  progress: [origin: number, log: string, reached: number, commit: number | null, changes: string][],
   kept: (number | null)[],
-  clocks: NodeFacts['clocks'],
+  clocks: [at: number, found: NonNullable<NodeFacts['clocks']>['found']] | null,
 ];
 
 const question = { name: 'facts', text: questionSql({ head, steady, moving }) };
@@ -109,17 +114,21 @@ const pulsesMax = 500;
 
 /** Reads the facts of one node, one call after the other. */
 export class FactsReader {
-  readonly #question = new RepeatedQuestion<Steady, Moving>(question, parseState<Steady>);
+  readonly #question = new RepeatedQuestion<Steady, Moving>(parseState<Steady>);
   #pulses: NodeFacts['pulses'] = [];
 
   async read(client: Querying): Promise<NodeFacts> {
     const had = this.#pulses.length < pulsesMax ? this.#pulses : [];
-    const found = await this.#question.ask(client, had.at(-1)?.[2] ?? -1);
-    const [nowMs, flushPosition, heartbeatMs, dot, added, edges, kept, clocks] = found.moving;
+    const found = await this.#question.ask(client, question, had.at(-1)?.[2] ?? -1);
+    const [baseMs, now, flushPosition, heartbeat, dot, newPulses, edges, kept, view] = found.moving;
+    const timeOf = (before: number | null): number | null => (before === null ? null : baseMs - before);
+    const [nowMs, heartbeatMs] = [baseMs - now, timeOf(heartbeat)];
+    const clocks = view && { atMs: baseMs - view[0], found: view[1] };
+    const added = newPulses.map(([at, dots, position]) => [baseMs - at, dots, position] as const);
     // A restart changes the steady part, and only a restart can take the WAL back.
     const pulses = (this.#pulses = found.hasChanged ? added : [...had, ...added]);
-    const progress = edges.map(([origin, log, reached, commitTimeMs, changes]) => {
-      return { origin, log, reached, commitTimeMs, changes };
+    const progress = edges.map(([origin, log, reached, commit, changes]) => {
+      return { origin, log, reached, commitTimeMs: timeOf(commit), changes };
     });
     const slots = found.steady.slots.map((slot, at) => ({ ...slot, kept: kept[at]! }));
     return { ...found.steady, nowMs, flushPosition, heartbeatMs, dot, pulses, progress, slots, clocks };
@@ -145,6 +154,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
     where kind = 'edge' and state <> 'active'`)} as watched,
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled
     where problem is not null order by collection`)} as behind,
+  ${changedTablesSql} as "changedTables", ${childTablesSql} as children,
   ${rowsSql(leasedSql)} as leased,
   ${rowsSql(archiveFactsSql)} as archives,
   json_build_object('schedule', ${backupScheduleSql}, 'runs', ${backupRunsSql},

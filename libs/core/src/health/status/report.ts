@@ -6,6 +6,7 @@ import type { ArchiveFacts } from '../../backup/archive/state.ts';
 import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import type { NodeState } from '../../cluster/nodes/probe.pg.ts';
 import type { BrokenIndex } from '../../collections/broken-index.ts';
+import type { ChangedTable } from '../../collections/changed-table.ts';
 import type { ChildTable } from '../../collections/unversioned-writes.ts';
 import type { BackupRuns, BackupSchedule } from '../../cluster/topology/backup-schedule.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
@@ -69,7 +70,6 @@ export interface NodeFacts extends NodeState {
   readonly brokenIndexes: readonly BrokenIndex[];
   /** Collections with rows that were written while the triggers were off. */
   readonly unversioned: readonly string[];
-  readonly children: readonly ChildTable[];
   readonly shards: number;
   /** Shards that the node is receiving, and shards that it is giving up. */
   readonly joiningShards: number;
@@ -127,6 +127,9 @@ export interface NodeDetails {
     readonly problem: string;
     readonly sinceMs: number;
   }[];
+  /** Collections whose table was dropped, renamed or replaced on this node. */
+  readonly changedTables?: readonly ChangedTable[];
+  readonly children?: readonly ChildTable[];
   readonly leased?: readonly LeasedFacts[];
   /** The schedule of backups, as far as this node knows. */
   readonly backups?: {

@@ -1,4 +1,6 @@
 import { describe, expect, test } from '@jest/globals';
+import type { ChangedTable } from '../../collections/changed-table.ts';
+import type { ExaminedNode } from '../problems/evidence.ts';
 import { findProblems, healthOf } from '../problems/findings.ts';
 import { FirstSeen } from '../problems/problem.ts';
 import { noTopology } from '../../cluster/topology/topology.ts';
@@ -32,6 +34,20 @@ function health(nodes: readonly NodeReport[], found: readonly Edge[], given: typ
   return { ...all, problems: all.problems.map(({ what }) => what) };
 }
 
+const withChanged = (node: NodeReport, changed: ChangedTable): ExaminedNode => ({
+  ...node,
+  details: {
+    isStandby: false,
+    watched: [],
+    behind: [],
+    changedTables: [changed],
+    oldestDeadLetter: null,
+    withDeadLetters: [],
+    differences: [],
+    unversionedMs: {},
+  },
+});
+
 const report = (number: number, facts: Partial<NodeFacts> | null): NodeReport => ({
   name: `n${number}`,
   number,
@@ -59,10 +75,8 @@ const report = (number: number, facts: Partial<NodeFacts> | null): NodeReport =>
           })),
           pauses: [],
           parked: [],
-          changedTables: [],
           brokenIndexes: [],
           unversioned: [],
-          children: [],
           shards: 1,
           joiningShards: 0,
           leavingShards: 0,
@@ -329,7 +343,7 @@ test('a collection whose table was changed on a node degrades the cluster, with 
     now_named: 'public.old',
     key_column: null,
   } as const;
-  const reports = [report(1, { sources: [wal(2)] }), report(2, { changedTables: [changed] })];
+  const reports = [report(1, { sources: [wal(2)] }), withChanged(report(2, {}), changed)];
   expect(health(reports, [], limits)).toMatchObject({
     status: 'degraded',
     problems: ['collection papers: on node n2 its table public.papers was renamed to public.old'],
@@ -422,7 +436,7 @@ describe('one cause is one problem', () => {
       },
     ],
     ['collection_paused', following(3, { pauses })],
-    ['table_changed', following(3, { pauses, changedTables: [dropped] })],
+    ['table_changed', withChanged(following(3, { pauses }), dropped)],
   ] as const)('%s', (code, third) => {
     expect(withThird(third).map((found) => found.code)).toEqual([code]);
   });

@@ -3,11 +3,12 @@
  * peers that can be reached, and judges the answers (identity.ts). If it is the same database, the round confirms the
  * start of its server and sends a new token to the peers. Otherwise the node changes its number (renumber.pg.ts).
  *
- * If a peer is far and the rounds have found nothing new, short rounds follow. Each peer then gets one statement, on
- * the status session of the process. It takes the new token only if the peer would answer as before. Otherwise a whole
- * round follows at once.
+ * If a peer is far and the rounds have found nothing new, short rounds follow. The token then travels with a probe of
+ * the process. A peer takes it only if it would answer as before. Otherwise a whole round follows at once. While nobody
+ * writes to the node, each short round goes to half of the peers: an older token stands for the same writes, and one
+ * peer with a recent token shows that the node is alive.
  */
-import { randomUUID } from 'node:crypto';
+import { createHash, randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -15,7 +16,6 @@ import { pauseTogether, type Schedule } from '../../platform/loops.ts';
 import { closeReturned } from './returned.pg.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import type { StatusSession } from '../../postgres/status-session.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { dropPurged } from '../../replication/purging/drop-purged.pg.ts';
@@ -73,8 +73,17 @@ interface PeerFacts extends PeerIdentity {
 /** The last whole round has found this, and short rounds check that it still holds. */
 interface Settled {
   readonly own: string;
-  /** Peer -> the mark of its answer. */
-  readonly marks: ReadonlyMap<string, string>;
+  readonly peers: readonly SettledPeer[];
+  rounds: number;
+}
+
+interface SettledPeer {
+  readonly name: string;
+  /** The mark of its answer. */
+  readonly mark: string;
+  token: string;
+  /** The dot counter of the node when that token was drawn, if it is known. */
+  dot: string | null;
 }
 
 const answerWithinMs = 10_000;
@@ -136,12 +145,14 @@ export const rememberSql = `insert into pgquorum.remembered as r (name, number, 
   at = clock_timestamp()
     where r.number <> excluded.number or r.lsn <= excluded.lsn`;
 
-/** $4 is the token that the peer must have, and $5 the mark of its last answer. */
-const renewSql = `update pgquorum.remembered r set token = $2::uuid, lsn = $3::bigint, at = clock_timestamp()
-  from pgquorum.node n where r.name = $1 and r.token = $4::uuid and ${markSql} = $5
+/** $5 is the `checkOf` the token that the peer must have, and of the mark of its last answer. */
+const renewSql = `update pgquorum.remembered r set token = $3::uuid, lsn = $4::bigint, at = clock_timestamp()
+  from pgquorum.node n where substr(sha256(uuid_send(r.token) || convert_to(${markSql}, 'UTF8')), 1, 8) = $5
     and ${unwritableSql} is distinct from 'commits_hang'`;
 
 const bytesOf = (uuid: string): Buffer => Buffer.from(uuid.replaceAll('-', ''), 'hex');
+const checkOf = ({ token, mark }: SettledPeer): Buffer =>
+  createHash('sha256').update(bytesOf(token)).update(mark).digest().subarray(0, 8);
 const textOf = (own: OwnFacts): string => JSON.stringify({ ...own, since: null });
 
 /**
@@ -243,29 +254,33 @@ class IdentityWatch {
     if (!isDue || !own.confirmed || !own.noted || this.#isOutdated(own)) return;
     if ([...known.values()].some(({ number }) => !own.known.includes(number))) return;
     if (!peers.some(({ name }) => statusOf?.(name)?.isResting)) return;
-    this.#settled = { own: textOf(own), marks: new Map([...known].map(([peer, { mark }]) => [peer, mark])) };
+    const settled = [...known].map(([name, { mark }]) => ({ name, mark, token: this.#token!, dot: null }));
+    this.#settled = { own: textOf(own), peers: settled, rounds: 0 };
     this.#reached.clear();
     await this.#peers.close();
   }
 
   /** Returns false if a whole round is needed. */
   async #shortRound(client: pg.Client, own: OwnFacts): Promise<boolean> {
-    const [settled, before] = [this.#settled, this.#token];
+    const settled = this.#settled;
     if (settled === null) return false;
     this.#settled = null;
     this.#calm = { rounds: 0, needed: calmRounds.again };
-    if (before === null || settled.own !== textOf(own)) return false;
-    const { token, lsn } = await this.#drawToken(client);
-    const renewing = [...settled.marks].map(async ([peer, mark]) => {
-      const values = [own.name, bytesOf(token), lsn, bytesOf(before), mark];
-      const renewed = await this.#options
-        .statusOf?.(peer)
-        ?.useStatus((session) => runPrepared(session, { name: 'renew', text: renewSql, values }))
-        .catch(() => undefined); // the whole round meets the cause, and handles it
-      return renewed?.rowCount === 1;
+    if (settled.own !== textOf(own)) return false;
+    const { token, lsn, dot } = await this.#drawToken(client);
+    const takeTurns = settled.peers.length > 1 && this.#schedule.everyMs <= this.#options.aliveMs / 3;
+    const turn = settled.rounds++ % 2;
+    const due = settled.peers.filter((peer, at) => !takeTurns || at % 2 === turn || peer.dot !== dot);
+    const renewing = due.map(async (peer) => {
+      const values = [bytesOf(token), lsn, checkOf(peer)];
+      Object.assign(peer, { token, dot });
+      return this.#options
+        .statusOf?.(peer.name)
+        ?.probeWith({ name: 'renew', text: renewSql, values })
+        .catch(() => false); // the whole round meets the cause, and handles it
     });
-    if ((await Promise.all(renewing)).includes(false)) return false;
-    await this.#allHave(client, token);
+    if (!(await Promise.all(renewing)).every(Boolean)) return false;
+    await this.#forgetBefore(client, settled.peers.find((peer) => !due.includes(peer))?.token ?? token);
     this.#settled = settled;
     return true;
   }
@@ -378,18 +393,19 @@ class IdentityWatch {
   }
 
   /** The node stores a token before it is sent, because it must never lack a token that a peer remembers. */
-  async #drawToken(client: pg.Client): Promise<{ token: string; lsn: string }> {
+  async #drawToken(client: pg.Client): Promise<{ token: string; lsn: string; dot: string }> {
     this.#token = null;
     const token = randomUUID();
-    const { rows } = await client.query<{ lsn: string }>({
+    const { rows } = await client.query<{ lsn: string; dot: string }>({
       name: 'sendToken',
       // The insert position is the end of a record, and is durable together with the token. The flush position may be
       // in the middle of a record, and a crash would lose that record.
       text: `with sent as (insert into pgquorum.token (token) values ($1))
-        select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn`,
+        select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn, d.last_value as dot
+        from pgquorum.dot d`,
       values: [token],
     });
-    return { token, lsn: rows[0]!.lsn };
+    return { token, ...rows[0]! };
   }
 
   async #sendToken(client: pg.Client, own: PeerIdentity): Promise<void> {
@@ -410,15 +426,16 @@ class IdentityWatch {
         await this.#drop(name);
       }
     }
-    if (sent === this.#options.peers.length) await this.#allHave(client, token);
+    if (sent < this.#options.peers.length) return;
+    this.#token = token;
+    await this.#forgetBefore(client, token);
   }
 
   /**
-   * Deletes old tokens. That must wait until all peers have the new one, because a peer that cannot be reached may
+   * Deletes old tokens. That must wait until no peer has an older one, because a peer that cannot be reached may
    * remember any old token. Those of the last minute stay, because another replicator may be about to send its own.
    */
-  async #allHave(client: pg.Client, token: string): Promise<void> {
-    this.#token = token;
+  async #forgetBefore(client: pg.Client, token: string): Promise<void> {
     if (performance.now() - this.#forgotMs > forgetEveryMs) {
       this.#forgotMs = performance.now();
       await client.query(
