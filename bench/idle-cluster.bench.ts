@@ -1,7 +1,7 @@
 /**
  * Measures the processor time of a cluster that has nothing to do. It is started as by `npm start`, with all defaults,
- * and has one collection with a few rows. Reports the time of each process, of the servers' sessions by application,
- * and how many transactions and how much WAL the servers wrote.
+ * and has one collection with a few rows. Then tables are attached, and it is measured again. Reports the time of each
+ * process, of the servers' sessions by application, and how many transactions and how much WAL the servers wrote.
  *
  *     npx node dist/bench/idle-cluster.bench.js
  */
@@ -13,7 +13,10 @@ import { StartedCluster } from './setup/npm-start.ts';
 const seconds = size('SECONDS', 60);
 /** The time after the last write until the cluster counts as idle. */
 const settleSeconds = size('SETTLE_SECONDS', 45);
+const tables = size('TABLES', 58);
 const goalPercent = 8;
+/** The tables may raise the time by this factor. */
+const goalGrowth = 1.2;
 
 interface Session {
   readonly pid: number;
@@ -83,44 +86,79 @@ const tell = (entries: ReturnType<typeof shares>, least = 0): void => {
     if (Math.abs(percent) > least) say(`    ${name.padEnd(36)}${percent.toFixed(2).padStart(8)} %`);
 };
 
-async function call(cluster: StartedCluster, method: string, path: string, body: unknown): Promise<void> {
+interface Call {
+  readonly method: string;
+  readonly path: string;
+  readonly body: unknown;
+}
+
+async function call(cluster: StartedCluster, { method, path, body }: Call, tries = 30): Promise<void> {
   const answer = await fetch(`${cluster.addresses.http}${path}`, {
     method,
     headers: { 'content-type': 'application/json' },
     body: JSON.stringify(body),
   });
+  // On a busy machine a node may count as down for a moment.
+  if (answer.status === 503 && tries > 1)
+    return sleep(1000).then(() => call(cluster, { method, path, body }, tries - 1));
   if (!answer.ok) throw new Error(`${path}: ${answer.status} ${await answer.text()}`);
+}
+
+/** Returns the median of the rounds, in percent of one core. */
+async function measure(cluster: StartedCluster): Promise<number> {
+  await sleep(settleSeconds * 1000);
+  const found: number[] = [];
+  for (let round = 1; round <= rounds; round += 1) {
+    const before = await look(cluster);
+    await sleep(seconds * 1000);
+    const after = await look(cluster);
+    const parts = shares(before, after, 'parts');
+    const percent = parts.reduce((sum, part) => sum + part.percent, 0);
+    const perSecond = 1000 / (after.atMs - before.atMs);
+    say(
+      `  round ${round}: ${percent.toFixed(1)} % of a core; ` +
+        `${((after.commits - before.commits) * perSecond).toFixed(1)} transactions/s, ` +
+        `${whole((after.walBytes - before.walBytes) * perSecond)} bytes/s of WAL`,
+    );
+    tell(parts);
+    say('  of that, in sessions of the servers');
+    tell(shares(before, after, 'sessions'), 0.02);
+    found.push(percent);
+  }
+  return median(found);
+}
+
+async function attachTables(cluster: StartedCluster): Promise<void> {
+  const names = Array.from({ length: tables }, (_, at) => `table_${at}`);
+  await withConnection(cluster.addresses.nodes[0]!, { application: 'bench' }, async (client) => {
+    for (const name of names) await client.query(`create table ${name} (id bigint primary key, note text)`);
+  });
+  for (const name of names)
+    await call(cluster, {
+      method: 'POST',
+      path: `/v1/collections/${name}/attach`,
+      body: { table: `public.${name}` },
+    });
 }
 
 title('an idle cluster of three, as npm start runs it');
 await using cluster = await StartedCluster.start();
-await call(cluster, 'PUT', '/v1/collections/docs', { dimension: 3 });
+await call(cluster, { method: 'PUT', path: '/v1/collections/docs', body: { dimension: 3 } });
 const vectors = Array.from({ length: 100 }, (_, at) => ({ id: `row ${at}`, embedding: [at, 1, 2] }));
-await call(cluster, 'POST', '/v1/collections/docs/vectors', { vectors });
-await sleep(settleSeconds * 1000);
+await call(cluster, { method: 'POST', path: '/v1/collections/docs/vectors', body: { vectors } });
 
-const found: number[] = [];
-for (let round = 1; round <= rounds; round += 1) {
-  const before = await look(cluster);
-  await sleep(seconds * 1000);
-  const after = await look(cluster);
-  const parts = shares(before, after, 'parts');
-  const percent = parts.reduce((sum, part) => sum + part.percent, 0);
-  const perSecond = 1000 / (after.atMs - before.atMs);
-  say(
-    `  round ${round}: ${percent.toFixed(1)} % of a core; ` +
-      `${((after.commits - before.commits) * perSecond).toFixed(1)} transactions/s, ` +
-      `${whole((after.walBytes - before.walBytes) * perSecond)} bytes/s of WAL`,
-  );
-  tell(parts);
-  say('  of that, in sessions of the servers');
-  tell(shares(before, after, 'sessions'), 0.02);
-  found.push(percent);
-}
-const percent = median(found);
+const percent = await measure(cluster);
+title(`with ${tables} attached tables`);
+await attachTables(cluster);
+const withTables = await measure(cluster);
 show({
   name: 'processor time of all processes',
   value: `${percent.toFixed(1)} % of a core`,
   goal: { text: `${goalPercent} %`, met: percent <= goalPercent },
+});
+show({
+  name: `with ${tables} attached tables`,
+  value: `${withTables.toFixed(1)} % of a core`,
+  goal: { text: `${goalGrowth} times as much`, met: withTables <= goalGrowth * percent },
 });
 finish();
