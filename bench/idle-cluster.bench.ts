@@ -6,6 +6,7 @@
  *     npx node dist/bench/idle-cluster.bench.js
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { until } from '#core/platform/loops.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { finish, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { StartedCluster } from './setup/npm-start.ts';
@@ -104,8 +105,23 @@ async function call(cluster: StartedCluster, { method, path, body }: Call, tries
   if (!answer.ok) throw new Error(`${path}: ${answer.status} ${await answer.text()}`);
 }
 
+/** Each shard is verified when it is new, and then once an hour. With many tables that takes minutes. */
+async function isVerified(cluster: StartedCluster): Promise<boolean> {
+  let left = 0;
+  for (const node of cluster.addresses.nodes)
+    left += await withConnection(node, { application: 'bench' }, async (client) => {
+      const { rows } = await client.query<{ left: number }>(
+        `select ((select sum(shards) from pgquorum.collection) - $1 * count(*))::float8 as left from pgquorum.verified`,
+        [cluster.addresses.nodes.length],
+      );
+      return rows[0]!.left;
+    });
+  return left <= 0;
+}
+
 /** Returns the median of the rounds, in percent of one core. */
 async function measure(cluster: StartedCluster): Promise<number> {
+  await until(() => isVerified(cluster), { everyMs: 2000 });
   await sleep(settleSeconds * 1000);
   const found: number[] = [];
   for (let round = 1; round <= rounds; round += 1) {
