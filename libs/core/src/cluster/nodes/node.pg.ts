@@ -468,7 +468,7 @@ export class Node implements StatusSession {
     return () => this.#inflight.delete(cut);
   }
 
-  /** A failure may be that of the update. So it does not count against the node, and the next probe comes as planned. */
+  /** A failure may be that of the update. So it does not count against the node. The next probe comes as planned. */
   async probeWith(update: Prepared): Promise<boolean> {
     const probed = await this.useStatus((client) => this.#probes.ask(client, this.isResting, update));
     this.#accept(probed);
