@@ -29,6 +29,9 @@ test('idle edges into a node share one session, and one whose origin is being re
   const [from, to] = [await cluster.client(0), await cluster.client(2)];
   const sessions = `select application_name as name from pg_stat_activity
     where datname = current_database() and application_name ~ '^pgquorum (edge|apply)'`;
+  const read = 'select from pg_replication_slots where active and database = current_database()';
+  for (const place of [0, 1])
+    await eventually('the edge has started', async () => (await cluster.query(place, read)).length > 0);
   await eventually('only one session is left', async () => {
     expect(await cluster.query(2, sessions)).toEqual([{ name: 'pgquorum edges' }]);
     return true;
