@@ -75,7 +75,7 @@ const publishedSql = `select p.oid::text as publication, p.pubinsert and p.pubup
   where t.relnamespace = 'pgquorum'::regnamespace and t.relname in ('heartbeat', 'conflict', 'gap')`;
 
 /** SQL: changes whenever `PublicationCheck` would read something else. Probes ask for it. */
-export const publishedMarkSql = `(select sum(hashtext(p::text)) from (${publishedSql}) p)`;
+export const publishedMarkSql = `(select sum(hashtextextended(p::text, 0)) from (${publishedSql}) p)`;
 
 /**
  * Checks that the publication is the one for which the slot was created, and that it has pgquorum's own tables, which

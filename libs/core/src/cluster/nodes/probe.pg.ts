@@ -12,7 +12,6 @@ import { quoteText } from '../../postgres/identifier.ts';
 import { msSql } from '../../postgres/time.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { limitsSql } from '../throttle/throttle-store.pg.ts';
 import { topologyOf, type TopologyPart, type NodeTopology } from '../topology/topology.ts';
 import { graceMs, type Followed } from './catching-up.ts';
 import { isKnownSql, questionSql, RepeatedQuestion, type Question } from './repeated-question.pg.ts';
@@ -63,9 +62,9 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly hasTransactions: boolean;
 }
 
-/** Nobody reads `published` and `limits` here. A change of them ends the rest, so that their readers ask soon. */
+/** Nobody reads `published` here. A change of it makes resting readers of the WAL check the publication. */
 const steady = `${nodeStateSql},
-  'published', ${publishedMarkSql}, 'limits', (${limitsSql}),
+  'published', ${publishedMarkSql},
   'isClosed', (select coalesce(bool_and(m.retired), false) from pgquorum.member m where m.name = n.name),
   'highestNumber', (select coalesce(max(m.number), 0) from pgquorum.member m),
   'reconciled', (select coalesce(max(t.reconciled), 0) from pgquorum.topology t),
