@@ -32,7 +32,6 @@ import type { Consistency } from '../../platform/config/levels.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isStaleDefinition, requestError } from '../../postgres/request-error.ts';
-import { distanceOf } from '../../postgres/timeouts.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type CommittedWrite, type LevelContext } from './acknowledgement.ts';
@@ -152,8 +151,10 @@ export class Writer {
     verb: WriteKind<T>,
   ): Promise<WriteResults> {
     // With a vector index the rows cost more than the transactions. With a far node a wave would take too long.
-    const isNear = ({ address }: Node): boolean => distanceOf(address) === 0;
-    if (context.collection.definition.index.type !== 'none' || !this.#router.nodes.live.every(isNear))
+    if (
+      context.collection.definition.index.type !== 'none' ||
+      this.#router.nodes.live.some(({ isFar }) => isFar)
+    )
       return this.#write(context, parsed, verb);
     const { promise: answered, resolve } = Promise.withResolvers<void>();
     return this.#write({ ...context, answered }, parsed, verb).finally(resolve);
