@@ -1,4 +1,6 @@
 /** Import and export over HTTP with real nodes. The client knows only the two routes. */
+import { connect } from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { gzipSync } from 'node:zlib';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { dotOf } from '#core/model/versioning/version-view.ts';
@@ -278,6 +280,29 @@ test('an import whose connection broke stops, and continues after the last repor
   });
   const short = await importLines(gateway, collection, lines.slice(0, 10).join(''), { query: '?from=11' });
   expect(short.at(-1)).toMatchObject({ done: false, error: { code: 'invalid_request' } });
+});
+
+test('an import that ends before its body leaves the connection to later requests', async () => {
+  const collection = await fresh();
+  const lines = numbered(20_000);
+  await importLines(gateway, collection, lines[1]!, { headers: { 'idempotency-key': 'early' } });
+  const socket = connect(gateway.gateway.httpPort, '127.0.0.1');
+  let answers = '';
+  socket.on('data', (part) => (answers += String(part)));
+  try {
+    const body = lines.join('');
+    socket.write(
+      `POST /v1/collections/${collection}/import HTTP/1.1\r\nhost: 127.0.0.1\r\nidempotency-key: early\r\n` +
+        `content-type: application/x-ndjson\r\ncontent-length: ${body.length + 1}\r\n\r\n${body}`,
+    );
+    await eventually('the import is refused', () => /idempotency_key_reused.*\r\n0\r\n/s.test(answers));
+    socket.write('\n');
+    // The gateway cuts a body that goes on for two seconds after its answer.
+    await sleep(2500);
+    expect(socket.readyState).toBe('open');
+  } finally {
+    socket.destroy();
+  }
 });
 
 test('an export that broke off goes on behind the last id that came', async () => {

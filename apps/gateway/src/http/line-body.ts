@@ -62,11 +62,14 @@ export function lineBodyOf({ body, headers, raw }: FastifyRequest): LineBody {
   const unpacked = packed ?? body;
   let read = 0;
   const length = Number(headers['content-length'] ?? 0);
+  const parts = partsOf(unpacked, (bytes) => (read += bytes));
   return {
-    parts: partsOf(unpacked, (bytes) => (read += bytes)),
+    parts,
     share: length > 0 ? () => (packed?.bytesWritten ?? read) / length : undefined,
     end: () => {
       taking.delete(raw.socket);
+      // The stream stays paused while `parts` reads it, and the next request on the connection would be cut with it.
+      void parts.return();
       if (unpacked !== body) unpacked.destroy();
       if (raw.complete) return;
       // `resume` alone is not enough: the reader of `parts` may still wait for the next part. When it stops, the stream
