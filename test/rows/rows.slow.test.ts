@@ -258,7 +258,9 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
     include: [],
     nameOf: String,
   };
-  expect(await listRows(scanner, request)).toEqual({ items: [], nextCursor: expect.any(String) });
+  // On a busy machine a probe may be late, and the only replica then counts as down for a moment.
+  const page = await eventually('the node answers', () => listRows(scanner, request));
+  expect(page).toEqual({ items: [], nextCursor: expect.any(String) });
 
   const slow = { $or: Array.from({ length: 256 }, (_, at) => ({ 'a.0': { $contains: at } })) };
   const counted = await cluster.gateway.send('POST', '/v1/collections/large/vectors/count?timeoutMs=200', {

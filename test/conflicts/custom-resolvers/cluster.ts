@@ -38,7 +38,11 @@ export async function startResolvingCluster(options: {
       settingsFor(fresh.nodes, fresh.cluster, env),
       createLogger({ app: 'test', level: 'silent' }),
     );
-  return new ResolvingCluster(gateway, start, await start());
+  const first = await start();
+  // On a busy machine the first election may take longer than a creation waits for it.
+  const ledSql = 'select from pgquorum.topology t where t.leader is not null';
+  await eventually('there is a leader', async () => (await gateway.sql(0, ledSql)).length === 1);
+  return new ResolvingCluster(gateway, start, first);
 }
 
 export class ResolvingCluster implements AsyncDisposable {
