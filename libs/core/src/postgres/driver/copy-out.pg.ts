@@ -64,7 +64,10 @@ const binaryHeaderBytes = 19;
  * result as text. Each row arrives in a message of its own. The first message begins with the header, and the last one
  * is the trailer.
  */
-export function selectBinary(client: Pick<pg.ClientBase, 'query'>, query: string): Promise<(Buffer | null)[][]> {
+export function selectBinary(
+  client: Pick<pg.ClientBase, 'query'>,
+  query: string,
+): Promise<(Buffer | null)[][]> {
   const rows: (Buffer | null)[][] = [];
   let skipped = binaryHeaderBytes;
   let block = Buffer.alloc(0);
@@ -85,7 +88,7 @@ export function selectBinary(client: Pick<pg.ClientBase, 'query'>, query: string
 
 function valuesOf(row: Buffer): (Buffer | null)[] {
   const values: (Buffer | null)[] = [];
-  for (let at = 2; at < row.length; ) {
+  for (let at = 2; at < row.length;) {
     const bytes = row.readInt32BE(at);
     at += 4;
     values.push(bytes < 0 ? null : row.subarray(at, (at += bytes)));

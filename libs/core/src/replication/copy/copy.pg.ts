@@ -77,7 +77,12 @@ export class NodeCopy implements AsyncDisposable {
   static async open(options: NodeCopyOptions): Promise<NodeCopy> {
     const { source, target, signal } = options;
     const application = `pgquorum copy ${source.name} ${target.name}`;
-    const client = await connect(source.address, { application, answerWithinMs, pipeline: true, byKey: true });
+    const client = await connect(source.address, {
+      application,
+      answerWithinMs,
+      pipeline: true,
+      byKey: true,
+    });
     try {
       await requireConfirmedOn(client, source, signal);
       return new NodeCopy(client, options, application);
