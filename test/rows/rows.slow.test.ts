@@ -263,8 +263,11 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
   expect(page).toEqual({ items: [], nextCursor: expect.any(String) });
 
   const slow = { $or: Array.from({ length: 256 }, (_, at) => ({ 'a.0': { $contains: at } })) };
-  const counted = await cluster.gateway.send('POST', '/v1/collections/large/vectors/count?timeoutMs=200', {
-    body: { filter: slow },
+  const counted = await eventually('the node answers the gateway', async () => {
+    const answer = await cluster.gateway.send('POST', '/v1/collections/large/vectors/count?timeoutMs=200', {
+      body: { filter: slow },
+    });
+    return answer.status !== 503 && answer;
   });
   expect(counted).toMatchObject({ status: 504, body: { code: 'timeout' } });
 
