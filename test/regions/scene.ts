@@ -37,7 +37,7 @@ const toFourth = [
 export const nearestMs = 70;
 
 export interface SceneOptions extends Omit<FreshNodesOptions, 'count'> {
-  /** What differs from `testDefinition`, by the name of the collection. */
+  /** The scene creates these collections. Each value overrides fields of `testDefinition`. */
   readonly collections?: Readonly<Record<string, Partial<CollectionDefinition>>>;
   /** Settings of all gateways and replicators. As in other tests, the default level is ONE. */
   readonly env?: Readonly<Record<string, string>>;
@@ -49,7 +49,7 @@ export interface SceneOptions extends Omit<FreshNodesOptions, 'count'> {
   readonly scale?: number;
 }
 
-/** What runs in one region. The region has the name of its node. */
+/** A region runs a node, its replicator, a gateway and a client. It is named after its node. */
 export interface Place {
   readonly name: string;
   readonly gateway: TestGateway;
