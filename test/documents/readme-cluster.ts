@@ -17,7 +17,6 @@ import { program } from '../cli/run.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
 const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
-export const readme = page('README.md');
 export const firstSteps = page('docs/start/first-steps.md');
 export const pythonGuide = page('docs/guides/python.md');
 
@@ -67,7 +66,7 @@ export async function readmeCluster({ count = 2, level = 'one' } = {}): Promise<
     url: `http://127.0.0.1:${gateway.gateway.httpPort}`,
     grpcAddress,
     addGateway,
-    command: (part, text = readme) => here(commandIn(text, part)),
+    command: (part, text = firstSteps) => here(commandIn(text, part)),
     shell: async (...commands) =>
       (await run('bash', ['-c', commands.join('\n')], { cwd: folder, env })).stdout,
     block: (language, text, part = '') => here(blocksIn(text, language).find((one) => one.includes(part))!),

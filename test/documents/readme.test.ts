@@ -1,6 +1,6 @@
 /**
- * Runs the examples of the README and of the first steps exactly as a reader copies them, one after the other in one
- * cluster: commands, curl, psql and TypeScript. For Python, see test/documents/readme-python.slow.test.ts.
+ * Runs the examples of the first steps exactly as a reader copies them, one after the other in one cluster:
+ * commands, curl, psql and TypeScript. For Python, see test/documents/readme-python.slow.test.ts.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
@@ -8,7 +8,7 @@ import { print } from './examples.ts';
 import { firstSteps, psqlAvailable, readmeCluster, type ReadmeCluster } from './readme-cluster.ts';
 
 const available = await psqlAvailable();
-if (!available) process.stderr.write(`skipped: the README's psql (there is none on this machine)\n`);
+if (!available) process.stderr.write(`skipped: psql in the first steps (there is none on this machine)\n`);
 const testWithPsql = available ? test : test.skip;
 
 let cluster: ReadmeCluster;
@@ -37,7 +37,7 @@ testWithPsql('psql on a node', async () => {
 });
 
 testWithPsql('two nodes that change one row at the same time, and the loser restored', async () => {
-  const step = (part: string): string => cluster.command(part, firstSteps);
+  const step = (part: string): string => cluster.command(part);
   const meet = ['n1=', 'n2=', 'change()', 'change "$n1"'].map(step);
   const [id] = await eventually('a conflict', async () => {
     await cluster.shell(...meet);
