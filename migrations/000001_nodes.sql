@@ -39,10 +39,12 @@ create table pgquorum.node (
   number smallint not null,
   spare smallint,
   former smallint,
+  continues boolean not null default false,
   system_identifier text collate "C" not null,
   timeline text collate "C" not null,
   started timestamptz,
   identity_problem text collate "C",
+  pg_upgrade jsonb,
   joining_since timestamptz,
   floors jsonb not null default '{}',
   members_index bigint not null default 0,
@@ -59,6 +61,10 @@ comment on column pgquorum.node.spare is
   'The number that the node takes next, when it finds that it was restored, cloned or promoted. Null until it has one.';
 comment on column pgquorum.node.former is
   'The number that the node had before. Set while the writes that it made under that number are checked.';
+comment on column pgquorum.node.continues is
+  'Set together with former, if the node was promoted and has lost nothing. It then needs no resync.';
+comment on column pgquorum.node.pg_upgrade is
+  'Set while the node is prepared for pg_upgrade. It refuses writes. Has what is needed to create its slots again.';
 comment on column pgquorum.node.started is
   'The start of the server that is confirmed: a replicator has found that this is the database that the other nodes'
   ' remember.';
@@ -156,10 +162,13 @@ create trigger member_lock before insert or update or delete on pgquorum.member
 create table pgquorum.token (
   token uuid not null,
   at timestamptz not null default clock_timestamp(),
+  mirrored boolean not null default false,
   constraint token_pkey primary key (token)
 );
 comment on table pgquorum.token is
   'Random values that this node gave to the others. A database that lacks the latest one is an older copy of the node.';
+comment on column pgquorum.token.mirrored is
+  'At that time, commits and the readers of failover slots waited for a standby.';
 
 create table pgquorum.remembered (
   name text collate "C" not null,
@@ -202,6 +211,10 @@ declare
   here constant bigint := pgquorum.server_start_us();
   last_confirmed constant bigint := coalesce((extract(epoch from confirmed) * 1000000)::bigint, 0);
 begin
+  if exists (select from pgquorum.node n where n.pg_upgrade is not null) then
+    raise exception 'this node is prepared for pg_upgrade and accepts no writes' using errcode = '25006',
+      hint = 'Write to another node. To open this one again, run pgquorum prepare-pg-upgrade with --cancel.';
+  end if;
   if (select last_value in (0, last_confirmed) from pgquorum.unconfirmed_us) and here <> last_confirmed then
     -- The block always ends with an error. That releases its lock at once, also when the statement is cancelled. What
     -- was set in the sequences stays.
@@ -227,7 +240,8 @@ begin
 end
 $$;
 comment on function pgquorum.unconfirmed_number(smallint, smallint, text, timestamptz) is
-  'The number for a write while the start of the server is not confirmed. Notes where such writes began.';
+  'The number for a write while the start of the server is not confirmed. Notes where such writes began. Raises an'
+  ' error while the node is prepared for pg_upgrade.';
 revoke execute on function pgquorum.unconfirmed_number(smallint, smallint, text, timestamptz) from public;
 
 -- The number for each write
@@ -255,6 +269,7 @@ declare
 begin
   -- Waits for a transaction that is changing the row, and keeps others from changing it until the end of this one.
   select n.* into here from pgquorum.node n for share;
+  if here.pg_upgrade is not null then return false; end if;
   -- While the node changes its number, the new number is known, and so is where the unconfirmed writes began.
   if here.started is distinct from pg_postmaster_start_time() and here.former is null then return false; end if;
   if pg_sequence_last_value('pgquorum.number_cache')
@@ -275,9 +290,9 @@ begin
 end
 $$;
 comment on function pgquorum.empty_number_cache() is
-  'Runs when the node gets another number, or the start of the server is no longer confirmed.';
-create trigger node_number_cache after update of number, started on pgquorum.node
-  for each row when (new.number <> old.number or new.started is null)
+  'Runs when the node gets another number or is prepared for pg_upgrade, or its start is no longer confirmed.';
+create trigger node_number_cache after update of number, started, pg_upgrade on pgquorum.node
+  for each row when (new.number <> old.number or new.started is null or new.pg_upgrade is not null)
   execute function pgquorum.empty_number_cache();
 
 -- The cache is read first: a transaction with an older snapshot still sees the former number in pgquorum.node.
@@ -285,7 +300,7 @@ create view pgquorum.identity as
   select case
       when pg_sequence_last_value('pgquorum.number_cache') >> 16 = (pgquorum.server_start_us() & 140737488355327)
         then (pg_sequence_last_value('pgquorum.number_cache') & 65535)::smallint
-      when n.started = pg_postmaster_start_time() then n.number
+      when n.started = pg_postmaster_start_time() and n.pg_upgrade is null then n.number
       else pgquorum.unconfirmed_number(n.number, n.spare, n.timeline, n.started)
     end as number, n.floors
   from pgquorum.node n;

@@ -17,6 +17,7 @@ create table pgquorum.source (
   problem text collate "C",
   problem_since timestamptz,
   seen_at timestamptz,
+  awaited bigint,
   constraint source_pkey primary key (origin, log),
   constraint source_state check (state in ('creating', 'ready', 'resync'))
 );
@@ -30,6 +31,9 @@ comment on column pgquorum.source.synced is
   ' position is not given up for it.';
 comment on column pgquorum.source.fed is
   'With Kafka, the generation of the slot that fills the topic. When it changes, the topic lacks changes.';
+comment on column pgquorum.source.awaited is
+  'After a failover without a resync: a position in the WAL of the origin. The standby may lack changes before it that'
+  ' this node had acknowledged. Reads at QUORUM and ALL do not count the node until it has applied them again.';
 comment on column pgquorum.source.problem is 'Why nothing is applied from this log now. Null when there is no problem.';
 
 create table pgquorum.progress (
@@ -78,7 +82,9 @@ declare
   for_new_sessions boolean;
   set_by text;
 begin
-  if pg_is_in_recovery() then return 'read_only'; end if;
+  if pg_is_in_recovery() or exists (select from pgquorum.node n where n.pg_upgrade is not null) then
+    return 'read_only';
+  end if;
   -- A session keeps the settings that its database and role had when it began. What a new session gets counts.
   select split_part(c.setting, '=', 2) into for_new_sessions from pg_db_role_setting s, unnest(s.setconfig) c(setting)
     where starts_with(c.setting, 'default_transaction_read_only=')

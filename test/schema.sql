@@ -1693,7 +1693,7 @@ $$;
 -- Name: FUNCTION empty_number_cache(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.empty_number_cache() IS 'Runs when the node gets another number, or the start of the server is no longer confirmed.';
+COMMENT ON FUNCTION pgquorum.empty_number_cache() IS 'Runs when the node gets another number or is prepared for pg_upgrade, or its start is no longer confirmed.';
 
 --
 -- Name: ended_collection(pgquorum.collection, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1842,6 +1842,7 @@ declare
 begin
   -- Waits for a transaction that is changing the row, and keeps others from changing it until the end of this one.
   select n.* into here from pgquorum.node n for share;
+  if here.pg_upgrade is not null then return false; end if;
   -- While the node changes its number, the new number is known, and so is where the unconfirmed writes began.
   if here.started is distinct from pg_postmaster_start_time() and here.former is null then return false; end if;
   if pg_sequence_last_value('pgquorum.number_cache')
@@ -4373,6 +4374,10 @@ declare
   here constant bigint := pgquorum.server_start_us();
   last_confirmed constant bigint := coalesce((extract(epoch from confirmed) * 1000000)::bigint, 0);
 begin
+  if exists (select from pgquorum.node n where n.pg_upgrade is not null) then
+    raise exception 'this node is prepared for pg_upgrade and accepts no writes' using errcode = '25006',
+      hint = 'Write to another node. To open this one again, run pgquorum prepare-pg-upgrade with --cancel.';
+  end if;
   if (select last_value in (0, last_confirmed) from pgquorum.unconfirmed_us) and here <> last_confirmed then
     -- The block always ends with an error. That releases its lock at once, also when the statement is cancelled. What
     -- was set in the sequences stays.
@@ -4402,7 +4407,7 @@ $$;
 -- Name: FUNCTION unconfirmed_number(number smallint, spare smallint, timeline text, confirmed timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.unconfirmed_number(number smallint, spare smallint, timeline text, confirmed timestamp with time zone) IS 'The number for a write while the start of the server is not confirmed. Notes where such writes began.';
+COMMENT ON FUNCTION pgquorum.unconfirmed_number(number smallint, spare smallint, timeline text, confirmed timestamp with time zone) IS 'The number for a write while the start of the server is not confirmed. Notes where such writes began. Raises an error while the node is prepared for pg_upgrade.';
 
 --
 -- Name: unwritable(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4417,7 +4422,9 @@ declare
   for_new_sessions boolean;
   set_by text;
 begin
-  if pg_is_in_recovery() then return 'read_only'; end if;
+  if pg_is_in_recovery() or exists (select from pgquorum.node n where n.pg_upgrade is not null) then
+    return 'read_only';
+  end if;
   -- A session keeps the settings that its database and role had when it began. What a new session gets counts.
   select split_part(c.setting, '=', 2) into for_new_sessions from pg_db_role_setting s, unnest(s.setconfig) c(setting)
     where starts_with(c.setting, 'default_transaction_read_only=')
@@ -5551,10 +5558,12 @@ CREATE TABLE pgquorum.node (
     number smallint NOT NULL,
     spare smallint,
     former smallint,
+    continues boolean DEFAULT false NOT NULL,
     system_identifier text NOT NULL COLLATE pg_catalog."C",
     timeline text NOT NULL COLLATE pg_catalog."C",
     started timestamp with time zone,
     identity_problem text COLLATE pg_catalog."C",
+    pg_upgrade jsonb,
     joining_since timestamp with time zone,
     floors jsonb DEFAULT '{}'::jsonb NOT NULL,
     members_index bigint DEFAULT 0 NOT NULL,
@@ -5595,6 +5604,12 @@ COMMENT ON COLUMN pgquorum.node.spare IS 'The number that the node takes next, w
 COMMENT ON COLUMN pgquorum.node.former IS 'The number that the node had before. Set while the writes that it made under that number are checked.';
 
 --
+-- Name: COLUMN node.continues; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.continues IS 'Set together with former, if the node was promoted and has lost nothing. It then needs no resync.';
+
+--
 -- Name: COLUMN node.started; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
@@ -5605,6 +5620,12 @@ COMMENT ON COLUMN pgquorum.node.started IS 'The start of the server that is conf
 --
 
 COMMENT ON COLUMN pgquorum.node.identity_problem IS 'Why a replicator cannot tell whether this is the database that the other nodes remember.';
+
+--
+-- Name: COLUMN node.pg_upgrade; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.pg_upgrade IS 'Set while the node is prepared for pg_upgrade. It refuses writes. Has what is needed to create its slots again.';
 
 --
 -- Name: COLUMN node.joining_since; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -5649,7 +5670,7 @@ CREATE VIEW pgquorum.identity AS
  SELECT
         CASE
             WHEN ((pg_sequence_last_value('pgquorum.number_cache'::regclass) >> 16) = (pgquorum.server_start_us() & '140737488355327'::bigint)) THEN ((pg_sequence_last_value('pgquorum.number_cache'::regclass) & (65535)::bigint))::smallint
-            WHEN (started = pg_postmaster_start_time()) THEN number
+            WHEN ((started = pg_postmaster_start_time()) AND (pg_upgrade IS NULL)) THEN number
             ELSE pgquorum.unconfirmed_number(number, spare, timeline, started)
         END AS number,
     floors
@@ -6634,6 +6655,7 @@ CREATE TABLE pgquorum.source (
     problem text COLLATE pg_catalog."C",
     problem_since timestamp with time zone,
     seen_at timestamp with time zone,
+    awaited bigint,
     CONSTRAINT source_state CHECK ((state = ANY (ARRAY['creating'::text, 'ready'::text, 'resync'::text])))
 );
 
@@ -6668,12 +6690,19 @@ COMMENT ON COLUMN pgquorum.source.fed IS 'With Kafka, the generation of the slot
 COMMENT ON COLUMN pgquorum.source.problem IS 'Why nothing is applied from this log now. Null when there is no problem.';
 
 --
+-- Name: COLUMN source.awaited; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.awaited IS 'After a failover without a resync: a position in the WAL of the origin. The standby may lack changes before it that this node had acknowledged. Reads at QUORUM and ALL do not count the node until it has applied them again.';
+
+--
 -- Name: token; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
 CREATE TABLE pgquorum.token (
     token uuid NOT NULL,
-    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    mirrored boolean DEFAULT false NOT NULL
 );
 
 --
@@ -6681,6 +6710,12 @@ CREATE TABLE pgquorum.token (
 --
 
 COMMENT ON TABLE pgquorum.token IS 'Random values that this node gave to the others. A database that lacks the latest one is an older copy of the node.';
+
+--
+-- Name: COLUMN token.mirrored; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.token.mirrored IS 'At that time, commits and the readers of failover slots waited for a standby.';
 
 --
 -- Name: topology_alias; Type: VIEW; Schema: pgquorum; Owner: -
@@ -7830,7 +7865,7 @@ CREATE TRIGGER member_lock BEFORE INSERT OR DELETE OR UPDATE ON pgquorum.member 
 -- Name: node node_number_cache; Type: TRIGGER; Schema: pgquorum; Owner: -
 --
 
-CREATE TRIGGER node_number_cache AFTER UPDATE OF number, started ON pgquorum.node FOR EACH ROW WHEN (((new.number <> old.number) OR (new.started IS NULL))) EXECUTE FUNCTION pgquorum.empty_number_cache();
+CREATE TRIGGER node_number_cache AFTER UPDATE OF number, started, pg_upgrade ON pgquorum.node FOR EACH ROW WHEN (((new.number <> old.number) OR (new.started IS NULL) OR (new.pg_upgrade IS NOT NULL))) EXECUTE FUNCTION pgquorum.empty_number_cache();
 
 --
 -- Name: pause pause_changed; Type: TRIGGER; Schema: pgquorum; Owner: -
