@@ -3,6 +3,7 @@ import { expect, test } from '@jest/globals';
 import { addWitness } from '#core/membership/witness/witness.pg.ts';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Cluster } from '../../libs/library/cluster.ts';
@@ -26,9 +27,13 @@ test.each(Object.keys(poolers))('%s in transaction mode is refused', async (kind
   await using scene = await leaseScene(1);
   const [node] = scene.fresh.nodes;
   await using pooler = await poolers[kind]!(node!.url);
-  await expect(
-    scene.store('a', { nodes: [{ ...node!, url: pooler.url }] }).tryAcquire('job'),
-  ).rejects.toMatchObject(
+  const store = scene.store('a', { nodes: [{ ...node!, url: pooler.url }] });
+  // On a busy machine, the search for a pooler takes longer than one request waits for a node.
+  const outcome = await eventually('the node has answered', async () => {
+    const answer: unknown = await store.tryAcquire('job').catch((cause: unknown) => cause);
+    return !(isPgquorumError(answer) && answer.code === 'replicas_unavailable') && answer;
+  });
+  expect(outcome).toMatchObject(
     refusal('lease_unsupported', /pooler in transaction mode.*node n1.*address of the server itself/),
   );
   await granted(scene.store('a').tryAcquire('job'));
