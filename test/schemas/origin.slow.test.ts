@@ -335,6 +335,32 @@ test('the command opens a node that was restarted meanwhile, and names one that 
   for (const at of [1, 2]) await app.run(at, 'insert into late values (gen_random_uuid())');
 });
 
+test('the outcome of the command is told, also if the schema node was restarted meanwhile or is down', async () => {
+  const database = new URL(node(0).url).pathname.slice(1);
+  const server = { url: node(0).superUrl.replace(`/${database}`, '/postgres') };
+  const nodes = app.nodes.map((at) => ({ ...node(at), weight: 1 }));
+  const interrupted = (comesBack: boolean) =>
+    whileQuiet(nodes, { without: [], waitMs: 120_000 }, async () => {
+      await query(server, `alter database ${database} allow_connections ${comesBack}`);
+      await query(
+        server,
+        `select pg_terminate_backend(pid, 60000) from pg_stat_activity
+          where datname = '${database}' and application_name = 'pgquorum schema changes'`,
+      );
+      return 'ran';
+    });
+  expect(await interrupted(true)).toMatchObject({ result: 'ran', stillClosed: [] });
+  try {
+    expect(await interrupted(false)).toMatchObject({
+      result: 'ran',
+      stillClosed: [node(1).name, node(2).name],
+    });
+  } finally {
+    await query(server, `alter database ${database} allow_connections true`);
+  }
+  for (const at of [1, 2]) await app.run(at, 'insert into late values (gen_random_uuid())');
+});
+
 test("code of pgquorum's role gains nothing in the session of a superuser, and leaves nothing there", async () => {
   const own = new URL(node(0).url).username;
   const [saved] = await app.scene.query<{ sql: string }>(

@@ -1,5 +1,6 @@
 /** Turns whatever a command throws into a message with the next step, and an exit code. */
 import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { PgquorumError as ClientError } from '../../../libs/client/error.ts';
 import type { Cli } from './cli.ts';
 import { CommandError, exitCodes } from './exit.ts';
@@ -45,6 +46,13 @@ export function failureOf(cause: unknown): Failure {
     return { code, detail, hint, exitCode: exitCodeOf(code), more: extra };
   }
   const detail = cause instanceof Error ? cause.message || cause.name : String(cause);
+  if (isConnectionError(cause))
+    return {
+      code: 'node_unreachable',
+      detail: `a connection was lost while the command ran: ${detail}`,
+      hint: 'pgquorum status shows whether a node is down. Repeat the command when all are up.',
+      exitCode: exitCodes.failed,
+    };
   const hint = 'NODE_DEBUG=pgquorum shows where this happened.';
   return { code: 'internal', detail, hint, exitCode: exitCodes.failed };
 }

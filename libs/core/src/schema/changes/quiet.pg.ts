@@ -75,8 +75,7 @@ export async function whileQuiet<T>(
   const { origin, peers } = await takingPart(cluster, options);
   await cluster.place([origin, ...peers]);
   const { schemas } = schemaChangesOf(cluster.topology)!;
-  const readKeyless = async () => (await origin.client.query<KeylessTable>(keylessSql, [schemas])).rows;
-  const before = new Set((await readKeyless()).map(({ table }) => table));
+  const before = new Set((await readKeyless(origin, schemas)).map(({ table }) => table));
   const id = randomUUID();
   const run = async (permit: Pick<Quiet, 'signal' | 'remainingMs'>): Promise<T> => {
     await settled(peers.map((peer) => close(peer, id, options.waitMs)));
@@ -87,29 +86,54 @@ export async function whileQuiet<T>(
     if (permitted.rowCount === 0) throw lost();
     return work(Object.assign(permit, { schemaNode: origin.name, closed: peers.map(({ name }) => name) }));
   };
-  // A node may have been restarted while the command ran, or be down now. Its replicator opens it then.
-  const reopen = async (peer: NodeSession): Promise<boolean> => {
-    await cluster.sessions.close(peer.name);
-    try {
-      return await open(
-        { ...peer, client: await cluster.sessions.on(peer.name) },
-        { id, origin, ...options },
-      );
-    } catch (cause) {
-      if (!isUnreachable(cause)) throw cause;
-      return options.without.includes(peer.name);
-    }
-  };
-  const stillClosed: string[] = [];
   let result: T;
+  let end: { stillClosed: string[]; keyless: KeylessTable[] };
   try {
     result = await withPermit(origin, id, run);
   } finally {
-    await origin.client.query('delete from pgquorum.quiet where id = $1', [id]);
-    for (const peer of peers) if (!(await reopen(peer))) stillClosed.push(peer.name);
+    end = await endQuiet(cluster, { id, origin, peers, ...options });
   }
-  return { result, stillClosed, keyless: (await readKeyless()).filter(({ table }) => !before.has(table)) };
+  return { result, ...end, keyless: end.keyless.filter(({ table }) => !before.has(table)) };
 }
+
+/** A node may have been restarted while the command ran, or be down now. Replicators then open what stays closed. */
+async function endQuiet(
+  { sessions, topology }: SchemaCluster,
+  {
+    id,
+    peers,
+    waitMs,
+    without,
+    ...given
+  }: QuietOptions & { id: string; origin: NodeSession; peers: NodeSession[] },
+): Promise<{ stillClosed: string[]; keyless: KeylessTable[] }> {
+  const ifUp = async <T>(
+    session: NodeSession,
+    work: (anew: NodeSession) => Promise<T>,
+  ): Promise<T | null> => {
+    await sessions.close(session.name);
+    try {
+      return await work({ ...session, client: await sessions.on(session.name) });
+    } catch (cause) {
+      if (!isUnreachable(cause)) throw cause;
+      return null;
+    }
+  };
+  const ended = await ifUp(given.origin, async (origin) => {
+    await origin.client.query('delete from pgquorum.quiet where id = $1', [id]);
+    return { origin, keyless: await readKeyless(origin, schemaChangesOf(topology)!.schemas) };
+  });
+  if (ended === null) return { stillClosed: peers.map(({ name }) => name), keyless: [] };
+  const stillClosed: string[] = [];
+  for (const peer of peers) {
+    const isOpen = await ifUp(peer, (anew) => open(anew, { id, origin: ended.origin, waitMs }));
+    if (!(isOpen ?? without.includes(peer.name))) stillClosed.push(peer.name);
+  }
+  return { stillClosed, keyless: ended.keyless };
+}
+
+const readKeyless = async ({ client }: NodeSession, schemas: readonly string[]): Promise<KeylessTable[]> =>
+  (await client.query<KeylessTable>(keylessSql, [schemas])).rows;
 
 const lost = (): PgquorumError => new PgquorumError('lease_lost', 'the permit of this migration has expired');
 
