@@ -465,10 +465,11 @@ begin
     end if;
     execute format('select exists (select from only %s t where %s)', one.relation, is_new) into has_rows;
     continue when not has_rows;
-    -- The triggers of users should not see this.
-    if has_parameter_privilege('session_replication_role', 'set') then
+    -- The triggers of users should not see this. Some providers allow the statement although the catalog denies it.
+    begin
       set local session_replication_role = replica;
-    end if;
+    exception when insufficient_privilege then null;
+    end;
     execute format('update only %s t set %2$I = %2$I where %s', one.relation, one.written, is_new);
   end loop;
   update pgquorum.collection c set partitions = now where c.name = here.name and c.partitions <> now;
