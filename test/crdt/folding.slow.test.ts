@@ -205,6 +205,25 @@ test('a key that someone has locked is left alone, waited for shortly, and folde
   await foldAll(cluster, compactors);
 });
 
+test('increments that come one by one are folded over the same connections', async () => {
+  await using cluster = await openCluster(1);
+  await using compactors = new Compactors(cluster);
+  const sessionsAfterOneMore = async () => {
+    await count(cluster, 0, { key: 'k0', stock: 1, request: randomUUID() });
+    await settled(cluster);
+    await foldAll(cluster, compactors);
+    await compactors.pass();
+    return cluster.query(
+      1,
+      `select pid from pg_stat_activity where datname = current_database() and application_name = 'pgquorum folding'`,
+    );
+  };
+  const first = await sessionsAfterOneMore();
+  // One is that of the node's own compactor.
+  expect(first.length).toBeGreaterThan(1);
+  expect(await sessionsAfterOneMore()).toEqual(expect.arrayContaining(first));
+});
+
 test('a deleted row is left alone; restored, it is folded and counts what it counted', async () => {
   await using cluster = await openCluster(1);
   await using compactors = new Compactors(cluster);

@@ -110,6 +110,8 @@ interface TakenSnapshots {
 
 /** The pause between passes while each finds a full page with something to fold. */
 const busyMs = 20;
+/** Connections to the peers stay open this long. Otherwise each single increment would open one to every node. */
+const idleMs = 30_000;
 /** The number of keys per transaction. Their rows are locked meanwhile. */
 const transactionKeys = 100;
 /** The maximum number of pending snapshots. Further keys wait until there are fewer. */
@@ -141,6 +143,7 @@ export class CounterCompactor {
   readonly #snapshots = new Map<string, Map<string, TakenSnapshots>>();
   /** How often the whole list was processed. */
   #round = 0;
+  #listedAtMs = 0;
 
   constructor(options: CompactorOptions) {
     this.#options = options;
@@ -164,8 +167,9 @@ export class CounterCompactor {
       await this.forget();
       return { folded: 0, more: false };
     }
+    this.#listedAtMs = performance.now();
     if (this.#members?.numbers.join() !== place.others.join()) {
-      await this.forget();
+      await this.#closePeers();
       this.#members = await FoldPeers.open(nodes, place.others);
     }
     const listed = await client.query<{ collection: string; key: string }>(listedSql, [
@@ -254,12 +258,17 @@ export class CounterCompactor {
   /** Call this while no key is listed. Earlier snapshots are not valid for keys that are listed later. */
   async forget(): Promise<void> {
     this.#snapshots.clear();
+    if (performance.now() - this.#listedAtMs > idleMs) await this.#closePeers();
+  }
+
+  async #closePeers(): Promise<void> {
+    this.#snapshots.clear();
     await this.#members?.close();
     this.#members = null;
   }
 
   async close(): Promise<void> {
-    await this.forget();
+    await this.#closePeers();
     if (this.#client !== null) await closeClient(this.#client);
     this.#client = null;
   }
