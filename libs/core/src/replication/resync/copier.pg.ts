@@ -91,8 +91,8 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
     while (!signal.aborted) {
       if (log === 'kafka' || (await checks.isAny(missesSql(id)))) {
         const control = await sessions.on(target.name);
-        if (log === 'kafka') await fed.poll(control, await readSourceState(control, id));
-        const state = await readSourceState(control, id);
+        let state = await readSourceState(control, id);
+        if (log === 'kafka' && (await fed.poll(control, state))) state = await readSourceState(control, id);
         options.onResync?.(state?.state === 'resync');
         if (
           state?.resync?.phase === 'copying' ||
@@ -302,12 +302,15 @@ export class FeedCheck {
     this.#id = id;
   }
 
-  /** If the origin is unreachable, it is checked again later. Meanwhile it does not feed the topic. */
-  async poll(control: pg.Client, state: SourceState | null): Promise<void> {
-    if (state === null || performance.now() - this.#polledMs < feedPollEveryMs) return;
+  /**
+   * Returns whether the state may have changed. If the origin is unreachable, it is checked again later. Meanwhile it
+   * does not feed the topic.
+   */
+  async poll(control: pg.Client, state: SourceState | null): Promise<boolean> {
+    if (state === null || performance.now() - this.#polledMs < feedPollEveryMs) return false;
     this.#polledMs = performance.now();
     const feed = await this.#feed();
-    if (feed === null || feed.generation === state.fed) return;
+    if (feed === null || feed.generation === state.fed) return false;
     // At the first check, changes are missing too if the slot is not the original one.
     if (state.fed !== '' || feed.remade) {
       const reason =
@@ -321,9 +324,10 @@ export class FeedCheck {
         again: true,
       });
       // An edge that is marking a new position also records which slot feeds the topic.
-      if (!begun) return;
+      if (!begun) return true;
     }
     await saveFeed(control, this.#id, feed.generation);
+    return true;
   }
 
   async #feed(): Promise<{ readonly generation: string; readonly remade: boolean } | null> {
