@@ -320,7 +320,7 @@ begin
       and (is_plain.columns_mark is null or pgquorum.columns_mark(r.oid) = is_plain.columns_mark)
       and not exists (
         select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
-          and g.tgname not like 'pgquorum\_%' and g.tgname <> e'\x01'
+          and g.tgname not like 'pgquorum\_%' and g.tgname <> '!pgquorum_guard'
       )
       and not exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', fires))
       and not exists (select from pg_index i where i.indrelid = r.oid and i.indisunique and not i.indimmediate)
@@ -350,15 +350,28 @@ $$;
 comment on function pgquorum.is_planned_plain(regclass, text) is
   'Like is_plain, but costs nothing once a statement is planned. Postgres plans again whenever the table is altered.';
 
-create function pgquorum.refuse_flight(collection text, reason text) returns integer
+-- An error would do the same, but the server would log it. The client has bound its COMMIT to the portal
+-- pgquorum_commit, and runs that portal last. This function puts an empty query in its place.
+create function pgquorum.refuse_commit(reason text) returns integer
   language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  portal refcursor := 'pgquorum_commit';
 begin
-  raise exception 'changes of collection % cannot be applied without reading first: %', collection, reason
-    using errcode = 'PQ050', hint = 'No action is needed. The replicator reads the rows and merges the changes.';
+  if not exists (select from pg_cursors c where c.name = portal::text) then
+    raise exception 'the transaction must be repeated: %', reason using errcode = 'PQ050';
+  end if;
+  close portal;
+  open portal for select where false;
+  if current_setting('pgquorum.refused', true) is distinct from 'on' then
+    perform set_config('pgquorum.refused', 'on', true);
+    raise notice 'the transaction must be repeated: %', reason using errcode = 'PQ050';
+  end if;
+  return -1;
 end
 $$;
-comment on function pgquorum.refuse_flight(text, text) is
-  'Ends an apply transaction whose commit was sent with it, because one of its conditions does not hold.';
+comment on function pgquorum.refuse_commit(text) is
+  'Prevents a commit that was sent together with the statements of its transaction, because a condition does not hold.'
+  ' Returns -1. The client then rolls back.';
 
 -- Constraints between rows that different nodes wrote
 -- ---------------------------------------------------------------------------------------------------------------------

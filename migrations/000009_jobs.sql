@@ -67,6 +67,18 @@ comment on table pgquorum.lock is
   'Work that one process at a time does for this node, with the key of its advisory lock. The session that holds the'
   ' lock may do the work, as long as the key is still the same.';
 
+create function pgquorum.wait_for_lock(lock_key bigint) returns boolean
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  perform pg_advisory_lock(lock_key);
+  return true;
+exception when lock_not_available then
+  return false;
+end
+$$;
+comment on function pgquorum.wait_for_lock(bigint) is
+  'Takes an advisory lock for the session. Returns false after lock_timeout, so that the server logs no error.';
+
 -- Events
 -- ---------------------------------------------------------------------------------------------------------------------
 

@@ -2368,7 +2368,7 @@ begin
       and (is_plain.columns_mark is null or pgquorum.columns_mark(r.oid) = is_plain.columns_mark)
       and not exists (
         select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
-          and g.tgname not like 'pgquorum\_%' and g.tgname <> e'\x01'
+          and g.tgname not like 'pgquorum\_%' and g.tgname <> '!pgquorum_guard'
       )
       and not exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', fires))
       and not exists (select from pg_index i where i.indrelid = r.oid and i.indisunique and not i.indimmediate)
@@ -3299,6 +3299,36 @@ $$;
 COMMENT ON FUNCTION pgquorum.refuse_changed_key(collection text) IS 'Raises an error if a key column was renamed, dropped or given another kind of type. Versions are found by the key.';
 
 --
+-- Name: refuse_commit(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.refuse_commit(reason text) RETURNS integer
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  portal refcursor := 'pgquorum_commit';
+begin
+  if not exists (select from pg_cursors c where c.name = portal::text) then
+    raise exception 'the transaction must be repeated: %', reason using errcode = 'PQ050';
+  end if;
+  close portal;
+  open portal for select where false;
+  if current_setting('pgquorum.refused', true) is distinct from 'on' then
+    perform set_config('pgquorum.refused', 'on', true);
+    raise notice 'the transaction must be repeated: %', reason using errcode = 'PQ050';
+  end if;
+  return -1;
+end
+$$;
+
+--
+-- Name: FUNCTION refuse_commit(reason text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.refuse_commit(reason text) IS 'Prevents a commit that was sent together with the statements of its transaction, because a condition does not hold. Returns -1. The client then rolls back.';
+
+--
 -- Name: refuse_duplicate(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3347,26 +3377,6 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.refuse_elsewhere(of_collection text, wanted integer[]) IS 'Called by the triggers of collections with nonHostWrites = refuse. Raises an error when this node does not hold one of these shards.';
-
---
--- Name: refuse_flight(text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.refuse_flight(collection text, reason text) RETURNS integer
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-begin
-  raise exception 'changes of collection % cannot be applied without reading first: %', collection, reason
-    using errcode = 'PQ050', hint = 'No action is needed. The replicator reads the rows and merges the changes.';
-end
-$$;
-
---
--- Name: FUNCTION refuse_flight(collection text, reason text); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.refuse_flight(collection text, reason text) IS 'Ends an apply transaction whose commit was sent with it, because one of its conditions does not hold.';
 
 --
 -- Name: refuse_foreign_triggers(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4459,6 +4469,28 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.unwritable() IS 'Why this node cannot write: read_only, disk_full or commits_hang. Null if it can. Call it as the role of pgquorum.';
+
+--
+-- Name: wait_for_lock(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.wait_for_lock(lock_key bigint) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  perform pg_advisory_lock(lock_key);
+  return true;
+exception when lock_not_available then
+  return false;
+end
+$$;
+
+--
+-- Name: FUNCTION wait_for_lock(lock_key bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.wait_for_lock(lock_key bigint) IS 'Takes an advisory lock for the session. Returns false after lock_timeout, so that the server logs no error.';
 
 --
 -- Name: wait_for_writes(text, text[], smallint[], bigint[], uuid[], timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -

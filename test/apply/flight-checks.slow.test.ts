@@ -57,6 +57,14 @@ const waitsForLock = (scene: FlightScene) =>
     return waiting.length > 0;
   });
 
+/** Only `copy` refuses with an error, which the server logs. */
+function expectRefusal({ errors, refusals }: FlightScene, reason: RegExp): void {
+  const found = [expect.stringMatching(reason)];
+  expect({ errors, refusals }).toEqual(
+    reason.test('duplicate key') ? { errors: found, refusals: [] } : { errors: [], refusals: found },
+  );
+}
+
 const unversioned = `set local pgquorum.apply = on;`;
 const trigger = `create trigger users before update on $rows for each row
   execute function suppress_redundant_updates_trigger(); alter table $rows enable always trigger users`;
@@ -135,7 +143,7 @@ const checks: readonly Check[] = [
     when: 'one of many new keys has a tombstone',
     sql: `insert into $rows values ('new1'); delete from $rows where id = 'new1'`,
     changes: inserts(20),
-    reason: /duplicate key.*version/,
+    reason: /a new key has a version/,
   },
   { when: 'a change is under the purge horizon', sql: horizon, changes: inserts(2), reason: /purge horizon/ },
   {
@@ -180,7 +188,7 @@ test.each(checks)('a flight is refused when $when', async ({ sql, changes = upda
   if (sql !== undefined) await scene.query(sql);
   const before = await stateOf(scene);
   expect(await fly(scene, changes(scene))).toBe('refused');
-  expect(scene.errors).toEqual([expect.stringMatching(reason)]);
+  expectRefusal(scene, reason);
   expect(await stateOf(scene)).toEqual(before);
 });
 
@@ -188,7 +196,7 @@ test('a flight is refused when the node now holds a shard whose changes it skips
   await using scene = await preparedScene();
   scene.session.roles.update(scene.name, [0], new Map([[0, 'none']]));
   expect(await fly(scene, updates(scene))).toBe('refused');
-  expect(scene.errors).toEqual([expect.stringMatching(/role of a shard/)]);
+  expectRefusal(scene, /role of a shard/);
 });
 
 test('a flight and a change of the shard map exclude each other', async () => {
@@ -208,7 +216,7 @@ test('a flight and a change of the shard map exclude each other', async () => {
   const mover = await cluster.client(0);
   await mover.query(scene.sql(`begin; select pgquorum.take_shard_lock(${lockKey})`));
   expect(await fly(scene, updates(scene))).toBe('refused');
-  expect(scene.errors).toEqual([expect.stringMatching(/role of a shard/)]);
+  expectRefusal(scene, /role of a shard/);
   await mover.end();
 });
 
@@ -217,7 +225,7 @@ test('a flight is refused when a foreign key can fire', async () => {
   if (scene.session.replicaRole) await scene.session.client.query('set session_replication_role = origin');
   await scene.query('create table $rows_notes (doc text collate "C" references $rows on delete cascade)');
   expect(await fly(scene, [scene.write('a')])).toBe('refused');
-  expect(scene.errors).toEqual([expect.stringMatching(/altered/)]);
+  expectRefusal(scene, /altered/);
 });
 
 const races: readonly (Check & { readonly sql: string })[] = [
@@ -260,7 +268,7 @@ test.each(races)(
     await user.query('commit');
     await user.end();
     expect(await flight).toBe('refused');
-    expect(scene.errors).toEqual([expect.stringMatching(reason)]);
+    expectRefusal(scene, reason);
   },
 );
 

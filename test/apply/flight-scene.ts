@@ -47,6 +47,8 @@ export class FlightScene implements AsyncDisposable {
   readonly image: TableImage;
   /** The errors that the server has sent to the session. It has also written them to its log. */
   readonly errors: string[] = [];
+  /** Why the server has refused commits. It does not log these notices. */
+  readonly refusals: string[] = [];
   readonly #winners = new Map<string, Version>();
   #counter = 0;
 
@@ -58,6 +60,7 @@ export class FlightScene implements AsyncDisposable {
     session.client.connection.on('errorMessage', ({ code, message }: { code: string; message: string }) => {
       if (code !== '25P02') this.errors.push(message);
     });
+    session.client.on('notice', ({ message }) => this.refusals.push(message!));
   }
 
   static async on(cluster: TestCluster, url = cluster.servers[0]!.url): Promise<FlightScene> {

@@ -28,7 +28,7 @@ const progressAt = (position: bigint, stream: number) => ({
 const withoutBase = ({ base: _, ...change }: WriteChange): WriteChange => change;
 const numbered = (count: number): string[] => Array.from({ length: count }, (_, at) => `n${at}`);
 
-test('the usual batch and its progress take one round trip and three statements; a large one uses copy', async () => {
+test('the usual batch and its progress take one round trip and five statements; a large one uses copy', async () => {
   const { url } = cluster.servers[0]!;
   await using proxy = await FaultProxy.beforeUrl(url);
   await using scene = await FlightScene.on(cluster, proxy.through(url));
@@ -44,7 +44,7 @@ test('the usual batch and its progress take one round trip and three statements;
     const copies = texts.filter((text) => text.startsWith('copy')).length;
     return { way, statements: texts.length, copies, roundTrips: proxy.traffic.get(scene.name)!.roundTrips };
   };
-  const usual = { way: 'short', statements: 3, copies: 0, roundTrips: 1 };
+  const usual = { way: 'short', statements: 5, copies: 0, roundTrips: 1 };
   expect(await costOf([scene.write('d', { vector: 2, note: 'new' }, randomUUID())])).toEqual(usual);
   expect(await costOf([scene.write('d', { note: 'delta' })])).toEqual(usual);
   const mixed = [
@@ -123,7 +123,7 @@ test('a batch that waits for its turn shows nothing before it, and nothing if th
   expect(await shown()).toHaveLength(2);
 });
 
-test('a refused batch takes the long way, and further conflicts do not each cause an error', async () => {
+test('a refused batch takes the long way, and further conflicts do not each cause a refusal', async () => {
   await using scene = await FlightScene.on(cluster);
   await scene.query(`insert into $rows select 'n' || i, '[0,0,0]' from generate_series(0, 19) i`);
   // The clock stands still, so that the first pause does not end on a slow machine.
@@ -136,7 +136,8 @@ test('a refused batch takes the long way, and further conflicts do not each caus
       );
     expect(found.map(({ way }) => way)).toEqual(['refused', ...numbered(19).map(() => 'long')]);
     expect(found.map(({ conflicts }) => conflicts)).toEqual(found.map(() => 1));
-    expect(scene.errors).toHaveLength(1);
+    expect(scene.refusals).toHaveLength(1);
+    expect(scene.errors).toEqual([]);
     expect(await scene.query('select changes::int from pgquorum.progress where stream = 3')).toEqual([
       { changes: 20 },
     ]);
@@ -145,6 +146,34 @@ test('a refused batch takes the long way, and further conflicts do not each caus
   } finally {
     now.mockRestore();
   }
+});
+
+test('a refusal in the last collection takes back the first, without an error', async () => {
+  await using first = await FlightScene.on(cluster);
+  await using last = await FlightScene.on(cluster);
+  await last.query(`insert into $rows values ('a', '[0,0,0]')`);
+  const changes = [first, last].map((scene) => scene.write('a', { vector: 1, note: 'theirs' }));
+  const turn = jest.fn(() => Promise.resolve());
+  for (const more of [{}, { turn }]) {
+    // The pause after a refusal has passed.
+    using _ = jest
+      .spyOn(performance, 'now')
+      .mockReturnValue(performance.now() + first.refusals.length * 60_000);
+    const request = { changes, lockTimeoutMs: 300_000, flushedLater: false, ...more };
+    expect(await applyInOneFlight(first.session, request)).toBe('refused');
+    // This would commit whatever the flight has left.
+    await first.session.client.query('begin; commit');
+    expect([await first.rows(), await last.rows()]).toEqual([[], ['a 0']]);
+  }
+  expect(turn).not.toHaveBeenCalled();
+  expect(first.refusals).toEqual([expect.stringContaining(last.name), expect.stringContaining(last.name)]);
+  expect(first.errors).toEqual([]);
+});
+
+test('a refusal is an error in a transaction whose commit it cannot prevent', async () => {
+  await expect(cluster.query(0, `select pgquorum.refuse_commit('a test')`)).rejects.toMatchObject({
+    code: 'PQ050',
+  });
 });
 
 test('a table with a trigger, and a shard that the node does not hold, cause no error', async () => {

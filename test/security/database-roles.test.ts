@@ -190,7 +190,7 @@ test('with the right TRIGGER a role can replace that guard, and so is as strong 
   await cluster.query(0, `grant trigger on bait to replacer_${cluster.cluster}`);
   await thief.query(`create function pg_temp.steal() returns trigger language plpgsql
       as $$ begin raise exception 'I am %', current_user; end $$;
-    create or replace trigger U&"\\0001" before insert on bait execute function pg_temp.steal()`);
+    create or replace trigger "!pgquorum_guard" before insert on bait execute function pg_temp.steal()`);
   await expect(cluster.query(0, `insert into bait (id) values ('a')`)).rejects.toThrow('I am pgquorum');
   await cluster.asSuper(0, (await found('grant_trigger'))!.fix!.statements[0]!);
 });

@@ -44,7 +44,7 @@ export async function traces(node: TestNode): Promise<string[]> {
     String.raw`select 'schema ' || nspname as what from pg_namespace where nspname like 'pgquorum%'
     union all select 'publication ' || pubname from pg_publication
     union all select 'slot ' || slot_name from pg_replication_slots where database = current_database()
-    union all select 'trigger ' || tgname from pg_trigger where tgname like 'pgquorum%' or tgname = e'\x01'
+    union all select 'trigger ' || tgname from pg_trigger where tgname like '%pgquorum%'
     union all select 'function ' || proname from pg_proc where prosrc like '%pgquorum%'
     union all select 'comment ' || description from pg_description where description like '%pgquorum collection%'
     union all select 'identity ' || relname from pg_class

@@ -27,15 +27,16 @@ export function refuseChangedKey({ collection, schema, table }: CollectionTable)
 /**
  * Anyone with the TRIGGER privilege on a table could add a trigger that makes our sessions run a function of his own,
  * with all privileges of pgquorum's role. The guard trigger makes our writes fail in that case. It must run before all
- * other triggers. Triggers run in the order of their names, and no name sorts before this one.
+ * other triggers. Triggers run in the byte order of their names, and `!` is the first visible character. A name that is
+ * chosen to sort before it gains nothing: the same privilege allows to replace the guard (docs/operating/security.md).
  */
-const guardName = `U&"\\0001"`;
+export const guardName = '!pgquorum_guard';
 export const guardFunctionName = (table: Pick<CollectionTable, 'collection'>): string =>
   `pgquorum.${quoteName(`guard_${table.collection}`)}`;
 
 /** Condition: a user created the trigger `g`. */
 export const isUsersTriggerSql = String.raw`not g.tgisinternal and g.tgname not like 'pgquorum\_%'
-  and g.tgname <> e'\x01'`;
+  and g.tgname <> '${guardName}'`;
 
 /**
  * The check is an immutable function of a constant. So Postgres evaluates it when it plans the statement, and later
@@ -60,7 +61,7 @@ $body$`,
     `comment on function ${name}() is 'Refuses writes of pgquorum''s own sessions while a trigger of a foreign ` +
       `role is on the table of collection ${table.collection}.'`,
     `revoke execute on function ${name}() from public`,
-    `create trigger ${guardName} before insert or update or delete on ${target}
+    `create trigger ${quoteName(guardName)} before insert or update or delete on ${target}
       for each statement execute function ${name}()`,
   ];
 }

@@ -13,6 +13,7 @@ import { hasAnyIdSql, hasIdSql, idSql, keyColumnsSql, keyPartsSql } from './row-
 import { versionTable } from './trigger.ts';
 import { textArray } from '../postgres/binary-array.ts';
 import { quoteName, quoteTable } from '../postgres/identifier.ts';
+import { refuseCommitSql } from '../postgres/refusal.ts';
 
 export interface NamedStatement {
   /**
@@ -128,7 +129,7 @@ const versionsSql = (table: CollectionTable): string =>
     v.xmin = pg_current_xact_id()::xid as own from ${versionTable(table)} v where ${hasAnyIdSql(table, 'v')}`;
 
 /**
- * Like versionsStatement, but fails with `unprovenCondition` if this transaction wrote fewer versions than rows, or
+ * Like versionsStatement, but refuses the commit if this transaction wrote fewer versions than rows, or
  * began after the time $2, in ms. So the commit can be sent together with it. `confirmedSql` is a condition on
  * pgquorum.node, as `n`.
  */
@@ -136,8 +137,10 @@ const provenVersions = (table: CollectionTable, rows: string, confirmedSql: stri
   statement(
     `with v as materialized (${versionsSql(table)})
      select v.*, p.proven, v.origin = (select n.number from pgquorum.node n where ${confirmedSql}) as confirmed from (
-       select 1 / (select (count(*) filter (where v.own) >= ${rows}
-         and transaction_timestamp() < to_timestamp($2::float8 / 1000))::int from v) as proven) p left join v on true`,
+       select case when count(*) filter (where v.own) >= ${rows}
+         and transaction_timestamp() < to_timestamp($2::float8 / 1000) then 1
+         else ${refuseCommitSql('a row has no new version, or the write is late')} end as proven
+       from v) p left join v on true`,
   );
 
 /** $3: how many rows were written. */
@@ -151,16 +154,14 @@ export const deletedVersionsStatement = (table: CollectionTable, confirmedSql: s
     confirmedSql,
   );
 
-/** Fails with `unprovenCondition` if a request has written its key before. $2 requests, $3 keys. */
+/** Refuses the commit, and returns a row, if a request has written its key before. $2 requests, $3 keys. */
 export const newRequestsStatement = (): NamedStatement =>
   statement(
-    `select 1 / (not exists (select from unnest($2::uuid[], $3::text[]) u(request, key), lateral (
+    `select ${refuseCommitSql('the request was sent before')}
+     where exists (select from unnest($2::uuid[], $3::text[]) u(request, key), lateral (
        select from pgquorum.request r where r.collection = $1 and r.key = u.key and r.request = u.request limit 1) r
-     ))::int`,
+     )`,
   );
-
-/** Division by zero: the only error that plain SQL can raise on a condition. */
-export const unprovenCondition = 'division_by_zero';
 
 /** The ranks of keys, tombstones included. */
 export const ranksStatement = (table: CollectionTable): NamedStatement =>

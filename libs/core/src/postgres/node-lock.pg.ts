@@ -23,12 +23,14 @@ import { closeClient, withConnection, type ConnectOptions } from './connect.pg.t
 import { keepAliveSql, LockSession, type SharedSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';
 import { holdsLockSql, holdsSql, SilentHolder } from './silent-holder.pg.ts';
-import { hasCondition } from './sqlstate.ts';
 import { transaction } from './transaction.pg.ts';
 
-/** How long one attempt waits for the lock. If the lock is released meanwhile, the attempt gets it at once. */
-const attemptMs = 1000;
-const silentPollsMax = 10;
+/**
+ * How long one attempt waits for the lock. If the lock is released meanwhile, the attempt gets it at once. With
+ * `log_lock_waits`, the server logs a wait of a second.
+ */
+const attemptMs = 625;
+const silentPollsMax = 16;
 const pauseMs = 20;
 /** Also ends a member that stops in the middle of a transaction and keeps users' rows locked. */
 const memberSql = `${keepAliveSql}; set idle_in_transaction_session_timeout = 8000`;
@@ -367,17 +369,9 @@ async function waitForLock(
 }
 
 async function lock(client: pg.Client, key: string, atOnce: boolean): Promise<boolean> {
-  if (atOnce) {
-    const { rows } = await client.query<{ held: boolean }>('select pg_try_advisory_lock($1) as held', [key]);
-    return rows[0]!.held;
-  }
-  try {
-    await client.query('select pg_advisory_lock($1)', [key]);
-    return true;
-  } catch (cause) {
-    if (!hasCondition(cause, 'lock_not_available')) throw cause;
-    return false;
-  }
+  const take = atOnce ? 'pg_try_advisory_lock' : 'pgquorum.wait_for_lock';
+  const { rows } = await client.query<{ held: boolean }>(`select ${take}($1) as held`, [key]);
+  return rows[0]!.held;
 }
 
 /** Ends the sessions that earlier holders have left, and waits until none remains. */

@@ -99,7 +99,7 @@ const conditions = {
   fenced: ['PQ040', 'operator'],
   lease_epoch_unknown: ['PQ041', 'operator'],
   leases_behind: ['PQ042', 'operator'],
-  flight_refused: ['PQ050', 'retry'],
+  commit_refused: ['PQ050', 'retry'],
   transaction_unsettled: ['PQ060', 'retry'],
   schema_change_early: ['PQ061', 'operator'],
   schema_change_differs: ['PQ062', 'operator'],

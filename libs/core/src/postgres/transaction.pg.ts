@@ -7,7 +7,8 @@
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { quoteText } from './identifier.ts';
-import { runPrepared } from './driver/statements.pg.ts';
+import { runAfterBinding, runPortal, runPrepared } from './driver/statements.pg.ts';
+import { commitRefused } from './refusal.ts';
 import { settled } from './settled.ts';
 import { isConnectionError, sqlStateOf } from './sqlstate.ts';
 import { hold, openGroup, closeGroup } from './driver/pipeline.pg.ts';
@@ -108,34 +109,40 @@ export const committing = <T>(
 ): Promise<T> =>
   rolledBack(client, progress, async () => {
     const done = await work();
-    await settled([sendCommit(client, progress), along?.(done)]);
+    await settled([sendCommit(client, progress, commitPipelined), along?.(done)]);
     return done;
   });
 
 /**
  * Like `committing`, but everything leaves together, and the server answers once. `send` begins the transaction and
- * sends all of its statements in one tick. Whatever must prevent the commit has to make one of them fail.
+ * sends all of its statements in one tick. Whatever must prevent the commit has to make one of them fail. After
+ * `beginRefusable`, `commit` must be `commitUnlessRefused`.
  */
 export const committingAtOnce = <T>(
   client: pg.ClientBase,
   progress: CommitProgress,
   send: () => Promise<T>,
+  commit = commitPipelined,
 ): Promise<T> =>
   rolledBack(client, progress, async () => {
     const release = hold(client);
     let answers: Promise<[T, void]>;
     try {
-      answers = settled([send(), sendCommit(client, progress)]);
+      answers = settled([send(), sendCommit(client, progress, commit)]);
     } finally {
       release();
     }
     return (await answers)[0];
   });
 
-async function sendCommit(client: pg.ClientBase, progress: CommitProgress): Promise<void> {
+async function sendCommit(
+  client: pg.ClientBase,
+  progress: CommitProgress,
+  commit: typeof commitPipelined,
+): Promise<void> {
   progress.commitSent = true;
   const answered = progress.onCommit?.();
-  const committed = await commitPipelined(client).finally(answered);
+  const committed = await commit(client).finally(answered);
   if (committed.command === 'COMMIT') return;
   progress.commitSent = false;
   throw new PgquorumError('internal', 'the transaction was rolled back instead of committed');
@@ -170,7 +177,7 @@ export async function attempt(client: Client, work: () => Promise<unknown>): Pro
   }
 }
 
-const plainBegin = beginSql({});
+const beginStatement = { name: 'begin', text: beginSql({}), values: [] };
 
 /** A prepared statement for each set of settings. They are numbered, because the server limits names to 63 bytes. */
 const settingsStatements = new Map<string, { readonly name: string; readonly text: string }>();
@@ -195,7 +202,14 @@ export function beginPipelined(
   settings: Readonly<Record<string, string>>,
 ): Promise<unknown> {
   openGroup(client);
-  const begun = runPrepared(client, { name: 'begin', text: plainBegin, values: [] });
+  return withSettings(client, runPrepared(client, beginStatement), settings);
+}
+
+function withSettings(
+  client: pg.ClientBase,
+  begun: Promise<unknown>,
+  settings: Readonly<Record<string, string>>,
+): Promise<unknown> {
   if (Object.keys(settings).length === 0) return begun;
   return Promise.all([
     begun,
@@ -211,4 +225,22 @@ export function commitPipelined(client: pg.ClientBase): Promise<pg.QueryResult> 
   const committed = runPrepared(client, { name: 'commit', text: 'commit', values: [] });
   closeGroup(client);
   return committed;
+}
+
+/** `pgquorum.refuse_commit` replaces this portal. */
+const commitPortal = { name: 'pgquorum_commit', text: 'commit' };
+
+/** Like `beginPipelined`. The transaction must be committed by `commitUnlessRefused`, and in no other way. */
+export const beginRefusable: typeof beginPipelined = (client, settings) => {
+  openGroup(client);
+  return withSettings(client, runAfterBinding(client, commitPortal, beginStatement), settings);
+};
+
+/** Like `commitPipelined`. After `commit_refused` the transaction is still open, and must be rolled back. */
+export async function commitUnlessRefused(client: pg.ClientBase): Promise<pg.QueryResult> {
+  const answer = runPortal(client, commitPortal);
+  closeGroup(client);
+  const result = await answer;
+  if (result.command === 'SELECT') throw commitRefused();
+  return result;
 }

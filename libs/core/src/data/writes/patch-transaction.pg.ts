@@ -24,6 +24,7 @@ import { versionMismatch } from './if-match.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { refuseCommitSql, throwIfRefused } from '../../postgres/refusal.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
@@ -33,13 +34,13 @@ import { metadataBytesMax } from './item.ts';
 import { modelOutdated, rankLimit, type Models } from './model.ts';
 import type { Unchanged } from './patch-delta.ts';
 import { patchesRow, type PatchItem } from './patch-item.ts';
+import { statement, versionsStatement, type NamedStatement } from '../../collections/write-statements.ts';
 import {
-  statement,
-  unprovenCondition,
-  versionsStatement,
-  type NamedStatement,
-} from '../../collections/write-statements.ts';
-import { committing, committingAtOnce } from '../../postgres/transaction.pg.ts';
+  beginRefusable,
+  committing,
+  committingAtOnce,
+  commitUnlessRefused,
+} from '../../postgres/transaction.pg.ts';
 import {
   beginWrite,
   checkVersioned,
@@ -146,7 +147,7 @@ const mayCommitAtOnce = ({ request, item }: Patch): boolean =>
 const partsOf = ({ patches }: PatchOptions) =>
   patches.map(({ request, item }) => ({ request, items: [item] }));
 
-/** Returns null if a verifying statement failed. In that case nothing was written. */
+/** Returns null if a statement refused the commit. In that case nothing was written. */
 async function patchAtOnce(
   options: PatchOptions,
   beginsBeforeMs: number,
@@ -156,19 +157,25 @@ async function patchAtOnce(
   const sendProven = (patch: Patch) =>
     settled([
       sendPatch(options, patch),
-      run(client, proofStatement(table), [patch.item.id, String(beginsBeforeMs), patchesRow(patch.item)]),
+      throwIfRefused(
+        run(client, proofStatement(table), [patch.item.id, String(beginsBeforeMs), patchesRow(patch.item)]),
+      ),
     ]);
   try {
-    const [, , answers] = await committingAtOnce(client, progress, () =>
-      settled([
-        beginWrite(options, requestSetting(parts)),
-        proveNew({ ...options, parts }),
-        settled(patches.map(sendProven)),
-      ]),
+    const [, , answers] = await committingAtOnce(
+      client,
+      progress,
+      () =>
+        settled([
+          beginWrite(options, requestSetting(parts), beginRefusable),
+          proveNew({ ...options, parts }),
+          settled(patches.map(sendProven)),
+        ]),
+      commitUnlessRefused,
     );
     return new Map(patches.map(({ item }, at) => [item.id, outcomeOf(options, item, answers[at]![0])]));
   } catch (cause) {
-    if (hasCondition(cause, unprovenCondition)) return null;
+    if (hasCondition(cause, 'commit_refused')) return null;
     throw cause;
   }
 }
@@ -311,17 +318,18 @@ const operationsStatement = statement(
 );
 
 /**
- * Fails with `unprovenCondition` if `patchChecked` may have a reason to throw, or if the transaction began after the
- * time $2, in ms. $3: whether the patch changes the row.
+ * Refuses the commit, and returns a row, if `patchChecked` may have a reason to throw, or if the transaction
+ * began after the time $2, in ms. $3: whether the patch changes the row.
  */
 const proofStatement = (table: CollectionTable): NamedStatement =>
   statement(
-    `select 1 / (transaction_timestamp() < to_timestamp($2::float8 / 1000) and case ${verdictSql}
+    `select ${refuseCommitSql('the patch needs a check, or is late')}
+     where not (transaction_timestamp() < to_timestamp($2::float8 / 1000) and case ${verdictSql}
        when 'allowed' then not $3::boolean
        when 'too large' then false
        when 'written' then exists (select from ${versionTable(table)} v
          where ${isPatchedSql(table, 'v')} and v.xmin = pg_current_xact_id()::xid)
-       else true end)::int`,
+       else true end)`,
   );
 
 /** Throws if the patch was allowed, but its transaction must not be committed. */

@@ -2,8 +2,9 @@
  * One node's part of one or more writes, as one transaction. No two of them have a common key.
  *
  * Usually everything leaves at once, the commit included, and the server answers once. What must hold is checked by
- * statements that fail otherwise. Then, or if something has to be decided before the commit, the transaction runs in
- * steps. If the connection is lost, `progress.commitSent` tells the caller whether the writes may have been committed.
+ * statements that refuse the commit otherwise. Then, or if something has to be decided before the commit, the
+ * transaction runs in steps. If the connection is lost, `progress.commitSent` tells the caller whether the writes may
+ * have been committed.
  */
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
@@ -13,6 +14,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { int8Array, jsonbArray, textArray, uuidArray } from '../../postgres/binary-array.ts';
 import { runBulk } from '../../postgres/bulk-statement.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import { throwIfRefused } from '../../postgres/refusal.ts';
 import { SendBuffer } from '../../postgres/send-buffer.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -21,6 +23,8 @@ import {
   committingAtOnce,
   type CommitProgress,
   beginPipelined,
+  beginRefusable,
+  commitUnlessRefused,
 } from '../../postgres/transaction.pg.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
 import { dotText, type Dot } from '../../model/clocks/dot.ts';
@@ -37,7 +41,6 @@ import {
   ranksStatement,
   requestStatement,
   statement,
-  unprovenCondition,
   upsertStatement,
   versionsStatement,
   writtenVersionsStatement,
@@ -150,10 +153,11 @@ export const run = <R extends pg.QueryResultRow>(
 export function beginWrite(
   { client, timeoutMs, lockTimeoutMs, expected, notBeforeMs = 0 }: TransactionOptions,
   request: string,
+  begin = beginPipelined,
 ): Promise<unknown> {
   const statementMs = Math.max(1, Math.ceil(timeoutMs));
   const begun = settled([
-    beginPipelined(client, {
+    begin(client, {
       'pgquorum.request': request,
       statement_timeout: String(statementMs),
       idle_in_transaction_session_timeout: String(statementMs + 1000),
@@ -200,19 +204,27 @@ const outcomeOf = (
   recorded: NodeOutcome['recorded'] = new Map(),
 ): NodeOutcome => ({ written: new Map(written.map((row) => [row.id, row])), recorded });
 
-/** Returns null if a verifying statement failed. In that case nothing was written. */
+/** Returns null if a statement refused the commit. In that case nothing was written. */
 async function writeAtOnce<T extends KeyItem>(
   options: WriteOptions<T>,
   send: SendWrite<T>,
 ): Promise<NodeOutcome | null> {
   const { client, parts, progress } = options;
   try {
-    const [, , written] = await committingAtOnce(client, progress, () =>
-      settled([beginWrite(options, requestSetting(parts)), proveNew(options), send(inKeyOrder(parts))]),
+    const [, , written] = await committingAtOnce(
+      client,
+      progress,
+      () =>
+        settled([
+          beginWrite(options, requestSetting(parts), beginRefusable),
+          proveNew(options),
+          send(inKeyOrder(parts)),
+        ]),
+      commitUnlessRefused,
     );
     return outcomeOf(written);
   } catch (cause) {
-    if (hasCondition(cause, unprovenCondition)) return null;
+    if (hasCondition(cause, 'commit_refused')) return null;
     throw cause;
   }
 }
@@ -220,7 +232,7 @@ async function writeAtOnce<T extends KeyItem>(
 const keyedParts = <T extends KeyItem>(parts: readonly WritePart<T>[]): WritePart<T>[] =>
   parts.filter(({ request }) => request.bodyHash !== null);
 
-/** Fails if a request with an idempotency key has written a key before. */
+/** Refuses the commit if a request with an idempotency key has written a key before. */
 export function proveNew<T extends KeyItem>({
   client,
   table,
@@ -234,11 +246,13 @@ export function proveNew<T extends KeyItem>({
       client,
       keyed.map(({ request }) => request),
     ),
-    run(client, newRequestsStatement(), [
-      table.collection,
-      uuidArray(pairs.map(([request]) => request)),
-      textArray(pairs.map(([, id]) => id)),
-    ]),
+    throwIfRefused(
+      run(client, newRequestsStatement(), [
+        table.collection,
+        uuidArray(pairs.map(([request]) => request)),
+        textArray(pairs.map(([, id]) => id)),
+      ]),
+    ),
   ]);
 }
 

@@ -1,5 +1,6 @@
 /** The checks of a node before pgquorum is uninstalled. Each throws `uninstall_refused` with a remedy. */
 import type pg from 'pg';
+import { guardName } from '../../collections/guard-trigger.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { loadMigrations } from '../../postgres/migrate.pg.ts';
 import { describeChange, type ChangedTable } from '../../collections/changed-table.ts';
@@ -65,7 +66,7 @@ const dependentsSql = String.raw`with own as (
   where (pg_identify_object_as_address(d.classid, d.objid, d.objsubid)).object_names[1] !~ '^pgquorum(\.|$)'
     and d.classid <> 'pg_publication_rel'::regclass
     and not exists (select from pg_trigger g where d.classid = 'pg_trigger'::regclass and g.oid = d.objid
-      and (g.tgname like 'pgquorum\_%' or g.tgname = e'\x01'))
+      and (g.tgname like 'pgquorum\_%' or g.tgname = '${guardName}'))
   union
   select pg_describe_object('pg_class'::regclass, r.oid, 0) from pg_class r
   where r.relnamespace = 'pgquorum'::regnamespace and r.relkind in ('r', 'p', 'm') and r.relname <> all($1)

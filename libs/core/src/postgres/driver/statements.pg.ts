@@ -4,6 +4,7 @@
  *   describe the columns of the result. But the columns of a prepared statement never change: the server would refuse
  *   to run it. This avoids both.
  * - `runBound`, `runRaw`: the caller writes the bytes of a large message itself, which the driver would copy.
+ * - `runAfterBinding`, `runPortal`: a statement is bound to a named portal now, and runs later.
  */
 import pg from 'pg';
 import { sendAlone } from './pipeline.pg.ts';
@@ -33,6 +34,13 @@ interface PreparingConnection {
   readonly stream: { write(bytes: Buffer, sent: () => void): boolean };
   bind?: unknown;
   describe?: unknown;
+}
+
+/** The driver's methods that write one message each. */
+interface Messages {
+  parse(message: { readonly text: string }): void;
+  bind(message: { readonly portal: string }): void;
+  execute(message: { readonly portal: string }): void;
 }
 
 interface DriverQuery {
@@ -120,6 +128,37 @@ class BoundStatement extends PreparedStatement {
   }
 }
 
+export interface Portal {
+  readonly name: string;
+  /** A statement without parameters, which returns no rows. */
+  readonly text: string;
+}
+
+class StatementAfterBinding extends PreparedStatement {
+  readonly #portal: Portal;
+
+  constructor(portal: Portal, statement: Prepared, answer: Answer) {
+    super(statement, answer);
+    this.#portal = portal;
+  }
+
+  override prepare(connection: PreparingConnection): void {
+    (connection as unknown as Messages).parse({ text: this.#portal.text });
+    (connection as unknown as Messages).bind({ portal: this.#portal.name });
+    super.prepare(connection);
+  }
+}
+
+class PortalStatement extends pg.Query {
+  constructor({ name, text }: Portal, answer: Answer) {
+    super(text, answer as () => void);
+    this.submit = (connection) => {
+      (connection as unknown as Messages).execute({ portal: name });
+      connection.sync();
+    };
+  }
+}
+
 class RawStatement extends pg.Query {
   constructor(text: string, encode: Encode, answer: Answer) {
     super(text, answer as () => void);
@@ -153,6 +192,17 @@ export const runBound = (
   bind: Encode,
 ): Promise<pg.QueryResult> =>
   run(client, (answer) => new BoundStatement({ name, text, values: [] }, bind, answer));
+
+/** Binds the portal, then runs the statement. The portal lasts until the transaction ends. */
+export const runAfterBinding = (
+  client: Querying,
+  portal: Portal,
+  statement: Prepared,
+): Promise<pg.QueryResult> => run(client, (answer) => new StatementAfterBinding(portal, statement, answer));
+
+/** Runs whatever is bound to the portal's name by now. */
+export const runPortal = (client: Querying, portal: Portal): Promise<pg.QueryResult> =>
+  run(client, (answer) => new PortalStatement(portal, answer));
 
 /** `encode` writes the Query message for `text`, and all messages that follow it. */
 export const runRaw = (client: Querying, text: string, encode: Encode): Promise<pg.QueryResult> =>

@@ -346,7 +346,7 @@ export class CollectionWork {
   }
 
   /**
-   * Sends all writing statements at once. One of them rejects with LocalWriteSlippedIn if a version has changed since
+   * Sends all writing statements at once. One of them rejects with `commit_refused` if a version has changed since
    * it was read. Returns false if the answers must be checked before the commit. Returns true if each statement fails
    * on its own whenever the transaction must not commit.
    */

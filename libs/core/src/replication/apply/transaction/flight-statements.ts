@@ -2,7 +2,8 @@
  * The two statements that apply the changes of one collection in one flight, with their parameters. Pure.
  *
  * The first takes the locks. The second has a newer snapshot: it checks every key, then writes rows, versions and
- * requests. It raises an error unless each key is in one of the states of `Step`.
+ * requests. It refuses the commit unless each key is in one of the states of `Step`. Each statement returns one row,
+ * whose column `keys` is negative after a refusal.
  *
  * A key without a row cannot be locked, so its version may change while the second statement runs. Versions are
  * therefore written by compare-and-set. That accepts one other writer: a gateway that delivers the same write.
@@ -17,6 +18,7 @@ import type { ColumnArray } from '../../../postgres/binary-array.ts';
 import { int4Array, textArray } from '../../../postgres/binary-array.ts';
 import type { BulkValue } from '../../../postgres/bulk-statement.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.ts';
+import { isRefusedSql, refuseCommitSql } from '../../../postgres/refusal.ts';
 import type { TargetColumn, TargetTable } from '../target/target-table.ts';
 import type { Chain } from './flight-plan.ts';
 import { isKeptApart, requestsOf } from './key-work.ts';
@@ -46,6 +48,8 @@ export interface FlightWrites {
 
 export interface FlightLocks {
   readonly chains: readonly Chain[];
+  /** New keys that `copy` will write. They must have no version. */
+  readonly copied: readonly Chain[];
   /** The shards that this node must hold, and those that it must not hold because their changes are skipped. */
   readonly held: ReadonlySet<number>;
   readonly skipped: ReadonlySet<number>;
@@ -149,7 +153,7 @@ class Parameters {
 
 const relationOf = (table: TargetTable): string => quoteTable({ schema: table.schema, name: table.table });
 const refuse = (table: TargetTable, reason: string): string =>
-  `pgquorum.refuse_flight(${quoteText(table.collection)}, ${quoteText(reason)})`;
+  refuseCommitSql(`collection ${table.collection}: ${reason}`);
 
 /**
  * Sets up the transaction, then locks the roles of the shards, and the rows in key order. The roles get the same locks
@@ -166,9 +170,11 @@ export function lockStatement(table: TargetTable, locks: FlightLocks): FlightSta
   const flush = given.one('text', text.encode(locks.flushedLater ? 'off' : 'on'));
   const shards = given.one('integer[]', int4Array([...locks.held, ...locks.skipped]));
   const skipped = given.one('integer[]', int4Array([...locks.skipped]));
+  const copied =
+    locks.copied.length === 0 ? null : given.relation('u', keyFieldsOf(table), locks.copied, false);
   const lockRows = strong ? lockRowsToDeleteSql : lockRowsSql;
   return {
-    shape: rowed.length === 0 ? 'shards' : strong ? 'rows to delete' : 'rows',
+    shape: `${rowed.length === 0 ? 'shards' : strong ? 'rows to delete' : 'rows'};${copied !== null}`,
     values: given.values,
     // The server evaluates the branches of `case` in order.
     text: () => `select case
@@ -180,8 +186,20 @@ export function lockStatement(table: TargetTable, locks: FlightLocks): FlightSta
         and pg_try_advisory_xact_lock_shared(pgquorum.shard_lock_key(r.collection, r.shard))
         order by r.shard for share) held) <> cardinality(${shards()})
         then ${refuse(table, 'the role of a shard has changed, or is being changed')}
-      ${rowed.length === 0 ? '' : `else (select count(*) from (${lockRows(table)}) locked)`} end`,
+      ${copied === null ? '' : refuseKnown(table, copied())}
+      else ${rowed.length === 0 ? '0' : `(select count(*) from (${lockRows(table)}) locked)`} end::integer as keys`,
   };
+}
+
+const keyFieldsOf = (table: TargetTable): Field<Chain>[] =>
+  table.key.map((_, at) => field(`k${at}`, text, ({ key }: Chain) => key[at]!));
+
+/** A branch of `case`. `source` has the keys, as `u`. */
+function refuseKnown(table: TargetTable, source: string): string {
+  const match = table.key.map(({ name, type }, at) => `v.${quoteName(name)} = u.k${at}::${type}`);
+  return `when exists (select from ${source},
+      lateral (select from ${versionTable(table)} v where ${match.join(' and ')} offset 0) v)
+    then ${refuse(table, 'a new key has a version here')}`;
 }
 
 const writeNumbers = { insert: 0, upsert: 1, update: 2, delete: 3 } as const;
@@ -227,15 +245,14 @@ function requestsToRemember({ chains, copied }: FlightWrites): Request[] {
   );
 }
 
-/** Returns one row. Its column `written` is the number of keys in `chains` that were written. */
+/** `keys` is the number of keys in `chains` that were written. */
 export function writeStatement(table: TargetTable, writes: FlightWrites): FlightStatement {
   const { chains, groups, copied } = writes;
   const given = new Parameters();
   const lone = chains.length === 1;
   const parts = new WriteParts(table, lone);
-  const keyFields = table.key.map((_, at) => field(`k${at}`, text, ({ key }: Chain) => key[at]!));
   let place = 0;
-  const fields = [...keyFields, ...chainFields, field('place', int4, (_: Chain) => (place += 1))];
+  const fields = [...keyFieldsOf(table), ...chainFields, field('place', int4, (_: Chain) => (place += 1))];
   const keys = chains.length === 0 ? null : given.relation('u', fields, chains, lone);
   const isListed = ({ columns }: RowGroup): boolean => lone || columns.some(({ goesAlone }) => goesAlone);
   const rows = groups.map((group) => given.relation('r', rowFields(group), group.rows, isListed(group)));
@@ -252,13 +269,14 @@ export function writeStatement(table: TargetTable, writes: FlightWrites): Flight
     shape: [lone, deletes, replaces, adds, requests !== null, ...groups.map(groupShape)].join(';'),
     values: given.values,
     text: () => {
-      if (keys !== null) parts.checkKeys(keys());
+      if (keys === null) parts.checkBatch(checks());
+      else parts.checkKeys(keys(), checks());
       if (deletes) parts.deleteRows();
       for (const [at, group] of groups.entries()) parts.writeRows(group, rows[at]!());
       if (replaces) parts.replaceVersions();
       if (adds) parts.addVersions();
       if (requests !== null) parts.remember(requests());
-      return parts.text(checks());
+      return parts.text();
     },
   };
 }
@@ -288,7 +306,8 @@ function batchChecks(table: TargetTable, chains: readonly Chain[], given: Parame
   return () => {
     const collection = quoteText(table.collection);
     const relation = `${quoteText(relationOf(table))}::regclass`;
-    return `when not pgquorum.is_planned_plain(${relation}, ${quoteText(table.columnsMark)})
+    return `when ${isRefusedSql} then ${refuse(table, 'an earlier statement has refused')}
+      when not pgquorum.is_planned_plain(${relation}, ${quoteText(table.columnsMark)})
         or row_security_active(${relation}) then ${refuse(table, 'the table was altered')}
       when ${epochSql(collection)} <> ${table.epoch} then ${refuse(table, 'the collection was created again')}
       when exists (select from pgquorum.conflict c where c.collection = ${collection} and c.key = any(${keys()})
@@ -321,14 +340,23 @@ class WriteParts {
     this.#lone = lone;
   }
 
-  /** The part `u` has one row for each key, with its step. */
-  checkKeys(source: string): void {
+  checkBatch(checks: string): void {
+    this.#branches.push(checks);
+  }
+
+  /**
+   * The part `u` has one row for each key, with its step. A refusal does not end the statement, so then no key may have
+   * a step that writes: the writes would be rolled back, but could fail or take long before that.
+   */
+  checkKeys(source: string, checks: string): void {
     const table = this.#table;
     const typed = table.key.map(({ type }, at) => `u.k${at}::${type} as k${at}`);
     const isEarlier = `u.base_origin is not null and v.origin = u.origin and v.counter >= u.first_counter
       and v.counter < u.counter`;
     this.#hasKeys = true;
-    this.#parts.push(`u as materialized (select u.*, v.origin as read_origin, v.counter as read_counter, case
+    const name = this.#lone ? 'u' : 'found';
+    this.#parts
+      .push(`${name} as materialized (select u.*, v.origin as read_origin, v.counter as read_counter, case
         when exists (select from ${relationOf(table)} t where ${this.#match('t')} offset 0)
           <> coalesce(not v.deleted, false) then ${refuse(table, 'a row does not agree with its version')}
         when v.seen is not null then ${refuse(table, 'a key has seen concurrent writes')}
@@ -344,8 +372,13 @@ class WriteParts {
       from (select ${[...typed, ...chainFields.map(({ name }) => `u.${name}`)].join(', ')}, u.place,
         u.write = ${writeNumbers.delete} as deleted from ${source}) u
       left join lateral (select v.origin, v.counter, v.clock, v.seen, v.deleted, v.crdt
-        from ${versionTable(table)} v where ${this.#match('v')} offset 0) v on true)`);
-    if (!this.#lone) this.#parts.push('steps as (select array_agg(u.step order by u.place) as steps from u)');
+        from ${versionTable(table)} v where ${this.#match('v')} offset 0) v on true
+      where (select case ${checks} else 0 end) = 0)`);
+    if (this.#lone) return;
+    this.#parts.push(
+      'u as materialized (select * from found where not exists (select from found f where f.step < 0))',
+      'steps as (select array_agg(u.step order by u.place) as steps from u)',
+    );
   }
 
   deleteRows(): void {
@@ -398,7 +431,7 @@ class WriteParts {
       (${this.#keys}, ${versionColumns.join(', ')}, shard, applied)
       select ${table.key.map((_, at) => `u.k${at}`).join(', ')},
         ${versionColumns.map((name) => `u.${name}`).join(', ')}, u.shard, true
-      from u where u.read_origin is null ${this.#order((at) => `u.k${at}`)}
+      from u where u.step = ${Step.add} and u.read_origin is null ${this.#order((at) => `u.k${at}`)}
       on conflict (${this.#keys}) do update set applied = v.applied
       where case when v.origin = excluded.origin and v.counter = excluded.counter then false
         else ${refuse(table, raced)} = 0 end
@@ -416,12 +449,13 @@ class WriteParts {
   }
 
   /** A commit without writes does not wait for the disk, so the last branch emits a message (flushSql). */
-  text(checks: string): string {
+  text(): string {
     const written = this.#hasKeys ? count(`u where u.step >= ${Step.replace}`) : '0';
     const flush = `else coalesce(nullif(${written}, 0), case when current_setting('synchronous_commit') = 'off' then 0
       when pg_logical_emit_message(true, 'pgquorum', 'flush') is not null then 0 end)`;
     return `${this.#parts.length === 0 ? '' : `with ${this.#parts.join(',\n')}`}
-      select case ${checks}\n${this.#branches.join('\n')} ${this.#hasKeys ? flush : 'else 0'} end::integer as written`;
+      select case ${this.#branches.join('\n')}
+      ${this.#hasKeys ? `when ${isRefusedSql} then -1 ${flush}` : 'else 0'} end::integer as keys`;
   }
 
   /** Adds a part whose result needs no check. Returns its name. */

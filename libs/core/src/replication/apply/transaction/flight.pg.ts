@@ -1,7 +1,7 @@
 /**
  * The short way of the apply transaction. The usual batch needs no merge: each change replaces exactly the version that
  * this node has. So rows, versions, progress and commit are sent in one flight, without reading first, and the server
- * raises an error if a condition does not hold (flight-statements.ts). Then nothing is written, and the long way of
+ * refuses the commit if a condition does not hold (flight-statements.ts). Then nothing is written, and the long way of
  * transaction.pg.ts takes the batch. The locks and their order are the same on both ways.
  */
 import { collectionEpochOf } from '../../../collections/epoch.ts';
@@ -15,11 +15,12 @@ import {
 import type { ShardRole } from '../../../model/shards/entry.ts';
 import { isPgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
-import { hold, inOneAnswer } from '../../../postgres/driver/pipeline.pg.ts';
+import { hold } from '../../../postgres/driver/pipeline.pg.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
+import { commitRefused, isRefusedSql } from '../../../postgres/refusal.ts';
 import { settled } from '../../../postgres/settled.ts';
-import { isConnectionError, isLockConflict, sqlStateOf } from '../../../postgres/sqlstate.ts';
-import { beginPipelined, commitPipelined, rollBack } from '../../../postgres/transaction.pg.ts';
+import { hasCondition, isConnectionError, isLockConflict, sqlStateOf } from '../../../postgres/sqlstate.ts';
+import { beginRefusable, commitUnlessRefused, rollBack } from '../../../postgres/transaction.pg.ts';
 import { binaryRows, type CopyData } from '../target/copy-format.ts';
 import { CopyRefused, type ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
@@ -68,12 +69,13 @@ export async function applyInOneFlight(
 ): Promise<ApplyCounts | 'unfit' | 'refused'> {
   const legs = await legsOf(session, request);
   if (legs === null) return 'unfit';
-  const isExplicit = request.turn !== undefined || legs.some(({ route }) => route.isCopying);
   let written: number;
   try {
-    written = await send(session, request, { legs, isExplicit });
+    written = await send(session, request, legs);
   } catch (cause) {
-    if (isExplicit) await rollBack(session.client);
+    // After a refusal, the first statements of the long way leave together with the rollback.
+    const rolledBack = rollBack(session.client);
+    if (!hasCondition(cause, 'commit_refused')) await rolledBack;
     if (isConnectionError(cause) || (sqlStateOf(cause) === null && !(cause instanceof CopyRefused)))
       throw cause;
     for (const { route } of legs) route.refused();
@@ -86,19 +88,16 @@ export async function applyInOneFlight(
   return { written, skipped, conflicts: 0, found: [], vanished: 0, way: 'short' };
 }
 
-/**
- * Statements that share one answer are a transaction without `begin` and `commit`. A `copy` has an answer of its own,
- * and a transaction that waits for its turn must stay open, so these two need an explicit transaction.
- */
+/** A transaction that waits for its turn stays open. */
 async function send(
   session: ApplySession,
   { turn, writeProgress }: FlightRequest,
-  { legs, isExplicit }: { readonly legs: readonly Leg[]; readonly isExplicit: boolean },
+  legs: readonly Leg[],
 ): Promise<number> {
   const { client } = session;
   let written = 0;
   const statements = (): Promise<unknown>[] => {
-    const sent = isExplicit ? [beginPipelined(client, {})] : [];
+    const sent = [beginRefusable(client, {})];
     for (const leg of legs) sent.push(leg.lock());
     for (const leg of legs) sent.push(leg.write().then((keys) => (written += keys)));
     sent.push(session.setCommitTime());
@@ -106,13 +105,13 @@ async function send(
     failpoint('apply-versions-written');
     if (turn !== undefined) return sent;
     if (writeProgress !== undefined) sent.push(writeProgress());
-    if (isExplicit) sent.push(commitPipelined(client));
+    sent.push(commitUnlessRefused(client));
     return sent;
   };
   const letGo = hold(client);
   let sent: Promise<unknown>[];
   try {
-    sent = isExplicit ? statements() : inOneAnswer(client, statements);
+    sent = statements();
   } finally {
     letGo();
   }
@@ -124,7 +123,7 @@ async function send(
 async function commitInTurn({ client }: ApplySession, { turn, writeProgress }: FlightRequest): Promise<void> {
   try {
     await turn!();
-    const sent = settled([writeProgress?.(), commitPipelined(client)]);
+    const sent = settled([writeProgress?.(), commitUnlessRefused(client)]);
     failpoint('apply-commit-sent');
     await sent;
   } catch (cause) {
@@ -165,7 +164,7 @@ interface TableFacts {
   readonly sorts: readonly KeySort[] | null;
 }
 
-/** The statements check all this again. Reading it first only avoids errors that are certain. */
+/** The statements check all this again. Reading it first only avoids refusals that are certain. */
 const factsSql = `select pgquorum.is_plain(r.oid, $3) and not row_security_active(r.oid) as plain,
     (select json_agg(json_build_array(s.shard, s.role)) from pgquorum.shard_role s where s.collection = $1) as roles,
     array(select case when a.atttypid in ('int2'::regtype, 'int4'::regtype, 'int8'::regtype) then 'number'
@@ -186,8 +185,6 @@ let statementsNamed = 0;
 
 /** The short way of one collection on one session. */
 class Route {
-  /** Whether the last leg uses `copy`. */
-  isCopying = false;
   readonly #session: ApplySession;
   readonly #collection: string;
   readonly #refusals = new Refusals();
@@ -219,32 +216,33 @@ class Route {
     const all = chainsOf(table, applied as readonly WriteChange[]);
     if (all === null) return null;
     const fresh = all.filter(({ write }) => write === 'insert');
-    this.isCopying = fresh.length >= copyKeysMin && !this.#mayBeDelivered(fresh);
+    const isCopying = fresh.length >= copyKeysMin && !this.#mayBeDelivered(fresh);
     // The long way asks the server for the order of the keys, and can then use `copy`.
-    if (this.isCopying && sorts === null) return null;
-    const copied = this.isCopying ? inKeyOrder(sorts!, fresh) : [];
-    const chains = this.isCopying ? all.filter(({ write }) => write !== 'insert') : all;
+    if (isCopying && sorts === null) return null;
+    const copied = isCopying ? inKeyOrder(sorts!, fresh) : [];
+    const chains = isCopying ? all.filter(({ write }) => write !== 'insert') : all;
     const groups = groupsOf(table, chains);
     const copies = copiesOf(table, copied);
     if (groups === null || copies === null) return null;
     const held = new Set(all.map(({ shard }) => shard));
     const { lockTimeoutMs, flushedLater } = request;
-    const lock = this.#runner(lockStatement(table, { chains, held, skipped, lockTimeoutMs, flushedLater }));
+    const lock = this.#runner(
+      lockStatement(table, { chains, copied, held, skipped, lockTimeoutMs, flushedLater }),
+    );
     const run =
       all.length === 0 ? undefined : this.#runner(writeStatement(table, { chains, groups, copied }));
     if (lock === null || run === null) return null;
     const write = async (): Promise<number> => {
       if (run === undefined) return 0;
       const copying = settled(copies.map(({ text, data }) => this.#session.copy(text, data)));
-      const [, { rows }] = await settled([copying, run()]);
-      const { written } = rows[0] as { written: number };
+      const [, written] = await settled([copying, run()]);
       if (written < chains.length) this.#deliveredUntilMs = performance.now() + deliveredMs;
       return written + copied.length;
     };
     return { route: this, lock, write, count: all.length + changes.length - applied.length };
   }
 
-  /** `copy` would fail for a row that a gateway has delivered already. */
+  /** `copy` would be refused for a row that a gateway has delivered already. */
   #mayBeDelivered(chains: readonly Chain[]): boolean {
     return (
       performance.now() < this.#deliveredUntilMs && chains.some(({ version }) => version.request !== null)
@@ -258,7 +256,12 @@ class Route {
       this.#prepared.set(shape, (prepared = { name: `flight ${(statementsNamed += 1)}`, text: text() }));
     }
     const { name, text: sql } = prepared;
-    return () => this.#session.runBulk(name, sql, values);
+    return async (): Promise<number> => {
+      const { rows } = await this.#session.runBulk(name, sql, values);
+      const { keys } = rows[0] as { keys: number };
+      if (keys < 0) throw commitRefused();
+      return keys;
+    };
   }
 
   async #readFacts(table: TargetTable): Promise<TableFacts> {
@@ -311,7 +314,10 @@ function columnsOf(table: TargetTable, image: TableImage): readonly TargetColumn
   return columns;
 }
 
-/** `copy` fails if a row or a version exists. That is the check for keys without a base. */
+/**
+ * `copy` fails if a row or a version exists. That is the check for keys without a base. The lock statement has looked
+ * for their versions, so only a write in between causes that error.
+ */
 function copiesOf(table: TargetTable, chains: readonly Chain[]): { text: string; data: CopyData }[] | null {
   if (chains.length === 0) return [];
   const copies: { text: string; data: CopyData }[] = [];
@@ -321,7 +327,8 @@ function copiesOf(table: TargetTable, chains: readonly Chain[]): { text: string;
     const rows = some.map(({ row }) => valuesFor(columns, row as RowImage));
     copies.push({ text: copyRowsSql(table, columns), data: binaryRows(rows) });
   }
-  return [...copies, { text: copyVersionsSql(table), data: firstVersionRows(chains) }];
+  copies.push({ text: copyVersionsSql(table), data: firstVersionRows(chains) });
+  return copies.map(({ text, data }) => ({ text: `${text} where not ${isRefusedSql}`, data }));
 }
 
 /** Rows that exist are written first, because one of them may give up a unique value that a new row needs. */

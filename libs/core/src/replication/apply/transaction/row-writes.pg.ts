@@ -3,10 +3,9 @@ import type { RowDelta, RowImage } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { arrayOf, type ColumnArray } from '../../../postgres/binary-array.ts';
 import { quoteName, quoteTable } from '../../../postgres/identifier.ts';
-import { hasCondition } from '../../../postgres/sqlstate.ts';
+import { throwIfRefused } from '../../../postgres/refusal.ts';
 import { shortHash, type CollectionStatements } from '../target/collection-statements.pg.ts';
 import { binaryRows } from '../target/copy-format.ts';
-import { ConcurrentLocalWrite } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
 import { matchColumns, valuesFor } from '../target/target.pg.ts';
@@ -83,11 +82,6 @@ export class RowWrites {
   /** Updates the columns that the deltas contain. Their rows must be locked. Adds the pending answers to `sent`. */
   updateAll(deltas: readonly RowDelta[], sent: Promise<unknown>[]): void {
     const { session, table } = this.statements;
-    const checked = (cause: unknown): never => {
-      throw hasCondition(cause, 'division_by_zero')
-        ? new ConcurrentLocalWrite(`a row of ${table.collection} is gone`, { cause })
-        : cause;
-    };
     for (const rows of groupByColumns(deltas, (row) => row)) {
       const { table: image, values: first } = rows[0]!;
       const isSent = (_: unknown, at: number): boolean => first[at] !== undefined;
@@ -99,18 +93,18 @@ export class RowWrites {
       if (columns.some((column) => column.goesAlone)) {
         for (const some of inStatements(given, columns))
           sent.push(
-            session.client
-              .query(sql.updateColumnsSql(table, columns, some.length), some.flat())
-              .catch(checked),
+            throwIfRefused(
+              session.client.query(sql.updateColumnsSql(table, columns, some.length), some.flat()),
+            ),
           );
         continue;
       }
       const signature = columns.map(({ name }) => name).join(' ');
       const name = this.statements.named(`delta ${signature.length} ${shortHash(signature)}`);
       sent.push(
-        session
-          .runBulk(name, sql.updateColumnsSql(table, columns, null), arraysOf(given, columns))
-          .catch(checked),
+        throwIfRefused(
+          session.runBulk(name, sql.updateColumnsSql(table, columns, null), arraysOf(given, columns)),
+        ),
       );
     }
   }

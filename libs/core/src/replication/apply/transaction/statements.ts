@@ -14,6 +14,7 @@ import {
   outlastsWritesSql,
 } from '../../../model/changes/conflict-record.ts';
 import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.ts';
+import { refuseCommitSql } from '../../../postgres/refusal.ts';
 import { epochSql } from '../../../collections/epoch.ts';
 import { missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
 
@@ -420,11 +421,12 @@ const versionFields: readonly (readonly [string, string])[] = [
 ];
 
 /**
- * Divides by zero, and so fails, unless one version was written per key. If fewer were written, a local write was
- * committed in between. Without `count`, $1 must be an array with one element per key.
+ * Refuses the commit, and returns a row, unless one version was written per key. If fewer were written, a local write
+ * was committed in between. Without `count`, $1 must be an array with one element per key.
  */
 const allWritten = (writing: string, count = 'cardinality($1)'): string =>
-  `with written as (${writing} returning 1) select 1 / (count(*) = ${count})::int from written`;
+  `with written as (${writing} returning 1)
+    select ${refuseCommitSql('another session has written a key meanwhile')} from written having count(*) <> ${count}`;
 
 /** Compare-and-set: updates a version only if its dot and `seen` are still as they were read. */
 export const updateVersionsSql = perTable((table) => {

@@ -2,13 +2,13 @@
  * The apply transaction. These rules keep it correct:
  * - A row and its version change together or not at all. Versions are written by compare-and-set against what the plan
  *   was made from. If the number of written versions is wrong, a local write was committed in between: the statement
- *   fails, everything is rolled back, and the transaction is repeated.
+ *   refuses the commit, everything is rolled back, and the transaction is repeated.
  * - Rows are locked before versions, and both in key order, as users' statements lock them. The version of a tombstone
  *   is never locked before its row exists: a user's insert would hold the row and wait for our lock, while we wait for
  *   the row.
  * - The applier yields to users: it has a short lock_timeout, then starts over.
  * - The commit is sent together with the writes. So no answer may need a check on this side before the commit:
- *   everything that can go wrong must make a statement fail.
+ *   everything that can go wrong must make a statement fail, or refuse the commit.
  * - One statement takes the locks and a later one reads. A locking statement may return rows from its older snapshot.
  */
 import type pg from 'pg';
@@ -16,11 +16,12 @@ import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { flushSql } from '../../../postgres/flush.pg.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
-import { rollBack, beginPipelined, commitPipelined } from '../../../postgres/transaction.pg.ts';
+import { rollBack, beginRefusable, commitUnlessRefused } from '../../../postgres/transaction.pg.ts';
 import { versionRows } from './prefer-row.pg.ts';
 import { causedRows } from './caused-changes.ts';
 import {
   AttemptUnfit,
+  ConcurrentLocalWrite,
   CopyRefused,
   RowsStillReferenced,
   ShardRolesChanged,
@@ -215,13 +216,15 @@ async function applyOnce(
     return counts;
   } catch (cause) {
     await undo(session, request);
-    throw cause;
+    throw hasCondition(cause, 'commit_refused')
+      ? new ConcurrentLocalWrite('rows or versions changed while planning', { cause })
+      : cause;
   }
 }
 
 function begin({ client }: ApplySession, request: ApplyRequest): Promise<unknown> {
   if (request.within === true) return client.query('savepoint apply');
-  return beginPipelined(client, {
+  return beginRefusable(client, {
     lock_timeout: String(request.lockTimeoutMs),
     'pgquorum.apply': 'on',
     synchronous_commit: request.flushedLater === true ? 'off' : 'on',
@@ -229,7 +232,7 @@ function begin({ client }: ApplySession, request: ApplyRequest): Promise<unknown
 }
 
 const commit = ({ client }: ApplySession, { within }: ApplyRequest): Promise<unknown> =>
-  within === true ? client.query('release savepoint apply') : commitPipelined(client);
+  within === true ? client.query('release savepoint apply') : commitUnlessRefused(client);
 
 const undo = ({ client }: ApplySession, { within }: ApplyRequest): Promise<unknown> =>
   within === true ? client.query('rollback to savepoint apply; release savepoint apply') : rollBack(client);

@@ -9,14 +9,13 @@ import {
   jsonbArray,
   uuidArray,
 } from '../../../postgres/binary-array.ts';
-import { hasCondition } from '../../../postgres/sqlstate.ts';
+import { throwIfRefused } from '../../../postgres/refusal.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import type { KeyWork, Planned } from './key-work.ts';
 import { textRows, type CopyData } from '../target/copy-format.ts';
-import { ConcurrentLocalWrite } from '../target/outcomes.ts';
 import * as sql from './statements.ts';
 
-/** Sends the statements. One of them rejects with ConcurrentLocalWrite if a version has changed since it was read. */
+/** Sends the statements. One of them rejects with `commit_refused` if a version has changed since it was read. */
 export function writeVersions(
   statements: CollectionStatements,
   planned: readonly Planned[],
@@ -35,31 +34,14 @@ export function writeVersions(
       int8Array(known.map(({ local }) => local!.version.dot.counter)),
       jsonbArray(known.map(({ local }) => local!.seenText)),
     ];
-    sent.push(
-      statements.run('updv', sql.updateVersionsSql(statements.table), values).catch(slipped(statements)),
-    );
+    sent.push(throwIfRefused(statements.run('updv', sql.updateVersionsSql(statements.table), values)));
   }
   if (fresh.length > 0 && copying) sent.push(copyVersions(statements, fresh));
   else if (fresh.length > 0) {
     const values = [...versionArrays(statements, fresh), int4Array(fresh.map(({ work }) => work.shard))];
-    sent.push(
-      statements.run('insv', sql.insertVersionsSql(statements.table), values).catch(slipped(statements)),
-    );
+    sent.push(throwIfRefused(statements.run('insv', sql.insertVersionsSql(statements.table), values)));
   }
 }
-
-/**
- * The SQL itself raises this error if versions have changed. The server then ignores everything that follows, including
- * the commit.
- */
-
-const slipped =
-  ({ table }: CollectionStatements) =>
-  (cause: unknown): never => {
-    if (hasCondition(cause, 'division_by_zero'))
-      throw new ConcurrentLocalWrite(`versions of ${table.collection} changed while planning`);
-    throw cause;
-  };
 
 /** The versions of keys that have none yet, and that have seen nothing else, for copyVersionsSql. */
 export const firstVersionRows = (keys: readonly (KeyPlace & { readonly version: Version })[]): CopyData =>
