@@ -80,6 +80,8 @@ const endurance = [
   'schemas/fuzz',
   'schemas/partitions',
   'search/quantization',
+  'servers/application',
+  'servers/cases',
   'shards/failpoints',
   'shards/filling',
   'shards/membership',

@@ -24,10 +24,12 @@ import {
 import { freePorts } from '#embedded/ports.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
 import { processesIn, signal } from '#embedded/process.ts';
-import { PostgresServer, type StopMode } from '#embedded/server.ts';
+import { PostgresServer, type ServerOptions, type StopMode } from '#embedded/server.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { Guard } from '#embedded/guard.ts';
-import { copyTemplate, templateFor, type Template, type TestMajor } from './template.pg.ts';
+import type { Installation } from '#embedded/installation.ts';
+import { pgUpgrade } from './pg-upgrade.ts';
+import { copyTemplate, templateFor, testInstallation, type Template, type TestMajor } from './template.pg.ts';
 
 export interface ServersOptions {
   readonly count?: number;
@@ -68,6 +70,8 @@ export interface TestServer extends TestNode {
   restart(mode?: StopMode): Promise<void>;
   /** Kills the server and all its backends, like a crash. */
   kill9(): Promise<void>;
+  /** Runs pg_upgrade on the stopped server. It then starts with this version. If that fails, nothing has changed. */
+  upgrade(major: TestMajor): Promise<void>;
   /** Freezes the server and all its backends, or lets them continue. */
   signal(signal: 'SIGSTOP' | 'SIGCONT'): void;
 }
@@ -129,11 +133,12 @@ export function majorsOf(options: { count?: number; major?: TestMajor | readonly
 class Server implements TestServer {
   readonly name: string;
   readonly zone: string;
-  readonly major: TestMajor;
+  major: TestMajor;
   readonly dataDir: string;
   readonly logFile: string;
   readonly #template: Template;
-  readonly #server: PostgresServer;
+  readonly #options: Omit<ServerOptions, 'installation'>;
+  #server: PostgresServer;
   #port = 0;
 
   constructor(from: {
@@ -155,16 +160,27 @@ class Server implements TestServer {
       ...(options.fsync === true ? { fsync: 'on' } : {}),
       ...options.settings,
     };
-    this.#server = new PostgresServer({
-      installation: template.installation,
+    this.#options = {
       account: template.account,
       dataDir: this.dataDir,
       logFile: this.logFile,
       settings,
       environment: options.environment?.(place),
-    });
-    this.#server.onSpawn((pid) => guard.add(pid, this.dataDir));
-    this.#server.onExit((_how, pid) => guard.remove(pid));
+    };
+    this.#server = this.#guarded(template.installation);
+  }
+
+  #guarded(installation: Installation): PostgresServer {
+    const server = new PostgresServer({ ...this.#options, installation });
+    server.onSpawn((pid) => guard.add(pid, this.dataDir));
+    server.onExit((_how, pid) => guard.remove(pid));
+    return server;
+  }
+
+  async upgrade(major: TestMajor): Promise<void> {
+    const [from, to] = [await testInstallation(this.major), await testInstallation(major)];
+    await pgUpgrade({ ...this.#options, from, to });
+    [this.major, this.#server] = [major, this.#guarded(to)];
   }
 
   get port(): number {

@@ -5,7 +5,7 @@ import { bench } from './commands/bench.ts';
 import { attach, collections, detach } from './commands/collections.ts';
 import { clashes } from './commands/clashes.ts';
 import { conflicts, deadLetters } from './commands/conflicts.ts';
-import { doctor, dumpSchema, migrate, uninstall } from './commands/databases.ts';
+import { doctor, dumpSchema, migrate, preparePgUpgrade, uninstall } from './commands/databases.ts';
 import { events, jobs } from './commands/jobs.ts';
 import { importFiles } from './commands/import.ts';
 import { lease, leases } from './commands/leases.ts';
@@ -65,5 +65,5 @@ export const catalog: Catalog = {
 
   Backups: [backup, restore],
 
-  Other: [keys, bench, uninstall, gateway, replicator, dumpSchema],
+  Other: [keys, bench, preparePgUpgrade, uninstall, gateway, replicator, dumpSchema],
 };

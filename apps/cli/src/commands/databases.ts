@@ -32,6 +32,23 @@ export const migrate = command({
   },
 });
 
+export const preparePgUpgrade = command({
+  use: 'prepare-pg-upgrade <node>',
+  about: 'Close a node to writes and drop its slots, so that pg_upgrade needs no resync',
+  details:
+    'The other nodes first get all its changes. Its replicator opens it again when the new server runs. This needs ' +
+    'all databases, and no gateway. The exit code is 1 if slots or prepared transactions of others are in the way.',
+  options: {
+    cancel: flag('Open the node again without an upgrade'),
+    waitMs: integer(
+      'How long to wait for transactions and for changes that are on their way (default: a minute)',
+    ),
+  },
+  examples: ['pgquorum prepare-pg-upgrade n1', 'pgquorum prepare-pg-upgrade n1 --cancel'],
+  run: async ({ node, cancel, waitMs = 60_000 }, cli) =>
+    (await import('../direct/pg-upgrade.ts')).prepareNode({ node, cancel, waitMs }, cli),
+});
+
 export const uninstall = command({
   use: 'uninstall',
   about: 'Compare all nodes, remove pgquorum from them, and leave plain tables',

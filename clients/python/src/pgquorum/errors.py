@@ -237,6 +237,14 @@ class SchemaChangeRefused(PgquorumError):
     code = "schema_change_refused"
 
 
+class PgUpgradeRefused(PgquorumError):
+    """The node cannot be prepared for pg_upgrade now. The detail says what is in the way, and what to do. See
+    docs/operating/postgres-upgrades.md.
+    """
+
+    code = "pg_upgrade_refused"
+
+
 class UninstallRefused(PgquorumError):
     """Uninstalling is not possible now. The detail says what is in the way, and what to do. See
     docs/operating/leaving.md.

@@ -124,7 +124,7 @@ export const beginResync = (client: Client, options: BeginOptions): Promise<bool
 export async function beginResyncWithin(client: Client, options: BeginOptions): Promise<boolean> {
   const { origin, log, reason, phase, synced, wentBack = false } = options;
   const found = await client.query<{ synced: string; phase: string | null; went_back: boolean | null }>(
-    `select s.synced::text, r.phase, r.went_back from pgquorum.source s
+    `select s.synced::text, r.phase, r.went_back or s.awaited is not null as went_back from pgquorum.source s
       left join pgquorum.resync r on r.origin = s.origin and r.log = s.log
      where s.origin = $1 and s.log = $2 and s.state <> 'creating' for update of s`,
     [origin, log],
@@ -135,7 +135,7 @@ export async function beginResyncWithin(client: Client, options: BeginOptions): 
   const begins = row !== undefined && !moved && row.phase !== 'noting' && (row.phase === null || replaces);
   if (begins) {
     await client.query(
-      `update pgquorum.source set state = 'resync', problem = null, problem_since = null
+      `update pgquorum.source set state = 'resync', problem = null, problem_since = null, awaited = null
         where origin = $1 and log = $2`,
       [origin, log],
     );

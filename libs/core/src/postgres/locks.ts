@@ -35,6 +35,8 @@ export type NodeLockName =
   | `publish ${string}`
   /** Applies parked changes again. */
   | 'parked'
+  /** Opens a node that was prepared for pg_upgrade. */
+  | 'reopen'
   /** Completes a node that has joined. */
   | 'finish join'
 

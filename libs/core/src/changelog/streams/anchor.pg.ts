@@ -67,6 +67,8 @@ export async function ensureAnchor(
   return locked(client, async () => {
     const meanwhile = await readAnchor(client);
     if (meanwhile !== null) return meanwhile;
+    if ((await client.query('select from pgquorum.node where pg_upgrade is not null')).rowCount !== 0)
+      throw new PgquorumError('not_ready', 'the node is prepared for pg_upgrade, and gets no slot');
     const slot = anchorSlot(cluster, number);
     await dropAnchor(client);
     await dropSlot(client, slot);

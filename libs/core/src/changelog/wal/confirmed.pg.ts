@@ -53,6 +53,10 @@ const unconfirmed =
 /** SQL, with `n` as the row of pgquorum.node: whether the database was confirmed since its server started. */
 export const confirmedSql = 'coalesce(n.started = pg_postmaster_start_time(), false)';
 
+/** SQL, with `n` as the row of pgquorum.node: whether the database has all writes that it has acknowledged. */
+export const hasAcknowledgedSql = `${confirmedSql} and not exists (select from pgquorum.resync r where r.went_back)
+  and not exists (select from pgquorum.source s where s.awaited is not null)`;
+
 async function confirmationOf(
   client: pg.Client,
   node: Named,

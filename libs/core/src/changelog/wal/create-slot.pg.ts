@@ -24,11 +24,14 @@ export interface NewSlot {
 
 export const reportEveryMs = 3000;
 
+/** From Postgres 17 on it is a failover slot, which a standby can keep a copy of. */
 export async function createSlot(client: pg.Client, slot: string, wait: SlotWait): Promise<NewSlot> {
+  const server = await client.query(`select where current_setting('server_version_num')::integer >= 170000`);
+  const failover = server.rowCount === 1 ? ', failover => true' : '';
   const { rows } = await watchSlotCreation(client, wait, () =>
     client.query<{ lsn: string; position: string }>(
       `select lsn::text, (lsn - '0/0'::pg_lsn)::bigint::text as position
-        from pg_create_logical_replication_slot($1, 'pgoutput')`,
+        from pg_create_logical_replication_slot($1, 'pgoutput'${failover})`,
       [slot],
     ),
   );

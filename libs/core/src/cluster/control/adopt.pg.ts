@@ -14,8 +14,14 @@ export interface PeerIdentity {
   readonly zone: string;
 }
 
-/** Returns true if the number was new and has been adopted. */
-export async function adoptNumber(client: pg.Client, peer: PeerIdentity): Promise<boolean> {
+/**
+ * Returns true if the number was new and has been adopted. `continues`: the peer has lost nothing, so no resync begins.
+ */
+export async function adoptNumber(
+  client: pg.Client,
+  peer: PeerIdentity,
+  { continues = false } = {},
+): Promise<boolean> {
   const { rows } = await client.query<{ log: string; known: boolean; founded: boolean }>(
     `select n.log, exists (select from pgquorum.member m where m.number = $1 and not m.spare) as known,
       exists (select from pgquorum.member) as founded from pgquorum.node n`,
@@ -31,12 +37,19 @@ export async function adoptNumber(client: pg.Client, peer: PeerIdentity): Promis
   if (olds.rows.length === 0) return false;
   const old = olds.rows.map((row) => row.number);
   await transaction(client, async () => {
+    // Another session may have adopted the number meanwhile.
+    await client.query('lock table pgquorum.member_lock in exclusive mode');
+    const known = await client.query('select from pgquorum.member where number = $1 and not spare', [
+      peer.number,
+    ]);
+    if (known.rowCount !== 0) return;
     await recordNumbers(client, peer);
     for (const table of ['source', 'progress', 'resync', 'pause', 'parked'])
       await client.query(`update pgquorum.${table} set origin = $1 where origin = any($2::smallint[])`, [
         peer.number,
         old,
       ]);
+    if (continues) return;
     await client.query('update pgquorum.progress set commit_lsn = null where origin = $1', [peer.number]);
     await beginResyncWithin(client, {
       origin: peer.number,

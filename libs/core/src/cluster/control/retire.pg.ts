@@ -131,6 +131,6 @@ export async function dropSlots(client: pg.Client, pattern: string): Promise<voi
   if (!(await until(areGone, { everyMs: slotPauseMs, withinMs: slotsWithinMs })))
     throw new PgquorumError(
       'slot_in_use',
-      `other processes still read slots of the removed node (${pattern})`,
+      `other processes still read slots that must be dropped (${pattern})`,
     );
 }

@@ -20,7 +20,7 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isStaleDefinition, isStaleMap, requestError } from '../../postgres/request-error.ts';
 import { forUsers, remainingMs, within } from '../../postgres/session.pg.ts';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { hasAcknowledgedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { isNodeFailure, isOverloaded, type Node } from '../../cluster/nodes/node.pg.ts';
 import { isTableBusy, pauseForLock, type TableUse } from '../../cluster/nodes/table-locks.pg.ts';
 import { covers, includes, sameClock } from '../../model/clocks/clock.ts';
@@ -41,7 +41,7 @@ import { flushVersions, readDigests, readRows, type Digest } from './read-rows.p
 import { notThere, resultOf, type ReadResult, type StoredRow } from './stored-vector.ts';
 
 const confirmedStatement = statement(
-  `select ${confirmedSql} and not exists (select from pgquorum.resync r where r.went_back) as confirmed
+  `select ${hasAcknowledgedSql} as confirmed
     from pgquorum.node n`,
 );
 

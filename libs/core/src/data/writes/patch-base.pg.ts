@@ -6,7 +6,7 @@
  * too (patch-transaction.pg.ts). If the gateway's own replica and that node are a majority, this costs no round trip
  * between regions. The question cannot leave together with the patch: nothing takes back a committed write.
  */
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { hasAcknowledgedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -46,7 +46,7 @@ const seenStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `select (select coalesce(v.seen, v.clock) from ${versionTable(table)} v
         where ${hasIdSql(table, 'v', '$1::text')}) as seen
-      from pgquorum.node n where ${confirmedSql} and not exists (select from pgquorum.resync r where r.went_back)`,
+      from pgquorum.node n where ${hasAcknowledgedSql}`,
   );
 
 /** Returns what other replicas have seen of the key. Returns null if they and `node` are not a majority of `sets`. */

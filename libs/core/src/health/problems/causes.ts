@@ -30,6 +30,20 @@ export const readOnly = (node: string, isStandby = false): Explanation => ({
     : 'check the free disk space, then turn default_transaction_read_only off for the server, database and role',
 });
 
+export const preparedForPgUpgrade = (node: string): Explanation => ({
+  cause: 'read_only',
+  why: `node ${node} is prepared for pg_upgrade`,
+  next:
+    'upgrade and start its server, and its replicator opens it again; to go on without an upgrade, run ' +
+    `pgquorum prepare-pg-upgrade ${node} --cancel`,
+});
+
+export const standbyAbsent = (node: string, slots: readonly string[]): Explanation => ({
+  cause: 'other',
+  why: `no change leaves node ${node}, because no standby reads ${slots.join(' and ')} of synchronized_standby_slots`,
+  next: 'bring the standby back, or remove its slot from synchronized_standby_slots and reload the server',
+});
+
 export const commitsHang = (node: string, awaitsStandby = false): Explanation => ({
   cause: 'commits_hang',
   why: awaitsStandby

@@ -16,6 +16,7 @@ import {
   ifLost,
   noReplicator,
   otherwise,
+  preparedForPgUpgrade,
   readOnly,
 } from './causes.ts';
 import type { Evidence, ExaminedNode, HealthLimits } from './evidence.ts';
@@ -131,6 +132,7 @@ function unfit({ name, unfit: problem }: ExaminedNode): OfNode[] {
 export function whyUnwritable({ name, facts, details, diskFullSinceMs }: ExaminedNode) {
   if (facts?.unwritable === 'commits_hang') return commitsHang(name, details?.awaitsStandby);
   if (facts?.unwritable === 'disk_full') return diskFull(name);
+  if (details?.isPrepared === true && !details.isStandby) return preparedForPgUpgrade(name);
   if (facts?.unwritable === 'read_only') return readOnly(name, details?.isStandby);
   return diskFullSinceMs === undefined ? undefined : diskFull(name);
 }

@@ -16,6 +16,7 @@ import { brokenIndexesSql } from '../../collections/broken-index.ts';
 import { changedTablesSql } from '../../collections/changed-table.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
+import { absentStandbysSql } from '../../postgres/standbys.pg.ts';
 import { unconfirmed } from '../../membership/identity/identity.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
@@ -161,6 +162,8 @@ const schemasSql = `json_build_object('setting', ${settingSql(schemaChangesSetti
 
 const detailsSql = `select pg_is_in_recovery() as "isStandby",
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
+  ${absentStandbysSql} as "absentStandbys",
+  exists (select from pgquorum.node n where n.pg_upgrade is not null) as "isPrepared",
   ${rowsSql(`select origin, target, state, ${sinceSql('since')} from pgquorum.watched
     where kind = 'edge' and state <> 'active'`)} as watched,
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled

@@ -120,6 +120,10 @@ export interface NodeDetails {
   readonly isStandby: boolean;
   /** A commit waits for a synchronous standby. */
   readonly awaitsStandby?: boolean;
+  /** The slots in synchronized_standby_slots that no standby reads. */
+  readonly absentStandbys?: readonly string[];
+  /** The node is prepared for pg_upgrade. */
+  readonly isPrepared?: boolean;
   /** The edges that were not active in the last event about them. */
   readonly watched: readonly {
     readonly origin: number;

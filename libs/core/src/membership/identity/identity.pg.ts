@@ -2,6 +2,7 @@
  * Checks regularly that the database of a node is the one that its peers remember. Each round asks the node and all
  * peers that can be reached, and judges the answers (identity.ts). If it is the same database, the round confirms the
  * start of its server and sends a new token to the peers. Otherwise the node changes its number (renumber.pg.ts).
+ * A node that is prepared for pg_upgrade stays unconfirmed until it is opened again (upgraded.pg.ts).
  *
  * If a peer is far and the rounds have found nothing new, short rounds follow. The token then travels with a probe of
  * the process. A peer takes it only if it would answer as before. Otherwise a whole round follows at once. While nobody
@@ -25,7 +26,9 @@ import { reconcileNode } from '../../schema/reconcile-node.pg.ts';
 import { adoptNumber, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { judge, type LocalIdentity, type Memory, unconfirmed } from './identity.ts';
+import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } from './identity.ts';
+import { continueAfterPromotion, forgetAwaited, mirroredSql } from './promoted.pg.ts';
+import { reopen, serverSql } from './upgraded.pg.ts';
 import { finishRenumbering, startRenumbering } from './renumber.pg.ts';
 import { cannotWrite, isWriteRefused, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
 
@@ -50,6 +53,10 @@ interface OwnFacts extends PeerIdentity {
   readonly timeline: string;
   readonly timeline_now: string;
   readonly since: string;
+  /** Null unless the node has been prepared for pg_upgrade. */
+  readonly preparation: 'closing' | 'waiting' | 'upgraded' | 'cancelled' | null;
+  /** After a failover, the node has not yet applied all that its peers had. */
+  readonly awaits: boolean;
   /** Whether the cached number, which writes use, is up to date. */
   readonly noted: boolean;
   /** The numbers of the members that the node knows, and the retired numbers. */
@@ -115,7 +122,11 @@ const ownSql = `select n.name, n.number, n.spare, n.zone, n.former,
     case when u.last_value in (0, coalesce((extract(epoch from n.started) * 1000000)::bigint, 0)) then
     (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint else l.last_value end::text as since,
     ${isNotedSql} as noted, array(select m.number from pgquorum.member m where not m.spare) as known,
-    array(select m.number from pgquorum.member m where m.retired) as left
+    array(select m.number from pgquorum.member m where m.retired) as left,
+    exists (select from pgquorum.source s where s.awaited is not null) as awaits,
+    case when n.pg_upgrade is null then null when n.pg_upgrade ->> 'server' <> ${serverSql} then 'upgraded'
+      when n.pg_upgrade ? 'isCancelled' then 'cancelled' when n.pg_upgrade ? 'drained' then 'waiting'
+      else 'closing' end as preparation
   from pgquorum.node n, pgquorum.unconfirmed_us u, pgquorum.unconfirmed_lsn l`;
 
 /** SQL: a hash of all that a peer answers, except for the token and the positions. */
@@ -211,6 +222,8 @@ class IdentityWatch {
     const client = await this.#client();
     const own = (await client.query<OwnFacts>({ name: 'own', text: ownSql })).rows[0];
     if (own === undefined) throw new PgquorumError('not_ready', `node ${node.name} is not set up yet`);
+    if (own.preparation === 'waiting') return this.#trouble(client, unconfirmed.prepared);
+    if (own.awaits) await forgetAwaited(client);
     if (await this.#shortRound(client, own)) return this.#schedule.healthy?.();
     const known = await this.#ask(own);
     const isCalm = peers.every(({ name }) => known.get(name)?.token === this.#token);
@@ -225,6 +238,8 @@ class IdentityWatch {
     const verdict = judge(local, memories, { peers: peers.length, aliveMs });
     switch (verdict.kind) {
       case 'same':
+        if (own.preparation === 'upgraded' || own.preparation === 'cancelled')
+          return reopen({ ...this.#options, peers: [...this.#reached.values()], signal });
         await this.#same(client, own);
         this.#calm.rounds = calm;
         return this.#settleIfCalm(own, known);
@@ -232,20 +247,37 @@ class IdentityWatch {
         return this.#trouble(client, unconfirmed.alone);
       case 'other-alive':
         return this.#trouble(client, verdict.reason);
-      case 'changed': {
-        this.#options.logger.error(
-          { reason: verdict.reason },
-          'this is not the database that the other nodes know under its number: the node takes a new number',
-        );
-        const peerFacts = [...known.values()];
-        const isUsed = own.spare === null || peerFacts.some((peer) => peer.spare_used);
-        const number = isUsed ? await this.#drawNumber() : own.spare!;
-        const former = peerFacts.flatMap(({ numbers }) => numbers);
-        await this.#patiently((patient) => startRenumbering(patient, own, { ...verdict, number, former }));
-        const now = (await client.query<OwnFacts>(ownSql)).rows[0]!;
-        return this.#finish(client, now, signal);
-      }
+      case 'changed':
+        await this.#renumber(client, own, verdict, [...known.values()]);
+        return this.#finish(client, (await client.query<OwnFacts>(ownSql)).rows[0]!, signal);
     }
+  }
+
+  async #renumber(
+    client: pg.Client,
+    own: OwnFacts,
+    verdict: Extract<Verdict, { kind: 'changed' }>,
+    known: readonly PeerFacts[],
+  ): Promise<void> {
+    const { node, peers, logger } = this.#options;
+    const isUsed = own.spare === null || known.some((peer) => peer.spare_used);
+    const reached = peers.map(({ name }) => this.#reached.get(name) ?? null);
+    const obstacle =
+      verdict.isComplete === true && !isUsed
+        ? await continueAfterPromotion({ address: node.address, client, own, peers: reached })
+        : undefined;
+    const continues = obstacle === null;
+    const reason = typeof obstacle === 'string' ? `${verdict.reason}, and ${obstacle}` : verdict.reason;
+    if (continues) logger.warn('a standby was promoted and has lost nothing: the node takes a new number');
+    else
+      logger.error(
+        { reason },
+        'this is not the database that the other nodes know under its number: the node takes a new number',
+      );
+    const number = isUsed ? await this.#drawNumber() : own.spare!;
+    const former = known.flatMap(({ numbers }) => numbers);
+    const renumbering = { ...verdict, reason, number, former, continues };
+    await this.#patiently((patient) => startRenumbering(patient, own, renumbering));
   }
 
   async #settleIfCalm(own: OwnFacts, known: ReadonlyMap<string, PeerFacts>): Promise<void> {
@@ -339,7 +371,9 @@ class IdentityWatch {
     if (problem !== this.#problem) {
       this.#options.logger.warn(
         { problem },
-        'the other nodes have not yet confirmed that the server still has the same database after its start',
+        problem === unconfirmed.prepared
+          ? 'nothing is replicated from or to the node until it is upgraded, or its preparation is cancelled'
+          : 'the other nodes have not yet confirmed that the server still has the same database after its start',
       );
       await client.query('update pgquorum.node set identity_problem = $1', [problem]);
     }
@@ -400,7 +434,7 @@ class IdentityWatch {
       name: 'sendToken',
       // The insert position is the end of a record, and is durable together with the token. The flush position may be
       // in the middle of a record, and a crash would lose that record.
-      text: `with sent as (insert into pgquorum.token (token) values ($1))
+      text: `with sent as (insert into pgquorum.token (token, mirrored) values ($1, ${mirroredSql}))
         select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn, d.last_value as dot
         from pgquorum.dot d`,
       values: [token],
@@ -532,7 +566,8 @@ async function localOf(
     number: own.number,
     confirmed: own.confirmed,
     timeline: own.timeline,
-    timelineNow: own.timeline_now,
+    // pg_upgrade begins with the first timeline again. The node has taken no writes since it was prepared.
+    timelineNow: own.preparation === 'upgraded' ? own.timeline : own.timeline_now,
     sinceLsn: BigInt(own.since),
     tokens: new Set(tokens),
     keptForMs,

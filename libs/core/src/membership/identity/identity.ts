@@ -114,4 +114,5 @@ export const unconfirmed = {
   restarted:
     'its server was restarted, and the other nodes have not yet confirmed that it still has the same database',
   alone: 'no other node can be reached to confirm that this is still the same database',
+  prepared: 'it is prepared for pg_upgrade',
 };

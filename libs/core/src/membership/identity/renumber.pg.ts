@@ -10,7 +10,8 @@
  *   a standby before its promotion. The counters tell which writes are unconfirmed.
  * - The clocks of the unconfirmed writes also contain the old number. What it referred to is not known any more, so it
  *   is removed. Then a version that such a write replaced becomes a conflict record and is not lost.
- * - All edges into the node begin with a resync, so that the node gets back from the others what it has lost.
+ * - All edges into the node begin with a resync, so that the node gets back from the others what it has lost. Only a
+ *   promoted standby that has lost nothing needs none (promoted.pg.ts).
  *
  * Each step may be repeated. `former` is set until all steps are done.
  */
@@ -35,13 +36,15 @@ export interface RenumberingOptions {
   readonly reason: string;
   /** The database has lost no commit that another node has. */
   readonly isComplete?: boolean;
+  /** The positions in all change logs stay valid, so no resync follows. */
+  readonly continues?: boolean;
 }
 
 /** Switches to the new number. All later writes use it. */
 export async function startRenumbering(
   client: pg.Client,
   own: PeerIdentity,
-  { number, former, reason, isComplete = false }: RenumberingOptions,
+  { number, former, reason, isComplete = false, continues = false }: RenumberingOptions,
 ): Promise<void> {
   await transaction(client, async () => {
     const { rows } = await client.query<{ confirmed: boolean }>(
@@ -49,6 +52,8 @@ export async function startRenumbering(
       [own.number],
     );
     if (rows.length === 0) throw new PgquorumError('not_ready', 'the node is already taking a new number');
+    // A copy may have been made while the node was prepared. The resync creates its slots.
+    await client.query('update pgquorum.node set pg_upgrade = null');
     // A write may already have stored where the unconfirmed writes begin. If not, they begin here. A confirmed server
     // has none.
     await client.query(
@@ -59,9 +64,9 @@ export async function startRenumbering(
     );
     await client.query(
       `update pgquorum.node set former = number, number = $1, spare = null, started = null, identity_problem = $2,
-         timeline = substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8),
+         continues = $3, timeline = substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8),
          system_identifier = coalesce((select system_identifier::text from pg_control_system()), system_identifier)`,
-      [number, reason],
+      [number, reason, continues],
     );
     await client.query(
       'insert into pgquorum.heartbeat (number, at) values ($1, clock_timestamp()) on conflict do nothing',
@@ -89,7 +94,7 @@ export async function startRenumbering(
   });
 }
 
-/** Gives unconfirmed writes dots of the new number. Then starts a resync from all peers. */
+/** Gives unconfirmed writes dots of the new number. Then starts a resync from all peers, if one is needed. */
 export async function finishRenumbering(
   client: pg.Client,
   signal: AbortSignal,
@@ -99,6 +104,13 @@ export async function finishRenumbering(
   // have not written yet. So fill the cache first: writes read the new number from there.
   await client.query('select pgquorum.fill_number_cache()');
   await waitForTransactions(client, signal);
+  const { continues } = (await client.query<{ continues: boolean }>('select continues from pgquorum.node'))
+    .rows[0]!;
+  if (!continues) await recoverHistory(client, adoptFromPeers);
+  await endRenumbering(client, continues);
+}
+
+async function recoverHistory(client: pg.Client, adoptFromPeers: () => Promise<void>): Promise<void> {
   const { rows } = await client.query<{
     log: string;
     problem: string | null;
@@ -131,6 +143,9 @@ export async function finishRenumbering(
       again: true,
       wentBack: true,
     });
+}
+
+async function endRenumbering(client: pg.Client, continues: boolean): Promise<void> {
   await transaction(client, async () => {
     // A process that started in the meantime may have created a source for the new number.
     for (const table of ['progress', 'source'])
@@ -143,7 +158,7 @@ export async function finishRenumbering(
         `update pgquorum.${table} t set origin = n.number from pgquorum.node n where t.log = 'capture'
           and t.origin = n.former`,
       );
-    await client.query(`update pgquorum.source set state = 'creating' where log = 'capture'`);
+    if (!continues) await client.query(`update pgquorum.source set state = 'creating' where log = 'capture'`);
     await client.query(`select setval('pgquorum.unconfirmed_us', pgquorum.server_start_us())`);
     await client.query(
       'update pgquorum.node set former = null, identity_problem = null, started = pg_postmaster_start_time()',

@@ -63,6 +63,17 @@ export interface DoubtFact {
   readonly seconds: number;
 }
 
+/** The physical standbys that are connected to a server. */
+export interface StandbyFacts {
+  readonly count: number;
+  /** Those that read a slot, those of them with hot_standby_feedback, and those that synchronize failover slots. */
+  readonly withSlot: number;
+  readonly withFeedback: number;
+  readonly synchronizing: number;
+  /** The slots in synchronized_standby_slots that no standby reads. */
+  readonly absent: readonly string[];
+}
+
 export interface ServerFacts {
   readonly version: number;
   readonly settings: Readonly<Record<string, SettingFact>>;
@@ -107,6 +118,7 @@ export interface ServerFacts {
   /** Counted on the whole server. `ours` belong to this cluster, and count as free. */
   readonly slots: { readonly used: number; readonly ours: number };
   readonly walSenders: { readonly used: number; readonly ours: number };
+  readonly standbys: StandbyFacts;
   readonly origins: {
     /** The replication origins of the server that are not pgquorum's. */
     readonly others: number;
@@ -174,7 +186,9 @@ export const inspectedSettings = [
   'max_worker_processes',
   'statement_timeout',
   'superuser_reserved_connections',
+  'synchronized_standby_slots',
   'synchronous_commit',
+  'synchronous_standby_names',
   'transaction_timeout',
   'wal_level',
 ] as const;

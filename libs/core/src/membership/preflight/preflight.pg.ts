@@ -21,6 +21,7 @@ import {
 } from './facts.ts';
 import { preflightReport, type PreflightReport } from './preflight.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
+import { standbysSql } from '../../postgres/standbys.pg.ts';
 import { foreignMarksSql } from '../../changelog/wal/marks.pg.ts';
 import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
 import { isCondition, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
@@ -135,7 +136,7 @@ const catalogSql = `
       from pg_replication_slots s) as slots,
     (select jsonb_build_object('used', count(*), 'ours', count(*) filter (where exists (
         select from pg_replication_slots s where s.active_pid = w.pid and starts_with(s.slot_name, $1)
-      ))) from pg_stat_replication w) as "walSenders",
+      ))) from pg_stat_replication w) as "walSenders", ${standbysSql} as standbys,
     jsonb_build_object('areForeign', ${foreignMarksSql}, 'others',
       (select count(*) from pg_replication_origin o where not starts_with(o.roname, 'pgquorum_'))) as origins,
     (select count(*)::integer from pg_stat_activity a where a.backend_type = 'client backend'

@@ -38,6 +38,7 @@ const facts: ServerFacts = {
   vector: { installed: '0.8.4', available: '0.8.4' },
   slots: { used: 0, ours: 0 },
   walSenders: { used: 0, ours: 0 },
+  standbys: { count: 0, withSlot: 0, withFeedback: 0, synchronizing: 0, absent: [] },
   origins: { others: 0, areForeign: false },
   connections: 5,
   founded: null,

@@ -7,6 +7,7 @@ import { briefOriginsMax, transactionsAtOnce } from '../../postgres/connection-s
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { byCondition, isCondition } from '../../postgres/sqlstate.ts';
 import type { DoubtFact, Finding, Fix, Inspection, PreflightNeeds, ServerFacts, Severity } from './facts.ts';
+import { failoverFindings } from './failover.ts';
 
 export interface PreflightNode {
   readonly name: string;
@@ -836,6 +837,7 @@ const serverRules: readonly Rule[] = [
   room('max_replication_slots', 'slots', 'replication slots'),
   room('max_wal_senders', 'walSenders', 'WAL senders'),
   origins,
+  (inspection) => failoverFindings(inspection.facts).map((found) => ({ node: inspection.name, ...found })),
   connections,
   prepared,
   disk,

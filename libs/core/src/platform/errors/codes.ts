@@ -260,6 +260,13 @@ export const errorCodes = {
     'The nodes are not ready for replicated schema changes, or for this migration',
     'The detail says what is in the way, and what to do.',
   ),
+  pg_upgrade_refused: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The node cannot be prepared for pg_upgrade now',
+    'The detail says what is in the way, and what to do. See docs/operating/postgres-upgrades.md.',
+  ),
   uninstall_refused: entry(
     409,
     'FAILED_PRECONDITION',

@@ -470,7 +470,9 @@ async function drawCounters(
   const lastOwn = Math.max(...folded.map((one) => one.seen[me] ?? 0));
   const draw = async (): Promise<number[]> => {
     const drawn = await client.query<{ counter: string }>(
-      `select nextval('pgquorum.dot')::text as counter from generate_series(1, $1)`,
+      // Asking for the number fails on a node that is prepared for pg_upgrade.
+      `select nextval('pgquorum.dot')::text as counter from generate_series(1, $1)
+       where (select n.number from pgquorum.identity n) > 0`,
       [folded.length],
     );
     return drawn.rows.map((row) => Number(row.counter));

@@ -1,0 +1,132 @@
+/**
+ * Opens a node again that was prepared for pg_upgrade (membership/pg-upgrade/prepare.pg.ts). The identity check calls
+ * this when it finds another server, or the preparation was cancelled.
+ *
+ * pg_upgrade keeps rows, sequences, transaction ids and the oids of tables, and the WAL continues at a later position.
+ * It changes the timeline and all other oids. So this creates the slots again, and moves each reader from the position
+ * at which its old slot was drained to the beginning of the new one.
+ *
+ * Invariant: a reader is moved only if nothing was written between these positions. The node refuses writes, and the
+ * counters prove it. A reader that is not moved finds its slot missing, and begins a resync. May be repeated.
+ */
+import type pg from 'pg';
+import type { NewSlot } from '../../changelog/wal/create-slot.pg.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { recreateSlot } from '../../replication/resync/recreate-slot.pg.ts';
+
+/** The value of pgquorum.node.pg_upgrade. */
+export interface Preparation {
+  /** The result of `serverSql` at that time. */
+  readonly server: string;
+  /** Set when all peers have all writes of the node. Only then are its slots dropped. */
+  readonly drained?: Drained;
+  readonly isCancelled?: true;
+}
+
+export interface Drained {
+  /** All peers have applied the WAL up to here. */
+  readonly position: string;
+  /** The result of `writesSql`. */
+  readonly writes: string;
+  /** All transactions before this one are in that WAL. */
+  readonly xid: string;
+  /** The collections whose versions had yet to follow their partitions. */
+  readonly repartitioned: readonly string[];
+}
+
+/** SQL: a text that pg_upgrade changes. */
+export const serverSql = `concat(current_setting('server_version_num')::integer / 10000, '/',
+  (select system_identifier from pg_control_system()))`;
+
+/** SQL, with `n` as the row of pgquorum.node: a text that changes with each write and schema change of this node. */
+export const writesSql = `concat(pg_sequence_last_value('pgquorum.dot'), '/',
+  (select max(c.number) from pgquorum.schema_change c where c.node = n.name))`;
+
+export interface ReopenOptions {
+  readonly node: ClusterNode;
+  /** The peers that answer. */
+  readonly peers: readonly pg.Client[];
+  readonly logger: Logger;
+  readonly signal: AbortSignal;
+}
+
+interface Prepared {
+  readonly preparation: Preparation | null;
+  readonly log: string;
+  readonly writes: string;
+}
+
+/** Call this only for the database that the peers remember. It confirms the start of the server. */
+export async function reopen(options: ReopenOptions): Promise<void> {
+  const { node, peers, logger, signal } = options;
+  const lock = await NodeLock.take(node.address, 'reopen', signal);
+  await lock?.connected(node.address, { application: 'pgquorum pg_upgrade' }, async (client) => {
+    const { rows } = await client.query<Prepared>(
+      `select n.pg_upgrade as preparation, n.log, ${writesSql} as writes from pgquorum.node n`,
+    );
+    const { preparation, log, writes } = rows[0]!;
+    if (preparation === null) return;
+    const { drained } = preparation;
+    if (drained?.writes === writes) {
+      await client.query(notePartitionsSql, [drained.repartitioned]);
+      for (const reader of log === 'wal' ? peers : [client])
+        await moveReader(client, reader, drained, options);
+      await client.query(republishSql, [drained.xid]);
+    } else logger.warn('the node was written after it was prepared for pg_upgrade: its peers need a resync');
+    await lock.check();
+    await client.query(confirmSql);
+    logger.info('the node was prepared for pg_upgrade, and is open again');
+  });
+}
+
+/** pg_upgrade attaches all partitions again. Without this, their rows would be compared with their versions. */
+const notePartitionsSql = `update pgquorum.collection c set partitions = now.partitions
+  from pgquorum.repartitioned() r, pgquorum.partitions_of(r.relation) now (partitions)
+  where c.name = r.name and c.name <> all($1::text[])
+    and array(select jsonb_object_keys(c.partitions)) = array(select jsonb_object_keys(now.partitions))`;
+
+/** A conflict can be closed without drawing a counter. Writing its record again sends it through the new slots. */
+const republishSql = `update pgquorum.conflict c set applied = false
+  where not c.applied and age(c.xmin) between 0 and age($1::xid8::xid)`;
+
+const confirmSql = `update pgquorum.node set pg_upgrade = null, identity_problem = null,
+    started = pg_postmaster_start_time(), timeline = substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8),
+    system_identifier = coalesce((select system_identifier::text from pg_control_system()), system_identifier)
+  where setval('pgquorum.unconfirmed_us', pgquorum.server_start_us()) > 0`;
+
+/** `reader` is the node that stores the position: a peer, or with Kafka the node itself, for its feed. */
+async function moveReader(
+  client: pg.Client,
+  reader: pg.Client,
+  drained: Drained,
+  { node, logger, signal }: ReopenOptions,
+): Promise<void> {
+  // The feed stores its position late. The peers have all changes, so it has sent them.
+  const { rows } = await reader.query<{ slot: string; log: string }>(
+    `select s.slot, s.log from pgquorum.source s join pgquorum.progress p using (origin, log)
+     where s.origin = $1 and (s.log = 'capture' or s.log = 'wal' and p.position >= $2::bigint)`,
+    [node.number, drained.position],
+  );
+  if (rows[0] === undefined) return;
+  const { slot, log } = rows[0];
+  const onWaiting = (problem: string): void => logger.warn(problem);
+  const made = await recreateSlot(client, slot, { node: node.address, signal, onWaiting });
+  signal.throwIfAborted();
+  // Whoever has just found the old position lost names the old value of `synced`, and begins no resync.
+  await reader.query(
+    `with moved as (update pgquorum.progress set position = $4 where origin = $1 and log = $2)
+     update pgquorum.source set publication = $3, synced = synced + 1 where origin = $1 and log = $2`,
+    [node.number, log, made.publication, String(made.position)],
+  );
+  if (log === 'capture') await moveSent(client, made);
+}
+
+/** If the topic loses its end now, the slot cannot send it again. The last row stays, so that the feed notices. */
+async function moveSent(client: pg.Client, { position }: NewSlot): Promise<void> {
+  await client.query(
+    'delete from pgquorum.sent where position < (select max(s.position) from pgquorum.sent s)',
+  );
+  await client.query('update pgquorum.sent set position = $1', [String(position)]);
+}

@@ -1,0 +1,49 @@
+/** Runs the real pg_upgrade on the data folder of a test server. */
+import { appendFileSync, copyFileSync, renameSync, rmSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import type { ServerAccount } from '#embedded/account.ts';
+import { serverEnvironment, type Installation } from '#embedded/installation.ts';
+import { run } from '#embedded/process.ts';
+
+interface UpgradeOptions {
+  readonly dataDir: string;
+  readonly account: ServerAccount | undefined;
+  readonly from: Installation;
+  readonly to: Installation;
+}
+
+/** The new data folder takes the place of the old one, which stays beside it as `old`. */
+export async function pgUpgrade({ dataDir, account, from, to }: UpgradeOptions): Promise<void> {
+  const folder = dirname(dataDir);
+  const [fresh, old] = [join(folder, 'new'), join(folder, 'old')];
+  const execute = async (program: 'initdb' | 'pg_upgrade', flags: readonly string[]): Promise<void> => {
+    const { file, args } = to.command(program, ['--username=postgres', '--no-sync', ...flags]);
+    const { code, stdout, stderr } = await run(file, args, {
+      account,
+      env: serverEnvironment(),
+      cwd: folder,
+    });
+    if (code !== 0) throw new Error(`${program} has failed: ${stdout}${stderr}`);
+  };
+  for (const one of [fresh, old]) rmSync(one, { recursive: true, force: true });
+  // Data checksums are the default from Postgres 18 on, and must be the same on both sides.
+  const checksums = from.major < 18 ? ['--no-data-checksums'] : [];
+  await execute('initdb', [
+    `--pgdata=${fresh}`,
+    '--encoding=UTF8',
+    '--locale=C',
+    '--auth=trust',
+    ...checksums,
+  ]);
+  appendFileSync(join(fresh, 'postgresql.conf'), `\ninclude_if_exists = 'pgquorum.conf'\n`);
+  copyFileSync(join(dataDir, 'pgquorum.conf'), join(fresh, 'pgquorum.conf'));
+  // pg_upgrade connects through a socket in its working folder.
+  appendFileSync(join(dataDir, 'pg_hba.conf'), 'local all postgres trust\n');
+  await execute('pg_upgrade', [
+    `--old-bindir=${dirname(from.command('postgres', []).file)}`,
+    `--old-datadir=${dataDir}`,
+    `--new-datadir=${fresh}`,
+  ]);
+  renameSync(dataDir, old);
+  renameSync(fresh, dataDir);
+}

@@ -1,0 +1,167 @@
+/** Upgrades and failovers with Kafka, one after the other, and when something is missing or goes wrong. */
+import { expect, test } from '@jest/globals';
+import { dirname, join } from 'node:path';
+import { sharedKafka } from '#testing/broker.kafka.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { withClient } from '../guarantees/convergence/states.ts';
+import { copyFolder, identityOf } from '../identity/scene.ts';
+import {
+  configure,
+  copiesOf,
+  failOver,
+  failOverWithBacklog,
+  onPrimary,
+  onStandby,
+  replicates,
+  standbyOf,
+  startStandby,
+  untilMirrored,
+  withStage,
+  written,
+  type Stage,
+} from './scene.ts';
+
+const availability = await kafkaAvailable();
+if (availability.kind === 'unavailable')
+  process.stderr.write(`skipped: upgrades of Postgres with Kafka (${availability.reason})\n`);
+const testWithKafka = availability.kind === 'available' ? test : test.skip;
+
+const done = { code: 0 };
+
+async function upgrade({ first, cli }: Stage): Promise<void> {
+  expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
+  await first.stop();
+  await first.upgrade(18);
+  await first.start();
+}
+
+testWithKafka(
+  'with Kafka, neither a failover nor the upgrade of the promoted server copies anything',
+  async () =>
+    withStage({ major: [18, 18, 18, 18], brokers: (await sharedKafka()).brokers }, async (stage) => {
+      await startStandby(stage);
+      await configure(standbyOf(stage), onStandby);
+      await configure(stage.first, onPrimary);
+      await untilMirrored(stage);
+      await failOverWithBacklog(stage);
+      // The timeline goes back from 2 to 1.
+      const { number } = await identityOf(stage.first);
+      await upgrade(stage);
+      await replicates(stage);
+      expect(await identityOf(stage.first)).toMatchObject({ number });
+      expect(await copiesOf(stage)).toEqual([]);
+    }),
+);
+
+test('pg_upgrade refuses a node that is not prepared; a preparation can fail, be repeated and be cancelled', () =>
+  withStage({ major: [18, 18, 18] }, async (stage) => {
+    const { first, replicator, cli } = stage;
+    await replicator.kill('SIGTERM');
+    await written(stage);
+    expect(await cli('prepare-pg-upgrade', 'n1', '--wait-ms', '500')).toMatchObject({
+      code: 1,
+      stderr: expect.stringContaining('have reached n2 and n3'),
+    });
+    await first.stop();
+    await expect(first.upgrade(18)).rejects.toThrow(/logical replication slots/);
+    await first.start();
+    replicator.start();
+    await replicates(stage);
+
+    await withClient(first, async (client) => {
+      await client.query(`begin; insert into docs (id, embedding) values ('open', '[1,2,3]')`);
+      expect(await cli('prepare-pg-upgrade', 'n1', '--wait-ms', '10000')).toMatchObject({
+        code: 1,
+        stderr: expect.stringContaining('has not ended'),
+      });
+      await client.query('commit');
+    });
+    await replicates(stage);
+
+    await query(first, `select pg_create_logical_replication_slot('other', 'pgoutput')`);
+    expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject({
+      code: 1,
+      stdout: expect.stringContaining('the logical slot other'),
+    });
+    await query(first, `select pg_drop_replication_slot('other')`);
+    expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
+    expect((await cli('status')).stdout).toMatch(/n1 is prepared for\s+pg_upgrade/);
+    // A replicator that starts now must open the node too.
+    await replicator.kill('SIGKILL');
+    await first.restart();
+    replicator.start();
+    expect(await cli('prepare-pg-upgrade', 'n1', '--cancel')).toMatchObject(done);
+    await replicates(stage);
+    expect(await copiesOf(stage)).toEqual([]);
+  }));
+
+test('a write that passes the closed node is copied to the others', () =>
+  withStage({ major: [16, 18, 18] }, async (stage) => {
+    const { first, servers, writers, cli } = stage;
+    await withClient(first, async (client) => {
+      await client.query('begin isolation level repeatable read; select 1');
+      expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
+      await client.query(`insert into docs (id, embedding) values ('passed', '[1,2,3]'); commit`);
+      writers[0]!.kept.push('passed');
+    });
+    expect(await cli('prepare-pg-upgrade', 'n1', '--cancel')).toMatchObject(done);
+    await replicates(stage);
+    expect(await copiesOf(stage)).toContainEqual(expect.stringContaining('is missing'));
+    for (const server of servers)
+      expect(await query(server, `select from docs where id = 'passed'`)).toHaveLength(1);
+  }));
+
+test('doctor names each missing setting, and a standby that lacks what a peer has read is resynced', () =>
+  withStage({ major: [18, 18, 18, 18] }, async (stage) => {
+    const { first, standby, servers, writers, replicator, cli } = stage;
+    const watched = [...Object.keys({ ...onPrimary, ...onStandby }), 'primary_slot_name', 'standby_absent'];
+    const untilMissing = (...checks: string[]) =>
+      eventually(`doctor names ${checks.join(', ')}`, async () => {
+        const { findings } = JSON.parse((await cli('--json', 'doctor')).stdout) as {
+          findings: { check: string }[];
+        };
+        expect(findings.map(({ check }) => check).filter((check) => watched.includes(check))).toEqual(checks);
+        return true;
+      });
+    await untilMissing();
+    await startStandby(stage);
+    await untilMissing('synchronous_standby_names', 'synchronized_standby_slots', 'hot_standby_feedback');
+    await configure(first, onPrimary);
+    await configure(standbyOf(stage), { hot_standby_feedback: 'on' });
+    await untilMissing('sync_replication_slots');
+    await configure(standbyOf(stage), onStandby);
+    await untilMissing();
+    await untilMirrored(stage);
+
+    await standby.stop();
+    const behind = join(dirname(standby.dataDir), 'behind');
+    await copyFolder(standby.dataDir, behind);
+    await configure(first, { synchronous_standby_names: '' });
+    await untilMissing('standby_absent');
+    await eventually('status says why', async () =>
+      /no standby\s+reads\s+standby1/.test((await cli('status')).stdout),
+    );
+    await standby.start();
+    await writers[0]!.pause();
+    await replicates({ servers, writers: writers.slice(1) });
+    await eventually('the peers have all writes of the node', async () => {
+      for (const peer of servers.slice(1))
+        expect(await query(peer, 'select from docs where id = $1', [writers[0]!.kept.at(-1)])).toHaveLength(
+          1,
+        );
+      return true;
+    });
+
+    // Neither a token nor the end of the WAL shows the loss, as if it were that of a moment.
+    await replicator.kill('SIGKILL');
+    for (const peer of servers.slice(1))
+      await query(peer, `delete from pgquorum.remembered where name = 'n1'`);
+    await failOver(stage, behind);
+    await query(first, `select pg_logical_emit_message(true, 'filler', repeat('x', 32000000))`);
+    writers[0]!.resume();
+    replicator.start();
+    await replicates(stage);
+    expect(await copiesOf(stage)).toContainEqual(expect.stringContaining('than the standby had received'));
+  }));

@@ -1,0 +1,38 @@
+import { expect, test } from '@jest/globals';
+import { query } from '#testing/query.pg.ts';
+import { identityOf } from '../identity/scene.ts';
+import { copiesOf, replicates, withStage, written } from './scene.ts';
+
+test('a prepared node goes from Postgres 16 to 18 while all nodes are written, and nothing is copied', () =>
+  withStage({ major: [16, 16, 18] }, async (stage) => {
+    const { first, servers, writers, cli } = stage;
+    const { number } = await identityOf(first);
+    expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject({ code: 0 });
+    expect(await query(first, 'select slot_name from pg_replication_slots')).toEqual([]);
+    await expect(
+      query(first, `insert into docs (id, embedding) values ('late', '[1,2,3]')`),
+    ).rejects.toMatchObject({
+      code: '25006',
+      message: expect.stringContaining('prepared for pg_upgrade'),
+    });
+    expect(await cli('prepare-pg-upgrade', 'n2')).toMatchObject({
+      code: 1,
+      stderr: expect.stringContaining('one node at a time'),
+    });
+
+    await first.stop();
+    await first.upgrade(18);
+    await written({ servers, writers: writers.slice(1) });
+    await first.start();
+
+    await replicates(stage);
+    expect(await query(first, 'show server_version')).toEqual([
+      { server_version: expect.stringMatching(/^18/) },
+    ]);
+    expect(await identityOf(first)).toMatchObject({ number, confirmed: true, problem: null });
+    expect(await query(first, 'select failover from pg_replication_slots')).toEqual([
+      { failover: true },
+      { failover: true },
+    ]);
+    expect(await copiesOf(stage)).toEqual([]);
+  }));
