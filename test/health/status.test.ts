@@ -221,6 +221,7 @@ test('metrics count requests, writes and lag', async () => {
     /pgquorum_http_request_seconds_count\{.*route="\/v1\/collections\/:collection\/vectors",method="POST",status="200"\} 1$/m,
     /pgquorum_replication_lag_seconds\{from="n2",to="n1",.*\} \d/m,
     /pgquorum_replication_lag_bytes\{from="n1",to="n2",.*\} \d/m,
+    /pgquorum_wal_kept_bytes\{node="n1",slot="\w+",.*\} \d/m,
     /pgquorum_parked_changes\{from="n1",to="n2",.*\} 0$/m,
     /pgquorum_replica_status\{replica="n2",status="active",.*\} 1$/m,
     /pgquorum_node_up\{node="n1",zone="z1",.*\} 1$/m,

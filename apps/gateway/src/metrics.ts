@@ -192,6 +192,7 @@ class StatusMetrics {
   ])[];
   readonly #replicas: Gauge<'replica' | 'status'>;
   readonly #up: Gauge<'node' | 'zone'>;
+  readonly #kept: Gauge<'node' | 'slot'>;
 
   constructor(registry: Registry) {
     this.#registry = registry;
@@ -241,6 +242,10 @@ class StatusMetrics {
       'status',
     ]);
     this.#up = this.#gauge('pgquorum_node_up', '1 when the node can be reached.', ['node', 'zone']);
+    this.#kept = this.#gauge('pgquorum_wal_kept_bytes', 'WAL that a node keeps for a slot.', [
+      'node',
+      'slot',
+    ]);
   }
 
   #edgeGauges(): readonly EdgeGauge[] {
@@ -292,6 +297,11 @@ class StatusMetrics {
     }
     this.#up.reset();
     for (const { name, zone, facts } of reports) this.#up.set({ node: name, zone }, facts === null ? 0 : 1);
+    // An edge has no figures while its target is down, and that is when WAL piles up.
+    this.#kept.reset();
+    for (const { name: node, facts } of reports)
+      for (const { name: slot, kept } of facts?.slots ?? [])
+        if (kept !== null) this.#kept.set({ node, slot }, kept);
     this.#replicas.reset();
     for (const { id, status } of replicaStatuses(reports, edges, readAtMs))
       this.#replicas.set({ replica: id, status }, 1);
