@@ -170,6 +170,15 @@ function missingTools() {
     ['s3', isDaily ? undefined : programProblem(['weed', 'version'], 'SeaweedFS', 'conda-forge: seaweedfs')],
     ['age', programProblem(['age', '--version'], 'age', 'Debian: apt-get install age')],
     ['adya', isDaily ? undefined : programProblem(['adya', '--version'], 'adya', adyaSource)],
+    ['helm', programProblem(['helm', 'version'], 'Helm', 'conda-forge: kubernetes-helm')],
+    [
+      'prometheus',
+      programProblem(['promtool', '--version'], 'promtool', 'Debian: apt-get install prometheus'),
+    ],
+    [
+      'systemd',
+      programProblem(['systemd-analyze', '--version'], 'systemd', 'Debian: apt-get install systemd'),
+    ],
     ['chromium', isDaily ? undefined : chromiumProblem()],
     ...named.map((name) => [name, 'PGQUORUM_TEST_SKIP names it']),
   ]);

@@ -244,13 +244,19 @@ const elsewhere: Rule = {
 /** A regular expression cannot be continued on the next line. */
 const isPattern = (line: string): boolean => /^\s*\/[^/*].*\/[a-z]*(\.test\(|[,;])$/.test(line);
 
+/** Neither can a string of JSON. Grafana stores each query of a dashboard as one. */
+const isQuery = (path: string, line: string): boolean =>
+  path.endsWith('/dashboard.json') && /^\s*"expr": /.test(line);
+
 const width: Rule = {
   name: 'lines end at 120 characters, in the tables of documents too',
   check: (file) =>
     /^(package-lock\.json|test\/schema\.sql)$/.test(file.path)
       ? []
       : linesOf(file).flatMap((line, at) =>
-          line.length > 120 && !isPattern(line) ? [`${file.path}:${at + 1}`] : [],
+          line.length > 120 && !isPattern(line) && !isQuery(file.path, line)
+            ? [`${file.path}:${at + 1}`]
+            : [],
         ),
   broken: { path: 'README.md', text: 'x'.repeat(121) },
 };

@@ -1,0 +1,62 @@
+/** The alert rules. running.slow.test.ts evaluates them on the metrics of a real cluster. */
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { describe, expect, test } from '@jest/globals';
+import { problemCodes } from '#core/health/problems/problem.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { alertsIn, available, deployPath, outputOf, rules, rulesPath } from './tools.ts';
+
+const alerts = alertsIn(rules);
+const unitTests = join(projectRoot, 'test/deploy/alerts.yaml');
+
+(available('prometheus') ? describe : describe.skip)('promtool', () => {
+  test('accepts the rules', async () => {
+    const said = await outputOf('promtool', ['check', 'rules', '--lint-fatal', deployPath(rulesPath)]);
+    expect(said).toContain('SUCCESS');
+  });
+
+  test('passes their unit tests', async () => {
+    expect(await outputOf('promtool', ['test', 'rules', unitTests])).toContain('SUCCESS');
+  });
+});
+
+test('every alert fires in a unit test', () => {
+  const text = readFileSync(unitTests, 'utf8');
+  const fires = (name: string) =>
+    new RegExp(`labels: '{alertname="${name}"|${name}\\n +exp_alerts:\\n`).test(text);
+  expect(alerts.map(({ alert }) => alert).filter((name) => !fires(name))).toEqual([]);
+});
+
+test('every alert links to a page and a heading that exist', () => {
+  const exists = (url: string): boolean => {
+    const [page, anchor] = url.split('#');
+    if (!existsSync(join(projectRoot, page!))) return false;
+    const headings = readFileSync(join(projectRoot, page!), 'utf8').match(/(?<=^#+ ).*/gm)!;
+    const anchors = headings.map((one) =>
+      one
+        .toLowerCase()
+        .replaceAll(/[^\w -]/g, '')
+        .replaceAll(' ', '-'),
+    );
+    return anchor === undefined || anchors.includes(anchor);
+  };
+  expect(alerts.map(({ annotations }) => annotations.runbook_url).filter((url) => !exists(url))).toEqual([]);
+});
+
+test('the page lists every alert with its severity and its link', () => {
+  const page = readFileSync(join(projectRoot, 'docs/operating/monitoring.md'), 'utf8');
+  const listed = [...page.matchAll(/^\| \[(\w+)\]\((.+?)\) \| (\w+) \|/gm)].map(
+    ([, name, link, severity]) => `Pgquorum${name} ${severity} ${join('docs/operating', link!)}`,
+  );
+  expect(listed.toSorted()).toEqual(
+    alerts.map((one) => `${one.alert} ${one.labels.severity} ${one.annotations.runbook_url}`).toSorted(),
+  );
+});
+
+test('the rules name only problems that health has', () => {
+  const named = alerts.flatMap(
+    ({ expr }) => /problems:\w+\{code=~?"(.+?)"/.exec(expr)?.[1]!.split('|') ?? [],
+  );
+  expect(named).not.toEqual([]);
+  expect(problemCodes).toEqual(expect.arrayContaining(named));
+});
