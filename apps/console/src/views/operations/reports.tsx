@@ -98,6 +98,7 @@ const Warnings = ({ of }: { readonly of: readonly string[] }) => (
 const severities = { error: 'bad', warning: 'warn', advice: 'neutral' } as const;
 const runners = {
   superuser: 'a superuser',
+  administrator: 'the administrator of the server',
   owner: 'the owner of the database',
   role: 'the role of pgquorum',
 };

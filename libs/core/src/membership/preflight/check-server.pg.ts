@@ -3,7 +3,12 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { tryReplication } from '../../postgres/rights.pg.ts';
-import { isPgvectorTooOld } from './preflight.ts';
+import type { ProviderId } from './facts.ts';
+import { isPgvectorTooOld, vectorIntoPublic } from './preflight.ts';
+import { howToReplicate, howToSet, providerSql } from './providers.ts';
+
+export const vectorSchemaSql = `(select n.nspname from pg_extension e join pg_namespace n on n.oid = e.extnamespace
+  where e.extname = 'vector')`;
 
 const connection = { application: 'pgquorum preflight', answerWithinMs: 10_000 };
 
@@ -26,25 +31,33 @@ export async function readServer(
     extension: string | null;
     available: string | null;
     version: number;
+    schema: string | null;
+    provider: ProviderId | null;
   }>(
     `select current_setting('wal_level') as wal_level,
       (select extversion from pg_extension where extname = 'vector') as extension,
        (select default_version from pg_available_extensions where name = 'vector') as available,
-       current_setting('server_version_num')::int as version`,
+       current_setting('server_version_num')::int as version,
+       ${vectorSchemaSql} as schema, ${providerSql} as provider`,
   );
   const server = rows.rows[0]!;
   const found = (problem: string | null) => ({ problem, hasExtension: server.extension !== null });
   if (server.version < 150000)
     return found(`Postgres 15 or newer is needed, but this server has ${server.version}`);
-  if (server.wal_level !== 'logical')
-    return found(
-      `wal_level is ${server.wal_level}: alter system set wal_level = 'logical', then restart the server`,
-    );
-  if (!mayReplicate)
-    return found(
-      'the role lacks REPLICATION: alter role <role> replication, or on ' +
-        'RDS and Aurora grant rds_replication to <role>',
-    );
+  const { provider, schema } = server;
+  if (server.wal_level !== 'logical') {
+    const how =
+      provider === null
+        ? `alter system set wal_level = 'logical'`
+        : howToSet(provider, 'wal_level', 'logical');
+    return found(`wal_level is ${server.wal_level}: ${how}, then restart the server`);
+  }
+  if (!mayReplicate) {
+    const way = howToReplicate(provider, '<role>');
+    return found(`the role lacks REPLICATION: ${'advice' in way ? way.advice : way.statement}`);
+  }
+  if (schema !== null && schema !== 'public')
+    return found(`pgvector is in schema ${schema}, and must be in public: ${vectorIntoPublic}`);
   const extension = server.extension ?? server.available;
   if (extension !== null && isPgvectorTooOld(extension, server.available))
     return found(`pgvector 0.8.0 or newer is needed, but this database has ${extension}`);

@@ -14,8 +14,11 @@ export type Severity =
 export interface Fix {
   /** Run them in this order, each one separately. */
   readonly statements: readonly string[];
-  /** `owner` is the owner of the database, and `role` is the role of pgquorum. */
-  readonly as: 'superuser' | 'owner' | 'role';
+  /**
+   * `administrator` is the role that a provider gives out instead of a superuser. `owner` is the owner of the database,
+   * and `role` is the role of pgquorum.
+   */
+  readonly as: 'superuser' | 'administrator' | 'owner' | 'role';
   /** The server must be restarted afterwards. */
   readonly restart: boolean;
 }
@@ -74,6 +77,8 @@ export interface StandbyFacts {
   readonly absent: readonly string[];
 }
 
+export type ProviderId = 'rds' | 'aurora' | 'cloudsql' | 'alloydb' | 'azure' | 'supabase' | 'neon';
+
 export interface ServerFacts {
   readonly version: number;
   readonly settings: Readonly<Record<string, SettingFact>>;
@@ -85,8 +90,8 @@ export interface ServerFacts {
   readonly databaseOwner: string;
   /** The owner of the schema public: the owner of the database, or another role. Null if there is no such schema. */
   readonly publicOwner: 'owner' | 'other' | null;
-  /** On RDS and Aurora, this role gives the right to replicate. */
-  readonly hasRdsReplication: boolean;
+  /** Null unless the server belongs to a managed service. */
+  readonly provider: ProviderId | null;
   readonly role: {
     readonly name: string;
     readonly superuser: boolean;
@@ -111,10 +116,12 @@ export interface ServerFacts {
   readonly foreignTables: readonly {
     readonly name: string;
     readonly owner: string;
-    /** Also if it can become one. */
-    readonly isOwnerSuperuser: boolean;
+    /** False if it can become a superuser, or is itself a member of the role, as the creator of a role is. */
+    readonly isOwnerGrantable: boolean;
   }[];
   readonly vector: { readonly installed: string | null; readonly available: string | null };
+  /** The schema of the extension, if it is created. */
+  readonly vectorSchema: string | null;
   /** Counted on the whole server. `ours` belong to this cluster, and count as free. */
   readonly slots: { readonly used: number; readonly ours: number };
   readonly walSenders: { readonly used: number; readonly ours: number };

@@ -20,6 +20,8 @@ import {
   type ServerFacts,
 } from './facts.ts';
 import { preflightReport, type PreflightReport } from './preflight.ts';
+import { vectorSchemaSql } from './check-server.pg.ts';
+import { providerSql } from './providers.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { standbysSql } from '../../postgres/standbys.pg.ts';
 import { foreignMarksSql } from '../../changelog/wal/marks.pg.ts';
@@ -124,7 +126,8 @@ const catalogSql = `
     jsonb_build_object('name', r.rolname, 'superuser', r.rolsuper, 'connectionLimit', r.rolconnlimit,
       'waysToSuperuser', array(select distinct pg_get_userbyid(m.roleid) from pg_auth_members m
         where m.member = r.oid and ${reachesSuperuserSql('m.roleid')})) as role,
-    pg_get_userbyid(d.datdba) as "databaseOwner", to_regrole('rds_replication') is not null as "hasRdsReplication",
+    pg_get_userbyid(d.datdba) as "databaseOwner", ${providerSql} as provider,
+    ${vectorSchemaSql} as "vectorSchema",
     (select case when n.nspowner in (d.datdba, to_regrole('pg_database_owner')) then 'owner' else 'other' end
       from pg_namespace n where n.nspname = 'public') as "publicOwner",
     (select count(*) = 2 from pg_class c where c.relnamespace = to_regnamespace('pgquorum')
@@ -165,7 +168,7 @@ const foreignSql = `
 /** Tables of other roles with a vector column. $1: the quoted names of the tables of collections. */
 const foreignTablesSql = `
   select format('%I.%I', n.nspname, c.relname) as name, r.rolname as owner,
-    ${reachesSuperuserSql('r.oid')} as "isOwnerSuperuser"
+    not (${reachesSuperuserSql('r.oid')} or pg_has_role(r.oid, current_user, 'member')) as "isOwnerGrantable"
   from pg_class c join pg_namespace n on n.oid = c.relnamespace join pg_roles r on r.oid = c.relowner
   where c.relkind = 'r' and c.relpersistence = 'p' and not c.relispartition and n.nspname <> 'pgquorum'
     and r.rolname <> current_user

@@ -21,7 +21,8 @@ const facts: ServerFacts = {
   database: 'db',
   databaseOwner: 'pgquorum',
   publicOwner: 'owner',
-  hasRdsReplication: false,
+  provider: null,
+  vectorSchema: 'public',
   role: { name: 'pgquorum', superuser: false, connectionLimit: -1 },
   may: {
     replicate: true,
@@ -71,6 +72,22 @@ const report = (inspections: readonly Inspection[], log: 'wal' | 'kafka' = 'wal'
   });
 const said = (inspections: readonly Inspection[], log: 'wal' | 'kafka' = 'wal') =>
   report(inspections, log).findings.map(({ node: name, check, severity }) => `${severity} ${name} ${check}`);
+
+test('on a managed server, a setting is changed at the provider, and fsync counts unless its storage does that', () => {
+  const off = { value: 'off', source: 'configuration file' };
+  const settings = { ...facts.settings, fsync: off, max_wal_senders: { ...off, value: '0' } };
+  const [rds, neon] = [node(1, { provider: 'rds', settings }), node(2, { provider: 'neon', settings })];
+  expect(said([rds, neon])).toEqual([
+    'error n1 fsync',
+    'error n1 max_wal_senders',
+    'error n2 max_wal_senders',
+    'advice n2 fsync',
+  ]);
+  expect(report([rds, neon]).findings[1]).toMatchObject({
+    why: expect.stringContaining('on RDS, set max_wal_senders to 6 in the parameter group, then restart'),
+    fix: null,
+  });
+});
 
 test('good nodes have no findings', () => {
   expect(report([node(1), node(2), node(3)])).toMatchObject({ ok: true, findings: [] });

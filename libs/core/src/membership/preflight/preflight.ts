@@ -8,6 +8,7 @@ import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { byCondition, isCondition } from '../../postgres/sqlstate.ts';
 import type { DoubtFact, Finding, Fix, Inspection, PreflightNeeds, ServerFacts, Severity } from './facts.ts';
 import { failoverFindings } from './failover.ts';
+import { atProvider, howToReplicate } from './providers.ts';
 
 export interface PreflightNode {
   readonly name: string;
@@ -38,6 +39,7 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
       ...rights(inspection),
       ...foreignTables(inspection),
       ...vectorFaults(inspection),
+      ...vectorPlace(inspection),
       ...othersRule(inspection),
       ...collections(inspection),
       ...filters(inspection),
@@ -46,7 +48,7 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
     ]),
     ...vectors(reached),
     ...together(reached, needs),
-  ];
+  ].map((one) => atProvider(reached.find(({ name }) => name === one.node)?.facts.provider ?? null, one));
   return {
     ok: findings.every(({ severity }) => severity !== 'error'),
     nodes: inspections.map((inspection) => ({
@@ -115,7 +117,7 @@ interface Right {
   readonly lacks: boolean;
   readonly seen: string;
   readonly why: string;
-  readonly fix: Fix;
+  readonly fix: Fix | null;
 }
 
 const rights = (inspection: Reached): Finding[] =>
@@ -123,18 +125,17 @@ const rights = (inspection: Reached): Finding[] =>
     .filter(({ lacks }) => lacks)
     .map(({ check, severity, seen, why, fix }) => finding(inspection, check, severity, { seen, why, fix }));
 
-function neededRights({ role, may, hasRdsReplication, foreignObjects }: ServerFacts): Right[] {
+function neededRights({ role, may, provider, foreignObjects }: ServerFacts): Right[] {
   const name = quoteName(role.name);
+  const way = howToReplicate(provider, name);
   return [
     {
       check: 'replication_role',
       severity: 'error',
       lacks: !may.replicate,
       seen: `role ${role.name} may not replicate`,
-      why: 'pgquorum creates and reads replication slots',
-      fix: bySuperuser(
-        hasRdsReplication ? `grant rds_replication to ${name}` : `alter role ${name} replication`,
-      ),
+      why: `pgquorum creates and reads replication slots${'advice' in way ? `: ${way.advice}` : ''}`,
+      fix: 'statement' in way ? bySuperuser(way.statement) : null,
     },
     {
       check: 'ownership',
@@ -193,9 +194,9 @@ function foreignTables(inspection: Reached): Finding[] {
     finding(inspection, 'table_owner', 'advice', {
       seen: `role ${owner} owns tables with vectors, such as ${tables[0]!.name}`,
       why: `to attach a table, role ${role.name} needs the rights of its owner`,
-      fix: tables[0]!.isOwnerSuperuser
-        ? bySuperuser(...tables.map((table) => `alter table ${table.name} owner to ${name}`))
-        : bySuperuser(`grant ${quoteName(owner)} to ${name}`),
+      fix: tables[0]!.isOwnerGrantable
+        ? bySuperuser(`grant ${quoteName(owner)} to ${name}`)
+        : bySuperuser(...tables.map((table) => `alter table ${table.name} owner to ${name}`)),
     }),
   );
 }
@@ -397,6 +398,22 @@ function vectorFaults(inspection: Reached): Finding[] {
       why:
         `before ${pgvectorSafe}, vacuum can corrupt HNSW indexes, and before 0.8.2 a parallel build of one can ` +
         `overflow a buffer: install ${pgvectorSafe} or newer on the server, then run alter extension vector update`,
+    }),
+  ];
+}
+
+export const vectorIntoPublic = 'alter extension vector set schema public';
+
+function vectorPlace(inspection: Reached): Finding[] {
+  const { vectorSchema } = inspection.facts;
+  if (vectorSchema === null || vectorSchema === 'public') return [];
+  return [
+    finding(inspection, 'pgvector_schema', 'error', {
+      seen: `the extension vector is in schema ${vectorSchema}`,
+      why:
+        'pgquorum needs it in schema public. Columns and indexes follow the move, but queries and functions that ' +
+        `name ${vectorSchema}.vector must be changed`,
+      fix: bySuperuser(vectorIntoPublic),
     }),
   ];
 }

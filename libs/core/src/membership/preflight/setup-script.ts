@@ -1,7 +1,8 @@
 /**
  * The script for psql with which an administrator prepares a database for pgquorum. If the role can log in, the script
  * has the fixes of preflight. If it cannot, nothing is known about the server, and the script has everything that a
- * plain server needs. So the administrator is asked once, and restarts the server once.
+ * plain server needs. So the administrator is asked once, and restarts the server once. On a managed server the
+ * administrator is no superuser. The script then does what that role may do, and names the rest.
  */
 import { createHash, createHmac, pbkdf2Sync, randomBytes } from 'node:crypto';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -11,6 +12,7 @@ import { originTrials } from '../../postgres/rights.pg.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import type { Finding, Inspection } from './facts.ts';
 import { preparedTransactionsAdvised } from './preflight.ts';
+import { optionalRights } from './providers.ts';
 
 export interface Setup {
   /** Null if SQL cannot help, or if there is nothing to do. */
@@ -48,6 +50,11 @@ const refusedLogins = [
 
 const stopOnError = '\\set ON_ERROR_STOP on';
 
+/** Warns if the statement is not permitted, so that the script goes on. */
+const ifPermitted = (statement: string): string =>
+  `do ${quoteText(`begin ${statement};
+    exception when insufficient_privilege then raise warning using message = sqlerrm; end`)}`;
+
 /** `findings` are those of this node. */
 export function setupOf(node: NodeAddress, inspection: Inspection, findings: readonly Finding[]): Setup {
   if (!inspection.reached)
@@ -60,13 +67,15 @@ export function setupOf(node: NodeAddress, inspection: Inspection, findings: rea
   // Advice alone is no reason for a restart.
   const restarts = fixable.some(({ fix, severity }) => fix!.restart && severity !== 'advice');
   const fixed = fixable.filter(({ fix }) => restarts || !fix!.restart);
-  const lines = fixed.flatMap(({ severity, seen, why, fix }) => [
+  const lines = fixed.flatMap(({ check, severity, seen, why, fix }) => [
     // Names in the database may have line breaks, which would end the comment.
     `-- ${severity === 'error' ? 'Needed' : 'Recommended'}, because ${seen}: ${why}.`.replaceAll(
       /[\r\n]/g,
       ' ',
     ),
-    ...fix!.statements.map((statement) => `${statement};`),
+    ...fix!.statements.map(
+      (one) => `${fix!.as === 'administrator' && optionalRights.has(check) ? ifPermitted(one) : one};`,
+    ),
   ]);
   const connect = `\\connect ${quoteName(inspection.facts.database)}`;
   return {
@@ -81,9 +90,14 @@ function forPlainServer(node: NodeAddress): string {
   const { PGUSER = '', PGDATABASE = '', PGPASSWORD = '' } = libpqVariables(node);
   const [role, database] = [quoteName(PGUSER), quoteName(PGDATABASE)];
   const password = PGPASSWORD === '' ? '' : ` password ${quoteText(scramSecret(PGPASSWORD))}`;
+  const optional = [
+    `grant set on parameter session_replication_role to ${role}`,
+    `grant execute on function ${Object.keys(originTrials).join(',\n    ')} to ${role}`,
+  ];
   return `${stopOnError}
 select not exists (select from pg_roles where rolname = ${quoteText(PGUSER)}) as new_role,
   not exists (select from pg_database where datname = ${quoteText(PGDATABASE)}) as new_database,
+  current_setting('is_superuser') = 'off' as managed, to_regrole('rds_replication') is not null as rds,
   current_setting('max_slot_wal_keep_size') = '-1' as unlimited_wal,
   current_setting('wal_level') <> 'logical' and current_setting('max_prepared_transactions') = '0' as no_prepared \\gset
 \\if :new_role
@@ -91,6 +105,11 @@ select not exists (select from pg_roles where rolname = ${quoteText(PGUSER)}) as
   alter role ${role} set search_path = public;
 \\else
   \\warn The role exists and keeps its password. If the login still fails, correct the password in the address.
+\\endif
+\\if :managed
+  -- Only a member of a role can give it a database or a table.
+  select session_user as administrator \\gset
+  grant ${role} to :"administrator";
 \\endif
 \\if :new_database
   create database ${database} owner ${role} encoding 'UTF8' template template0;
@@ -100,19 +119,27 @@ create extension if not exists vector schema public;
 grant connect, create, temporary on database ${database} to ${role};
 grant usage, create on schema public to ${role};
 -- To attach tables that exist, the role also needs the rights of their owner: grant <owner> to ${role};
--- A managed service has its own ways for the rest, such as grant rds_replication and a parameter group.
-alter role ${role} replication;
-grant set on parameter session_replication_role to ${role};
-grant execute on function ${Object.keys(originTrials).join(',\n  ')} to ${role};
-alter system set wal_level = 'logical';
-\\if :no_prepared
-  -- For transactions that write on several nodes. Set the same value on the standbys of this server first.
-  alter system set max_prepared_transactions = '${preparedTransactionsAdvised}';
+\\if :rds
+  grant rds_replication to ${role};
+\\else
+  ${ifPermitted(`alter role ${role} replication`)};
 \\endif
-\\if :unlimited_wal
-  alter system set max_slot_wal_keep_size = '16GB';
-\\endif
-select pg_reload_conf();`;
+\\if :managed
+  -- pgquorum works without these two rights.
+  ${optional.map(ifPermitted).join(';\n  ')};
+  \\warn Only a superuser can change the settings of the server. Run pgquorum init again: it names them.
+\\else
+  ${optional.join(';\n  ')};
+  alter system set wal_level = 'logical';
+  \\if :no_prepared
+    -- For transactions that write on several nodes. Set the same value on the standbys of this server first.
+    alter system set max_prepared_transactions = '${preparedTransactionsAdvised}';
+  \\endif
+  \\if :unlimited_wal
+    alter system set max_slot_wal_keep_size = '16GB';
+  \\endif
+  select pg_reload_conf();
+\\endif`;
 }
 
 /** The form in which Postgres stores a password (RFC 5802). So the script, and the server's log, do not contain it. */
