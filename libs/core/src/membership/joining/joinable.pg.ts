@@ -8,7 +8,7 @@ import { dryRun } from '../../postgres/transaction.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
-import { hasScript, lacksScript } from '../../schema/changes/place.pg.ts';
+import { whyNoSchemaChanges } from '../../schema/changes/place.pg.ts';
 import { inspectTable, missingHere } from '../../schema/tables/inspect-table.pg.ts';
 import { keySequences, type KeySequences } from '../../schema/tables/key-sequences.ts';
 import { createLikeStatements, notCreatable } from '../../schema/tables/table-ddl.ts';
@@ -66,8 +66,10 @@ async function databaseProblems(options: JoinableOptions, isServerFit: boolean):
   const members = await sessions.onAll();
   const here = { name: options.joiner.name, client };
   const found: string[] = [];
-  if (schemaChangesOf(await readTopology(members[0]!.client)) !== null && !(await hasScript(client)))
-    found.push(lacksScript(here.name).detail);
+  if (schemaChangesOf(await readTopology(members[0]!.client)) !== null) {
+    const unfit = await whyNoSchemaChanges(client, here.name);
+    if (unfit !== null) found.push(unfit.detail);
+  }
   const own: CollectionRow[] = [];
   for (const collection of await listCollections(members[0]!.client)) {
     const problems = await tableProblems(options, collection, [...members, here]);

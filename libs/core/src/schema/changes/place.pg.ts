@@ -7,8 +7,9 @@ import type pg from 'pg';
 import { schemaChangesOf, schemaChangesRevision } from '../../cluster/topology/schema-changes.ts';
 import { nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { sessionRole } from '../../postgres/rights.pg.ts';
-import { transactionWith } from '../../postgres/transaction.pg.ts';
+import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
 import { installTemplates } from './templates.ts';
 
 let version: string | undefined;
@@ -46,6 +47,17 @@ export const lacksScript = (node: string): PgquorumError =>
     `node ${node} lacks the event triggers for schema changes: a superuser must run the output of ` +
       '"pgquorum schema-changes script --role <migration role>" there',
   );
+
+/** Returns why the node cannot replicate schema changes, or null. Call this outside a transaction. */
+export async function whyNoSchemaChanges(client: pg.Client, node: string): Promise<PgquorumError | null> {
+  if (!(await hasScript(client))) return lacksScript(node);
+  if (await transaction(client, () => mayBeReplica(client))) return null;
+  return new PgquorumError(
+    'schema_change_refused',
+    `the role of pgquorum may not set session_replication_role on node ${node}, which schema changes need: ` +
+      'grant set on parameter session_replication_role to it, or on a managed server see docs/operating/managed.md',
+  );
+}
 
 /** Users wait behind a lock request that waits. */
 const lockWithinMs = 1000;

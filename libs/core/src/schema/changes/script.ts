@@ -1,7 +1,8 @@
 /**
  * The script that an administrator runs once on each node, so that schema changes can be replicated. Pure.
  *
- * An event trigger runs in the session of whoever changes the schema, and its functions belong to a superuser. So:
+ * An event trigger runs in the session of whoever changes the schema, and its functions belong to a superuser, or
+ * on a managed server to its administrator. So:
  * - They read only the system catalog and the tables of this script. A table of pgquorum's role could be a view.
  * - They never call a function of another role. They refresh a materialized view that this role owns. Postgres runs
  *   the query of such a view as its owner, refuses temporary tables, deferred triggers, cursors and `set role` there,
@@ -22,10 +23,16 @@ export interface ScriptRoles {
 const pinned = 'set search_path = pg_catalog, pg_temp set standard_conforming_strings = on';
 
 const checks = ({ ownRole, migrationRole }: ScriptRoles): string =>
-  `do ${quoteText(`begin
+  `do ${quoteText(`declare
+  wanted name;
+begin
   if ${reachesSuperuserSql(quoteText(migrationRole))} then
     raise exception 'the migration role must not be a superuser, nor a member of one or of a role for server files';
   end if;
+  -- Without a superuser, only a member of these roles can give them the views below, and refresh them.
+  foreach wanted in array array[${quoteText(ownRole)}, ${quoteText(migrationRole)}] loop
+    if not pg_has_role(wanted, 'usage') then execute format('grant %I to %I', wanted, current_user); end if;
+  end loop;
   -- Before the check of its owner, so that nobody can create it in between.
   create schema if not exists pgquorum_ddl;
   if exists (select from pg_namespace n where n.nspname = 'pgquorum_ddl'
@@ -35,9 +42,13 @@ const checks = ({ ownRole, migrationRole }: ScriptRoles): string =>
   if not pg_has_role(${quoteText(ownRole)}, ${quoteText(migrationRole)}, 'usage') then
     grant ${quoteName(migrationRole)} to ${quoteName(ownRole)};
   end if;
-  if not has_parameter_privilege(${quoteText(ownRole)}, 'session_replication_role', 'set') then
-    grant set on parameter session_replication_role to ${quoteName(ownRole)};
-  end if;
+  -- A provider may refuse the grant, and give the right in another way. "pgquorum schema-changes on" tries it.
+  begin
+    if not has_parameter_privilege(${quoteText(ownRole)}, 'session_replication_role', 'set') then
+      grant set on parameter session_replication_role to ${quoteName(ownRole)};
+    end if;
+  exception when insufficient_privilege then raise warning using message = sqlerrm;
+  end;
 end`)};`;
 
 const tables = `comment on schema pgquorum_ddl is 'The event triggers by which pgquorum replicates schema changes.';
@@ -366,8 +377,11 @@ grant select on pgquorum_ddl.replicated_schema, pgquorum_ddl.pending, pgquorum_d
   pgquorum_ddl.inner_count to public;
 grant execute on function pgquorum_ddl.run_pending, pgquorum_ddl.role_of, pgquorum_ddl.outline to public;
 grant insert, update, delete on pgquorum_ddl.replicated_schema, pgquorum_ddl.pending to ${quoteName(ownRole)};
+-- Without a superuser, a new owner needs this right for a moment. Nobody else sees it before the commit.
+grant create on schema pgquorum_ddl to public;
 alter materialized view pgquorum_ddl.as_pgquorum owner to ${quoteName(ownRole)};
-alter materialized view pgquorum_ddl.as_migration_role owner to ${quoteName(migrationRole)};`;
+alter materialized view pgquorum_ddl.as_migration_role owner to ${quoteName(migrationRole)};
+revoke create on schema pgquorum_ddl from public;`;
 
 /** The triggers of one event run in the order of their names. */
 const eventTriggers = [
@@ -384,6 +398,7 @@ const eventTriggers = [
 export const schemaChangeScript = (roles: ScriptRoles): string =>
   [
     `-- Lets pgquorum replicate schema changes. Run this as a superuser in the database of each node.
+-- On a managed server, run it as the administrator.
 -- It changes nothing for any schema until you run: pgquorum schema-changes on <schema>
 -- To remove it: drop schema pgquorum_ddl cascade
 begin;

@@ -24,7 +24,7 @@ import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
 import { shareSigningKeys } from '../../replication/apply/schema/signature.pg.ts';
-import { hasScript, lacksScript, placeSchemaChanges } from './place.pg.ts';
+import { hasScript, lacksScript, placeSchemaChanges, whyNoSchemaChanges } from './place.pg.ts';
 
 export interface SchemaChangesView {
   readonly schemas: readonly string[];
@@ -221,6 +221,8 @@ async function describeNode(
   { name, client }: Session,
   schemas: readonly string[],
 ): Promise<{ name: string; role: string; tables: Readonly<Record<string, string>> }> {
+  const unfit = await whyNoSchemaChanges(client, name);
+  if (unfit !== null) throw unfit;
   const roles = await rolesOn(client);
   if (roles?.isOwn !== true || roles.migration === null) throw lacksScript(name);
   const lacking = await client.query<{ schema: string }>(
