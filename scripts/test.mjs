@@ -70,6 +70,7 @@ const endurance = [
   'leases/leases',
   'leases/takeovers',
   'membership/lost-node',
+  'membership/managed',
   'membership/open-cluster',
   'membership/waits',
   'python/package',

@@ -10,7 +10,6 @@ import pg from 'pg';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import type { Servers } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { AppProcess } from '../guarantees/convergence/processes.ts';
@@ -33,7 +32,7 @@ export interface SceneOptions {
   readonly databases: number;
   readonly members: number;
   /** Separate servers for the databases, which may be killed. */
-  readonly servers?: Servers;
+  readonly servers?: Pick<FreshNodes, 'nodes'>;
   /** Starts one replicator process per member instead of one for all. */
   readonly each?: boolean;
   readonly env?: Record<string, string>;

@@ -1,0 +1,213 @@
+/**
+ * Follows docs/operating/managed.md on servers with the rights of each provider, and compares the page's tables with
+ * what happens. No provider takes part.
+ */
+import { readFileSync } from 'node:fs';
+import { expect, test } from '@jest/globals';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { inspectNodes } from '#core/membership/preflight/preflight.pg.ts';
+import { preflightReport } from '#core/membership/preflight/preflight.ts';
+import { setupOf } from '#core/membership/preflight/setup-script.ts';
+import { whyNoSchemaChanges } from '#core/schema/changes/place.pg.ts';
+import { schemaChangeScript } from '#core/schema/changes/script.ts';
+import { withClient, withDatabase } from '#embedded/database.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { ManagedServer, providerNames, type ProviderName } from './managed/providers.ts';
+import { Scene } from './scene.ts';
+
+const page = readFileSync(new URL('../../docs/operating/managed.md', import.meta.url), 'utf8');
+
+function claimsOf(provider: ProviderName) {
+  const [setup, works] = page
+    .split('\n')
+    .filter((line) => line.startsWith(`| ${provider} |`))
+    .map((line) => line.split('|').map((cell) => cell.trim()));
+  const [, , replicaRole, schemaChanges, origins] = works!;
+  return {
+    switchOn: setup![2]!,
+    replicaRole: replicaRole!,
+    schemaChanges: schemaChanges!,
+    origins: origins!,
+  };
+}
+
+const needs = {
+  cluster: 'shop',
+  log: 'wal',
+  clockDriftMaxMs: 10_000,
+  connectionsPerNode: 16,
+  openTransactionsMax: 24,
+} as const;
+
+/** What `pgquorum init` and `pgquorum doctor` say. */
+async function check({ node }: ManagedServer) {
+  const inspections = await inspectNodes({ nodes: [node], ...needs });
+  const { ok, findings } = preflightReport(inspections, needs);
+  return { ok, findings, script: setupOf(node, inspections[0]!, findings).script };
+}
+
+async function prepare(managed: ManagedServer): Promise<void> {
+  const first = await check(managed);
+  expect(first.ok).toBe(false);
+  await managed.asAdministrator(first.script!);
+  const { findings, script } = await check(managed);
+  const errors = findings.filter(({ severity }) => severity === 'error');
+  if (managed.rights.group !== null) {
+    expect(JSON.stringify(findings)).not.toMatch(/alter system|"as":"superuser"/);
+    // It asks again for the rights that the provider refuses, and must not fail on them.
+    await managed.asAdministrator(script!);
+  }
+  const { switchOn } = claimsOf(managed.provider);
+  if (switchOn.startsWith('nothing')) expect(errors).toEqual([]);
+  else {
+    const words = /`([\w.]+)/.exec(switchOn)?.[1] ?? switchOn;
+    const said = expect.stringContaining(words);
+    expect(errors.map((one) => `${one.seen} ${one.why}`)).toEqual([said]);
+    await expect(foundCluster({ nodes: [managed.node], ...needs })).rejects.toMatchObject({ detail: said });
+    await managed.switchOnLogicalReplication();
+  }
+  expect(await check(managed)).toMatchObject({ ok: true });
+}
+
+/** The administrator has created pgquorum's role, so a grant in the other direction would be a circle. */
+async function handsOverTable(managed: ManagedServer): Promise<void> {
+  await managed.asAdministrator(
+    '\\connect shop\ncreate table papers (id int primary key, embedding vector(3))',
+  );
+  const { script } = await check(managed);
+  if (script !== null) await managed.asAdministrator(script);
+  await query(managed.node, 'drop table papers');
+}
+
+/** `granted` has the cells of the page that mean yes at this point. */
+async function expectRights(managed: ManagedServer, granted: readonly string[]): Promise<void> {
+  const { provider } = managed;
+  const lacking = (await check(managed)).findings.map((one) => one.check);
+  const { replicaRole, origins } = claimsOf(provider);
+  expect({
+    provider,
+    replicaRole: !lacking.includes('session_replication_role'),
+    origins: !lacking.includes('replication_origins'),
+  }).toEqual({ provider, replicaRole: granted.includes(replicaRole), origins: granted.includes(origins) });
+}
+
+function sceneOf(all: readonly ManagedServer[]): Promise<Scene> {
+  const nodes = all.map(({ node, server }) => ({
+    ...node,
+    major: server.major,
+    superUrl: withDatabase(server.superUrl, 'shop'),
+  }));
+  return Scene.start({ log: 'wal', databases: all.length, members: all.length, servers: { nodes } });
+}
+
+async function expectRows(all: readonly ManagedServer[], table: string): Promise<void> {
+  const wanted = all.map(({ node }) => ({ id: node.name })).toSorted((a, b) => a.id.localeCompare(b.id));
+  for (const { node } of all)
+    await eventually(`${node.name} has all rows of ${table}`, async () => {
+      expect(await query(node, `select id from ${table} order by id`)).toEqual(wanted);
+      return true;
+    });
+}
+
+async function replicatesVectors(scene: Scene, all: readonly ManagedServer[]): Promise<void> {
+  await scene.call('PUT', '/v1/collections/docs', { dimension: 3 });
+  for (const [at, { node }] of all.entries())
+    await eventually(`${node.name} takes a write`, () =>
+      query(node, `insert into docs (id, embedding) values ($1, '[${at},1,1]')`, [node.name]),
+    );
+  await expectRows(all, 'docs');
+  const search = { embedding: [1, 1, 1], k: 1 };
+  expect(await scene.call('POST', '/v1/collections/docs/search', search)).toMatchObject({
+    matches: [{ id: all[1]!.node.name }],
+  });
+}
+
+const installTriggers = (managed: ManagedServer): Promise<void> =>
+  managed.asAdministrator(
+    `\\connect shop\n${schemaChangeScript({ ownRole: managed.role, migrationRole: 'app' })}`,
+  );
+
+const createApplication = (managed: ManagedServer): Promise<void> =>
+  managed.asAdministrator(`\\connect shop
+    create role app login password 'secret'; grant usage, create on schema public to app;
+    create schema sale; grant all on schema sale to app, ${managed.role}`);
+
+async function becomeMember(managed: ManagedServer): Promise<void> {
+  const { group, oneRole } = managed.rights;
+  if (group !== null && !oneRole) await managed.asAdministrator(`grant ${group} to ${managed.role}`);
+  await expectRights(managed, ['yes', 'as a member']);
+}
+
+const switchOn = (scene: Scene) =>
+  scene.gateway.send('POST', '/v1/schema-changes', { body: { schemas: ['sale'] } });
+const lacksRight = {
+  body: { code: 'schema_change_refused', detail: expect.stringContaining('session_replication_role') },
+};
+
+async function replicatesSchema(scene: Scene, all: readonly ManagedServer[]): Promise<void> {
+  for (const managed of all) await installTriggers(managed);
+  expect(await switchOn(scene)).toMatchObject(lacksRight);
+  await scene.replicator.kill('SIGKILL');
+  for (const managed of all) await becomeMember(managed);
+  await installTriggers(all[0]!); // it can be repeated
+  scene.replicator.start();
+  expect(await switchOn(scene)).toMatchObject({ status: 200 });
+  const asApp = (managed: ManagedServer, sql: string) => query({ url: managed.urlOf('app') }, sql);
+  await asApp(all[0]!, 'create table sale.item (id text primary key); alter table sale.item add note text');
+  for (const managed of all)
+    await eventually(`${managed.provider} has the column`, () =>
+      asApp(managed, `insert into sale.item (id, note) values ('${managed.node.name}', '')`),
+    );
+  await expectRows(all, 'sale.item');
+  await expect(asApp(all[1]!, 'create table sale.other ()')).rejects.toThrow('on the schema node');
+  await expect(asApp(all[0]!, 'create table pgquorum_ddl.other ()')).rejects.toThrow('permission denied');
+}
+
+async function refusesSchema(scene: Scene, all: readonly ManagedServer[]): Promise<void> {
+  for (const managed of all) {
+    await becomeMember(managed);
+    const hasTriggers = managed.rights.may!.includes('event triggers');
+    if (hasTriggers) await installTriggers(managed);
+    else await expect(installTriggers(managed)).rejects.toThrow(/denied to create event trigger/);
+    const { url, name } = managed.node;
+    expect((await withClient(url, (client) => whyNoSchemaChanges(client, name)))?.detail).toMatch(
+      hasTriggers ? /session_replication_role/ : /lacks the event triggers/,
+    );
+  }
+  expect(await switchOn(scene)).toMatchObject({ body: { code: 'schema_change_refused' } });
+}
+
+const clusters: ProviderName[][] = [
+  ['Supabase', 'RDS'],
+  ['Aurora', 'Crunchy Bridge'],
+  ['Cloud SQL', 'AlloyDB'],
+  ['Azure', 'Neon'],
+];
+
+test('the page, the simulation and the clusters below have the same providers', () => {
+  const rows = [...page.matchAll(/^\| ([A-Z][^|]*) \|/gm)].map(([, name]) => name);
+  expect(rows).toEqual([...providerNames, ...providerNames]);
+  expect(clusters.flat().toSorted()).toEqual(providerNames.toSorted());
+});
+
+test.each(clusters.map((names) => [names.join(', '), names] as const))(
+  'a cluster with the rights of %s does what the page says',
+  async (_, names) => {
+    await using stack = new AsyncDisposableStack();
+    const all: ManagedServer[] = [];
+    for (const name of names) all.push(stack.use(await ManagedServer.start(name)));
+    for (const managed of all) {
+      await prepare(managed);
+      await handsOverTable(managed);
+      await expectRights(managed, ['yes']);
+      await createApplication(managed);
+    }
+    await using scene = await sceneOf(all);
+    scene.replicator.start();
+    await replicatesVectors(scene, all);
+    const claims = names.map((name) => ['yes', 'as a member'].includes(claimsOf(name).schemaChanges));
+    expect(new Set(claims).size).toBe(1);
+    await (claims[0] ? replicatesSchema : refusesSchema)(scene, all);
+  },
+);
