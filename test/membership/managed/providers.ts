@@ -66,7 +66,7 @@ export class ManagedServer implements AsyncDisposable {
   readonly server: TestServer;
   /** The address for pgquorum. Its role and its database may not exist yet. */
   readonly node: NodeAddress;
-  readonly [Symbol.asyncDispose]: () => PromiseLike<void>;
+  readonly #dispose: () => PromiseLike<void>;
 
   private constructor(provider: ProviderName, server: TestServer, dispose: () => PromiseLike<void>) {
     this.provider = provider;
@@ -74,7 +74,11 @@ export class ManagedServer implements AsyncDisposable {
     this.server = server;
     const name = provider.toLowerCase().replace(' ', '');
     this.node = { name, zone: name, weight: 1, url: this.urlOf(this.role) };
-    this[Symbol.asyncDispose] = dispose;
+    this.#dispose = dispose;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#dispose();
   }
 
   static async start(provider: ProviderName): Promise<ManagedServer> {

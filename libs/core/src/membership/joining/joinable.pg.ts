@@ -44,9 +44,12 @@ async function serverProblems({ joiner, nodes, needs }: JoinableOptions): Promis
     .filter(({ node, check }) => node === joiner.name && !everywhere(check))
     .map(({ seen, why, fix }) => {
       if (fix === null) return `${seen}: ${why}`;
-      const who = { superuser: 'as a superuser: ', owner: 'as the owner of the database: ', role: '' }[
-        fix.as
-      ];
+      const who = {
+        superuser: 'as a superuser: ',
+        administrator: 'as the administrator of the server: ',
+        owner: 'as the owner of the database: ',
+        role: '',
+      }[fix.as];
       const restart = fix.restart ? ', then restart the server' : '';
       return `${seen}: ${why} (${who}${fix.statements.join('; ')}${restart})`;
     });
