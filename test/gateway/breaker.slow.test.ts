@@ -3,7 +3,9 @@
  * soon after it is back.
  */
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
+import { withConnection } from '#core/postgres/connect.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
+import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
@@ -140,6 +142,26 @@ test('a node that answers too late is as good as none, until it is quick again',
   expect(locking.body).toMatchObject({ code: 'transaction_aborted', reason: 'node' });
   proxy.heal();
   await isUsed();
+});
+
+test('a probe that comes too late does not cost the server a new connection', async () => {
+  const node = fresh.nodes[0]!;
+  const sessions = async (condition: string): Promise<number[]> => {
+    const sql = `select pid from pg_stat_activity where datname = current_database()
+      and application_name = 'pgquorum gateway status' and ${condition}`;
+    return (await query<{ pid: number }>(node, sql)).map(({ pid }) => pid);
+  };
+  const late = await withConnection(node, { application: 'a test' }, async (client) => {
+    await client.query('begin; lock table pgquorum.pulse');
+    const pid = await eventually(
+      'a probe waits',
+      async () => (await sessions(`wait_event_type = 'Lock'`))[0],
+    );
+    await eventually('it is found out', async () => (await breaker()) === 'open');
+    return pid;
+  });
+  await isUsed();
+  expect(await sessions('true')).toContain(late);
 });
 
 test('a write at ALL waits while a node counts as lost only because a connection was', async () => {

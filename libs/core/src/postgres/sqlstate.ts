@@ -227,6 +227,11 @@ export function isConnectionError(error: unknown): boolean {
 export const isUnreachable = (error: unknown): boolean =>
   isPgquorumError(error) ? error.code === 'node_unreachable' : isConnectionError(error);
 
+/** The server has cancelled the statement, or the driver has stopped waiting for its answer. */
+export const isTimeout = (error: unknown): boolean =>
+  hasCondition(error, 'query_canceled') ||
+  (error instanceof Error && /query read timeout/i.test(error.message));
+
 /** The error goes away if the transaction is repeated at once. */
 export const isTransient = (error: unknown): boolean =>
   hasCondition(error, 'deadlock_detected', 'serialization_failure');

@@ -24,7 +24,7 @@ import type { Loan } from '../../postgres/sessions.pg.ts';
 import type { LentConnection, StatusSession } from '../../postgres/status-session.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { deadlineIn, remainingMs, withSession, type SessionOptions } from '../../postgres/session.pg.ts';
-import { isConnectionError, isStalePlan, hasCondition } from '../../postgres/sqlstate.ts';
+import { isConnectionError, isStalePlan, isTimeout, hasCondition } from '../../postgres/sqlstate.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { BorrowedSession } from './borrowed-session.pg.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
@@ -616,15 +616,24 @@ export class Node implements StatusSession {
 type Use = StatusSession['useStatus'];
 
 /** After an error the connection is closed. */
+/**
+ * After a timeout the connection is kept if the server still answers on it. A new one would need far more time for its
+ * first statement, so a busy server would get one new connection after the other, and stay busy because of them.
+ */
 async function borrow<T>(pool: pg.Pool, work: (client: pg.PoolClient) => Promise<T>): Promise<T> {
   const client = await pool.connect();
-  let hasFailed = true;
   try {
     const result = await work(client);
-    hasFailed = false;
+    client.release();
     return result;
-  } finally {
-    client.release(hasFailed);
+  } catch (cause) {
+    if (!isTimeout(cause)) client.release(true);
+    else
+      client.query('').then(
+        () => client.release(),
+        () => client.release(true),
+      );
+    throw cause;
   }
 }
 
