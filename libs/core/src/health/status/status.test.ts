@@ -1,4 +1,6 @@
 import { describe, expect, test } from '@jest/globals';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { edgeSlot } from '../../model/names.ts';
 import type { ChangedTable } from '../../collections/changed-table.ts';
 import type { ExaminedNode } from '../problems/evidence.ts';
 import { findProblems, healthOf } from '../problems/findings.ts';
@@ -324,6 +326,16 @@ test('an edge without its slot must be resynced, and WAL beyond the budget is a 
   expect(problems(4999)).toContain(
     'node n1 keeps 5000 bytes of WAL for slot slot_1, more than the budget of 4999',
   );
+});
+
+test('an edge tells how much WAL is kept for a target that is down', () => {
+  const slotFor = (target: number, kept: number) => ({
+    name: edgeSlot('shop', 1 as NodeNumber, target as NodeNumber),
+    active: false,
+    kept,
+  });
+  const reports = [report(1, { slots: [slotFor(12, 7), slotFor(2, 5000)] }), report(2, null)];
+  expect(edges(reports, limits, nowMs).find((edge) => edge.from === 'n1')).toMatchObject({ kept: 5000 });
 });
 
 test('dead letters degrade the cluster: a node differs from the others in their keys', () => {

@@ -133,7 +133,8 @@ function edge(from: NodeReport, to: NodeReport, limits: StatusLimits, gatewayNow
       ...pair,
       ms: null,
       bytes: null,
-      kept: null,
+      // The target cannot say which slot it reads. Its name ends with both numbers (model/names.ts).
+      kept: from.facts?.slots.find(({ name }) => name.endsWith(`_${from.number}_${to.number}`))?.kept ?? null,
       changes: null,
       parked: null,
       parkedMs: null,
