@@ -1,6 +1,6 @@
 /**
- * Puts each node into a region of its own, on one machine and without root. A process of a region reaches its own node
- * directly, and each other node through a link, which is a `FaultProxy`.
+ * Puts nodes into regions, on one machine and without root. A process reaches the nodes of its own region directly, and
+ * each other node through a link, which is a `FaultProxy`.
  *
  *     await using regions = await Regions.of(nodes);
  *     regions.shape({ roundTripMs: 150 });
@@ -33,24 +33,35 @@ export interface TrafficFilter {
 interface Link {
   readonly from: string;
   readonly to: string;
+  /** The region of the node `to`. */
+  readonly toRegion: string;
   readonly proxy: FaultProxy;
 }
 
 export class Regions<Node extends Located = Located> implements AsyncDisposable {
   readonly #nodes: readonly Node[];
+  /** The region of each node, by its name. */
+  readonly #regions: ReadonlyMap<string, string>;
   readonly #links: Link[] = [];
 
-  private constructor(nodes: readonly Node[]) {
+  private constructor(nodes: readonly Node[], regionOf: (node: Node) => string) {
     this.#nodes = nodes;
+    this.#regions = new Map(nodes.map((node) => [node.name, regionOf(node)]));
   }
 
-  /** Each region has the name of its node. The links have no delay until `shape` is called. */
-  static async of<Node extends Located>(nodes: readonly Node[]): Promise<Regions<Node>> {
-    const regions = new Regions(nodes);
+  /** By default each node has a region of its own, with its name. The links have no delay until `shape` is called. */
+  static async of<Node extends Located>(
+    nodes: readonly Node[],
+    regionOf = (node: Node): string => node.name,
+  ): Promise<Regions<Node>> {
+    const regions = new Regions(nodes, regionOf);
     try {
-      for (const { name: from } of nodes)
-        for (const { name: to, url } of nodes)
-          if (from !== to) regions.#links.push({ from, to, proxy: await FaultProxy.beforeUrl(url) });
+      for (const from of new Set(nodes.map(regionOf)))
+        for (const node of nodes) {
+          const link = { from, to: node.name, toRegion: regionOf(node) };
+          if (from !== link.toRegion)
+            regions.#links.push({ ...link, proxy: await FaultProxy.beforeUrl(node.url) });
+        }
     } catch (cause) {
       await regions[Symbol.asyncDispose]();
       throw cause;
@@ -59,14 +70,15 @@ export class Regions<Node extends Located = Located> implements AsyncDisposable 
   }
 
   has(region: string): boolean {
-    return this.#nodes.some(({ name }) => name === region);
+    return [...this.#regions.values()].includes(region);
   }
 
   /** Returns all nodes, with the addresses that a process of this region must use. */
   seenFrom(region: string): Node[] {
     return this.#nodes.map((node) => ({
       ...node,
-      url: node.name === region ? node.url : this.link(region, node.name).through(node.url),
+      url:
+        this.#regions.get(node.name) === region ? node.url : this.link(region, node.name).through(node.url),
     }));
   }
 
@@ -77,21 +89,28 @@ export class Regions<Node extends Located = Located> implements AsyncDisposable 
     return found.proxy;
   }
 
+  /** Returns the proxies of all links from and to this region. */
+  linksOf(region: string): FaultProxy[] {
+    if (!this.has(region)) throw new Error(`there is no region ${region}`);
+    return this.#links
+      .filter(({ from, toRegion }) => [from, toRegion].includes(region))
+      .map(({ proxy }) => proxy);
+  }
+
   /** Changes the links between two regions, or all links. It also affects open connections. */
   shape(shape: LinkShape, between?: readonly [string, string]): void {
     const { roundTripMs, jitterMs = 0, bytesPerSecond = Infinity } = shape;
     const proxies =
       between === undefined
         ? this.#links.map(({ proxy }) => proxy)
-        : [this.link(between[0], between[1]), this.link(between[1], between[0])];
+        : this.linksOf(between[0]).filter((proxy) => this.linksOf(between[1]).includes(proxy));
     for (const faults of proxies.flatMap(({ toServer, toClient }) => [toServer, toClient]))
       Object.assign(faults, { delayMs: roundTripMs / 2, jitterMs, bytesPerSecond });
   }
 
-  /** Turns all links from and to this region into black holes. Its processes still reach their own node. */
+  /** Turns all links from and to this region into black holes. Its processes still reach their own nodes. */
   cutOff(region: string): void {
-    if (!this.has(region)) throw new Error(`there is no region ${region}`);
-    for (const { from, to, proxy } of this.#links) if (from === region || to === region) proxy.blackHole();
+    for (const proxy of this.linksOf(region)) proxy.blackHole();
   }
 
   /** Ends all black holes, and keeps the distances. Connections that have lost data stay silent. */

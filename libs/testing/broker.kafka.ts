@@ -4,6 +4,7 @@
  *
  * `sharedKafka` returns one broker for the whole test run, in which tests create topics with unique names. `startKafka`
  * returns a broker for a single test, which may stop or kill it. After a restart it has the same ports and data.
+ * `startKafkaCluster` returns several such brokers, which replicate each other.
  */
 import {
   mkdirSync,
@@ -20,19 +21,20 @@ import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { Kafka, logLevel } from 'kafkajs';
 import { freePorts } from '#embedded/ports.ts';
-import { run } from '#embedded/process.ts';
+import { run, signal } from '#embedded/process.ts';
 import { type GuardedServer, startGuarded } from './guarded-server.ts';
 import { kafkaAvailable } from './kafka-jars.ts';
 import { sharedInTestRun, testRunPid } from './test-run.ts';
 
-const startMsMax = 60_000;
+/** Long, because a busy machine needs minutes. A broker that fails ends, which is noticed at once. */
+const startMsMax = 300_000;
 const stopMsMax = 30_000;
 /**
  * A test broker runs for only a minute or two. The optimizing compiler and a parallel garbage collector would cost more
  * than they save.
  */
 const shortRunFlags = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'];
-/** Kafka wants 16 bytes in URL-safe base64. The value does not matter, because the cluster has one broker. */
+/** Kafka wants 16 bytes in URL-safe base64. The value does not matter. */
 const clusterId = 'cGdxdW9ydW0tdGVzdC1pZA';
 const portTaken = /Address already in use|BindException/;
 
@@ -81,6 +83,46 @@ export async function startKafka(options: KafkaOptions = {}): Promise<KafkaBroke
   return launch({ folder, options, watchedPid: process.pid });
 }
 
+export interface ClusterMember {
+  /** Listeners for clients, by name. A client is told the `advertisedPort` of the same listener of each broker. */
+  readonly listeners: Readonly<Record<string, NonNullable<KafkaOptions['through']>>>;
+}
+
+/** Starts brokers that form one cluster. Each is also a controller. They reach each other directly. */
+export async function startKafkaCluster(members: readonly ClusterMember[]): Promise<KafkaBroker[]> {
+  const availability = await kafkaAvailable();
+  if (availability.kind === 'unavailable') throw new Error(availability.reason);
+  const ports = await freePorts(2 * members.length);
+  const voters = members.map((_, at) => `${at + 1}@127.0.0.1:${ports[2 * at + 1]}`).join(',');
+  const starting = members.map(async ({ listeners }, at) => {
+    const [port, controllerPort] = [ports[2 * at]!, ports[2 * at + 1]!];
+    const all = Object.entries({ PLAINTEXT: { port, advertisedPort: port }, ...listeners });
+    const urls = (key: 'port' | 'advertisedPort') =>
+      all.map(([name, one]) => `${name}://127.0.0.1:${one[key]}`);
+    const own = {
+      'node.id': String(at + 1),
+      'controller.quorum.voters': voters,
+      listeners: [...urls('port'), `CONTROLLER://127.0.0.1:${controllerPort}`].join(','),
+      'advertised.listeners': urls('advertisedPort').join(','),
+      'listener.security.protocol.map': [...all, ['CONTROLLER']]
+        .map(([name]) => `${name}:PLAINTEXT`)
+        .join(','),
+      // Kafka's defaults. With short times, the brokers of a busy machine would take each other for dead.
+      'broker.session.timeout.ms': '9000',
+      'broker.heartbeat.interval.ms': '2000',
+      'log.cleaner.backoff.ms': '15000',
+    };
+    const folder = mkdtempSync(join(tmpdir(), 'pgquorum-kafka-'));
+    const properties = serverProperties({ folder, port, controllerPort, options: { properties: own } });
+    const storage = { folder, jars: availability.jars, properties, scram: [] };
+    await format(storage);
+    const broker = new KafkaBroker(storage, { port, watchedPid: process.pid });
+    await broker.start();
+    return broker;
+  });
+  return Promise.all(starting);
+}
+
 interface Launch {
   folder: string;
   options: KafkaOptions;
@@ -124,9 +166,27 @@ export class KafkaBroker {
     this.brokers = [`127.0.0.1:${port}`];
   }
 
+  get folder(): string {
+    return this.#folder;
+  }
+
+  get pid(): number {
+    if (!this.isRunning) throw new Error('this broker is not running');
+    return this.#process!.identity.pid;
+  }
+
+  get isRunning(): boolean {
+    return this.#process?.running() === true;
+  }
+
+  /** Freezes the broker, or lets it continue. */
+  signal(name: 'SIGSTOP' | 'SIGCONT'): void {
+    signal(this.pid, name);
+  }
+
   /** Starts the broker, or starts it again with its stored data, and waits until it answers. */
   async start(): Promise<void> {
-    if (this.#process?.running() === true) throw new Error('this broker is running already');
+    if (this.isRunning) throw new Error('this broker is running already');
     const loggingOption = `-Dlog4j2.configurationFile=${join(this.#folder, 'log4j2.properties')}`;
     this.#process = await startGuarded({
       folder: this.#folder,
@@ -159,7 +219,7 @@ export class KafkaBroker {
 
   /** Simulates the loss of the disk: after the next start the broker has no topics. Stop the broker first. */
   async loseData(): Promise<void> {
-    if (this.#process?.running() === true) throw new Error('this broker is running');
+    if (this.isRunning) throw new Error('this broker is running');
     await format(this.#storage);
   }
 
@@ -176,7 +236,7 @@ export class KafkaBroker {
    * the broker first.
    */
   loseSince(sizes: ReadonlyMap<string, number>): void {
-    if (this.#process?.running() === true) throw new Error('this broker is running');
+    if (this.isRunning) throw new Error('this broker is running');
     for (const [file, size] of sizes) truncateSync(file, size);
   }
 
@@ -213,7 +273,9 @@ async function answers(brokers: string[]): Promise<boolean> {
   }).admin();
   try {
     await admin.connect();
-    return (await admin.describeCluster()).brokers.length === 1;
+    return (await admin.describeCluster()).brokers.some(({ host, port }) =>
+      brokers.includes(`${host}:${port}`),
+    );
   } catch {
     // The broker is not ready yet, or no longer running. The caller decides how long to try, and prints the log of the
     // broker when it gives up.

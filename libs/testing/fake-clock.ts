@@ -2,6 +2,8 @@
  * Gives the server of a test its own wall clock. libfaketime answers when Postgres asks for the time, with an offset
  * that the test can change while the server runs. Timers and the monotonic clock stay real, as they do when an
  * administrator or NTP changes the clock of a machine.
+ *
+ * The library reads its file in signal handlers too. A server with many timeouts can crash because of that.
  */
 import { existsSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync, chmodSync } from 'node:fs';
 import { tmpdir } from 'node:os';
