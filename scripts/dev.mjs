@@ -5,6 +5,7 @@
  */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
+import { parseArgs } from 'node:util';
 import { buildIfStale, projectNode, projectRoot, requireInstalled, runHere } from './prepare.mjs';
 import { runPgquorum } from './run.mjs';
 import { runWatching } from './watch.mjs';
@@ -50,6 +51,7 @@ const commands = {
     return Math.max(...codes);
   },
   bench,
+  soak,
   dev: (args) =>
     runWatching({ script: 'scripts/start.mjs', args, folders: ['apps', 'libs', 'migrations'], stops: true }),
   /** Runs the command line program, built from the current sources. */
@@ -78,6 +80,22 @@ async function bench(names) {
     );
   }
   return worst;
+}
+
+/** The long run with all kinds of load and faults: docs/internals/soak.md. */
+async function soak(args) {
+  const seed = String(Math.floor(Math.random() * 2 ** 31));
+  const options = { minutes: { type: 'string', default: '60' }, seed: { type: 'string', default: seed } };
+  const { values, positionals } = parseArgs({ args, options, strict: false });
+  const isNumber = (text) => /^\d+$/.test(text);
+  const given = [...Object.keys(values), ...positionals];
+  if (given.length > 2 || !Object.values(values).every(isNumber) || Number(values.minutes) === 0) {
+    process.stderr.write('usage: npm run soak -- [--minutes 60] [--seed <number>]\n');
+    return 2;
+  }
+  await buildIfStale();
+  const env = { ...process.env, PGQUORUM_TEST_SOAK_MINUTES: values.minutes, PGQUORUM_TEST_SEED: values.seed };
+  return runHere(projectNode, ['node_modules/jest/bin/jest.js', 'test/soak/soak.slow.test.ts'], { env });
 }
 
 async function announced(name) {

@@ -90,6 +90,7 @@ const endurance = [
   'shards/rebalance-kills',
   'shards/removal',
   'simulation/leases',
+  'soak/soak',
   'transactions/backup',
   'transactions/bank',
   'transactions/recovery',

@@ -10,10 +10,10 @@ import { eventually } from '#testing/wait.ts';
 import { dumpSchemas } from '../attach/schema-dump.ts';
 import { Scene, type SceneOptions } from '../membership/scene.ts';
 
-const migrationRole = 'shop';
+export const migrationRole = 'shop';
 
 /** What the administrator does once in each database. */
-async function prepare({ url, superUrl }: TestNode): Promise<void> {
+export async function prepareForMigrations({ url, superUrl }: TestNode): Promise<void> {
   await query(
     { url: superUrl },
     `do $$ begin create role ${migrationRole} login password '${migrationRole}';
@@ -44,7 +44,7 @@ export class Application implements AsyncDisposable {
     const env = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder!, ...options.env };
     const scene = await Scene.start({ databases: 3, members: 3, originPrivileges: true, ...options, env });
     for (const replicator of scene.replicators) replicator.start();
-    for (const node of scene.fresh.nodes) await prepare(node);
+    for (const node of scene.fresh.nodes) await prepareForMigrations(node);
     await scene.call('POST', '/v1/schema-changes', { schemas: ['public'], node: scene.fresh.nodes[0]!.name });
     return new Application(scene);
   }

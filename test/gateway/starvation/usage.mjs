@@ -15,6 +15,7 @@ process.on('message', (message) => {
       kind: 'usage',
       heapBytes: data.reduce((sum, space) => sum + space.space_used_size, 0),
       bufferBytes: process.memoryUsage().external,
+      residentBytes: process.memoryUsage().rss,
       sockets: count('TCPSocketWrap'),
       timers: count('Timeout'),
     });

@@ -7,8 +7,8 @@ import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Transaction } from '../../../libs/client/index.ts';
-import { below, ChangeOfMind, Load, type Attempt, type Level, type Outcome } from './load.ts';
-import type { Layout, Scene } from './scene.ts';
+import { below, ChangeOfMind, Load, type Attempt, type Level, type Outcome, type Stage } from './load.ts';
+import type { Layout } from './scene.ts';
 
 interface Transfer {
   readonly from: string;
@@ -27,7 +27,7 @@ export class Bank extends Load {
   readonly #transfers = new Map<string, Transfer>();
   readonly #outcomes = new Map<string, Outcome>();
 
-  static async open(scene: Scene, layout: Layout, level: Level): Promise<Bank> {
+  static async open(scene: Stage, layout: Layout, level: Level): Promise<Bank> {
     const bank = new Bank(scene, level);
     bank.accounts = await scene.create('accounts', layout);
     bank.ledger = await scene.create('ledger', layout);

@@ -1,8 +1,11 @@
 /** Clients that run transactions while a test causes faults, and the outcome of each attempt. */
+import { setTimeout as sleep } from 'node:timers/promises';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumError, type PgquorumClient, type Transaction } from '../../../libs/client/index.ts';
 import type { Scene } from './scene.ts';
 
+/** What a load needs of its cluster. */
+export type Stage = Pick<Scene, 'client' | 'create'>;
 export type Level = 'one' | 'quorum' | 'all';
 export type Outcome = 'committed' | 'refused' | 'unknown';
 
@@ -20,12 +23,12 @@ export const below = (limit: number): number => Math.floor(Math.random() * limit
 
 export abstract class Load {
   readonly counts = { committed: 0, refused: 0, unknown: 0 };
-  protected readonly scene: Scene;
+  protected readonly scene: Stage;
   protected readonly level: Level;
   readonly #unknown = new Map<string, Attempt>();
   #failure: Error | undefined;
 
-  constructor(scene: Scene, level: Level) {
+  constructor(scene: Stage, level: Level) {
     this.scene = scene;
     this.level = level;
   }
@@ -33,11 +36,17 @@ export abstract class Load {
   protected abstract attempt(): Attempt;
 
   /** Runs clients during `faults`, and until `commits` more transactions have committed. Then all is quiet. */
-  async during(faults: () => Promise<unknown>, { clients = 4, commits = 10 } = {}): Promise<void> {
+  async during(
+    faults: () => Promise<unknown>,
+    { clients = 4, commits = 10, pauseMs = 0, gateways = 2 } = {},
+  ): Promise<void> {
     let isRunning = true;
     const workers = Array.from({ length: clients }, async (_, at) => {
-      const client = this.scene.client(at % 2);
-      while (isRunning && this.#failure === undefined) await this.one(client, () => this.attempt());
+      const client = this.scene.client(at % gateways);
+      while (isRunning && this.#failure === undefined) {
+        await this.one(client, () => this.attempt());
+        if (pauseMs > 0) await sleep(below(2 * pauseMs));
+      }
     });
     try {
       await faults();
@@ -47,7 +56,9 @@ export abstract class Load {
       isRunning = false;
       await Promise.all(workers);
     }
-    if (this.#failure !== undefined) throw this.#failure;
+    const failure = this.#failure;
+    this.#failure = undefined;
+    if (failure !== undefined) throw failure;
     for (const [id, attempt] of this.#unknown) attempt.ended(await this.#outcomeOf(id));
     this.#unknown.clear();
   }

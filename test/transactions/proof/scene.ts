@@ -22,7 +22,7 @@ export const rounds = Number(process.env['PGQUORUM_TEST_ROUNDS'] ?? (isLong ? 5 
 export const coordinatorPoints = failpoints.filter((point) => point.startsWith('transaction-'));
 const shards = 4;
 
-const layouts = {
+export const layouts = {
   'one replica': { replicationFactor: 1 },
   'three replicas': { replicationFactor: 3 },
   'three replicas, leased': { replicationFactor: 3, writes: 'leased' },
