@@ -8,12 +8,11 @@ import pg from 'pg';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { needOnPage } from '../postgres/footprint-page.ts';
 import { startScene, type Scene } from './scene.ts';
 
 /** For each second, on all links and of all processes. The bytes are 0.3 GB a day. */
 const idleMax = { bytes: 0.3e9 / 86_400, statements: 64, tableChecks: 5 };
-/** On each node: for its own region, and for each other one. */
-const connections = { itself: 9, eachOther: 3 };
 /** All regular work happens at least once in this time. */
 const windowMs = 10_000;
 
@@ -71,7 +70,7 @@ test('an idle cluster sends few bytes and statements', expectIdle);
 /** Waits until no node has had more than its connections for a while. */
 async function expectFewConnections(of: Scene): Promise<void> {
   const { cluster } = of;
-  const connectionsMax = connections.itself + (cluster.nodes.length - 1) * connections.eachOther;
+  const connectionsMax = needOnPage('connections while idle', cluster.nodes.length);
   // A gateway closes these after 30 s without use.
   const unused = `select pg_terminate_backend(pid) from pg_stat_activity where state = 'idle'
     and application_name ~ '^pgquorum gateway' and state_change < clock_timestamp() - interval '5 seconds'`;

@@ -663,7 +663,7 @@ const room =
     const max = numberOf(inspection, check);
     const need = readersOf(nodes, needs);
     const left = max - (used - ours);
-    if (left >= need + ofArchives) return [];
+    if (left >= nodeNeeds(nodes, needs).slots) return [];
     const fix = afterRestart(`alter system set ${check} = '${used - ours + need + 5}'`);
     if (left >= need)
       return [
@@ -697,9 +697,7 @@ const connections: Rule = (inspection, needs, nodes) => {
     numberOf(inspection, 'max_connections') -
     numberOf(inspection, 'superuser_reserved_connections') -
     facts.connections;
-  const forReplicators = ofReplicators.itself + (nodes - 1) * ofReplicators.eachOther;
-  // One more passes requests on between gateways.
-  const forTransactions = transactionsAtOnce(needs) + 1;
+  const { forReplicators, forTransactions } = nodeNeeds(nodes, needs);
   const want = needs.connectionsPerNode + forReplicators + forTransactions;
   // Many users run no transactions.
   const severityOf = (free: number): Severity => (free < want - forTransactions ? 'warning' : 'advice');
@@ -814,8 +812,17 @@ const server: Rule = (inspection) => {
 /** Besides the appliers, these need an origin each: parked changes, a copy, and deliveries of gateways. */
 const otherOrigins = 2 + briefOriginsMax;
 
+/** What each node of a cluster needs. A test compares docs/operating/footprint.md with this. */
+export const nodeNeeds = (nodes: number, needs: PreflightNeeds) => ({
+  slots: readersOf(nodes, needs) + ofArchives,
+  origins: (nodes - 1) * (needs.applyLanes ?? 2) + otherOrigins,
+  forReplicators: ofReplicators.itself + (nodes - 1) * ofReplicators.eachOther,
+  // One more connection passes requests on between gateways.
+  forTransactions: transactionsAtOnce(needs) + 1,
+});
+
 /** Finds the reasons, other than the role's rights, why a node cannot leave out the rows that it has applied. */
-const origins: Rule = (inspection, { applyLanes = 2 }, nodes) => {
+const origins: Rule = (inspection, needs, nodes) => {
   const { version, settings, origins: found } = inspection.facts;
   if (nodes === 1) return [];
   const advice = (seen: string, remedy: string): Finding[] => [
@@ -833,7 +840,7 @@ const origins: Rule = (inspection, { applyLanes = 2 }, nodes) => {
     );
   const setting = version >= 180000 ? 'max_active_replication_origins' : 'max_replication_slots';
   const max = Number(settings[setting]?.value ?? Infinity);
-  const need = (nodes - 1) * applyLanes + otherOrigins;
+  const need = nodeNeeds(nodes, needs).origins;
   if (max - found.others >= need) return [];
   // The value must not undo the fix for too few slots.
   const enough = Math.max(found.others, inspection.facts.slots.used) + need + 5;

@@ -1,0 +1,42 @@
+/** Reads docs/operating/footprint.md, for the tests that compare it with the product. */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+
+const page = readFileSync(join(projectRoot, 'docs/operating/footprint.md'), 'utf8');
+
+const section = (heading: string): string => page.split(`\n## ${heading}\n`)[1]!.split('\n## ')[0]!;
+const codeIn = (text: string): string[] => [...text.matchAll(/`([^`]+)`/g)].map(([, code]) => code!);
+
+/** The cells of a section's tables, without their headings. */
+const rowsOf = (heading: string): string[][] =>
+  section(heading)
+    .replaceAll(/^\|.*\n\| -.*\n/gm, '')
+    .split('\n')
+    .filter((line) => line.startsWith('|'))
+    .map((line) => line.split('|').slice(1, -1).map((cell) => cell.trim()));
+
+/** The names with which the items of a section's lists begin. */
+export const namesOnPage = (heading: string): string[] =>
+  [...section(heading).matchAll(/^- ((?:`[^`]+`,?\s*)+):/gm)].flatMap(([, names]) => codeIn(names!));
+
+export const functionsOnPage = (): string[] =>
+  codeIn(section('Functions').replaceAll(/^These .*$/gm, ''));
+
+/** Computes a formula such as `2 × (n - 1) + 4`. */
+function compute(formula: string, nodes: number): number {
+  const terms = formula.replaceAll('(n - 1)', String(nodes - 1)).replaceAll('n', String(nodes)).split(' + ');
+  const product = (term: string): number => term.split(' × ').reduce((all, one) => all * Number(one), 1);
+  return terms.reduce((sum, term) => sum + product(term), 0);
+}
+
+/** The rows of "What a node needs". `figures` are for 3, 6 and 12 nodes. */
+export const needsOnPage = rowsOf('What a node needs').map(([what, formula, ...figures]) => ({
+  what: what!,
+  with: (nodes: number) => compute(formula!, nodes),
+  figures: figures.map(Number),
+}));
+
+/** The value of the formula in the row that begins with these words. */
+export const needOnPage = (words: string, nodes: number): number =>
+  needsOnPage.find(({ what }) => what.startsWith(words))!.with(nodes);

@@ -1,0 +1,57 @@
+/** Compares the page on the footprint with the formulas and names in the code. The slow file runs a cluster. */
+import { globSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from '@jest/globals';
+import { nodeNeeds } from '#core/membership/preflight/preflight.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import { anchorSlot, archiveSlot, edgeSlot, followSlot, logSlot, originPrefix } from '#core/model/names.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { transactionsAtOnce } from '#core/postgres/connection-shares.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
+import { namesOnPage, needsOnPage } from './footprint-page.ts';
+
+const sizes = [3, 6, 12];
+
+test('the figures of each row follow from its formula', () => {
+  for (const row of needsOnPage) expect([row.what, ...row.figures]).toEqual([row.what, ...sizes.map(row.with)]);
+});
+
+test.each(sizes)('the page asks for what preflight asks for with %i nodes', (nodes) => {
+  const settings = settingsFor([{ name: 'n1', url: 'postgres://a@b/c', zone: 'z' }], 'c');
+  const needs = nodeNeeds(nodes, { ...settings, log: 'wal' });
+  const rows = needsOnPage.filter(({ what }) => !what.includes('idle')); // see regions/idle.slow.test.ts
+  expect(rows.map((row) => row.with(nodes))).toEqual([
+    needs.slots,
+    nodeNeeds(nodes, { ...settings, log: 'kafka' }).slots,
+    needs.origins,
+    needs.forReplicators,
+    settings.connectionsPerNode,
+    needs.forTransactions,
+    transactionsAtOnce(settings),
+    needs.forReplicators + nodes * settings.connectionsPerNode,
+  ]);
+});
+
+test('the page has the names of all slots and origins', () => {
+  const [n, m] = ['<n>', '<m>'] as unknown as [NodeNumber, NodeNumber];
+  expect(namesOnPage('Slots and origins')).toEqual([
+    edgeSlot('<cluster>', n, m),
+    logSlot('<cluster>', n),
+    archiveSlot('<cluster>', n, '<hex>'),
+    anchorSlot('<cluster>', n),
+    followSlot('<cluster>', n, '<hex>'),
+    `${originPrefix('<cluster>', '<node>')}<number>`,
+    `${originPrefix('<cluster>', '<node>')}brief/<number>`,
+  ]);
+});
+
+test('the page has every name that the code gives to a connection', () => {
+  const named = /(?:application(?::| =)|LockSession\.connect\([\w.]+,) ['`]pgquorum ([a-z_-]+)/g;
+  const words = globSync(['libs/{core,library}/**/*.ts', 'apps/*/src/**/*.ts'], { cwd: projectRoot })
+    .filter((path) => !path.endsWith('.test.ts'))
+    .flatMap((path) => [...readFileSync(join(projectRoot, path), 'utf8').matchAll(named)])
+    .map(([, word]) => word!);
+  expect(words).toContain('apply');
+  const listed = namesOnPage('Connections');
+  expect([...new Set(words)].filter((word) => !listed.includes(word))).toEqual([]);
+});
