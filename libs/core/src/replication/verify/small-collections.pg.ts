@@ -52,9 +52,10 @@ export async function compareSmall(
   try {
     for (const one of opened) if (one.status === 'rejected' && !isUnreachable(one.reason)) throw one.reason;
     if (nodes.length < 2 || share.place < 0) return { nodes, equal };
-    for (let at = 0; at < tables.length; at += collectionsPerStatement) {
+    const common = await onAllNodes(clients, tables);
+    for (let at = 0; at < common.length; at += collectionsPerStatement) {
       signal.throwIfAborted();
-      const parts = tables.slice(at, at + collectionsPerStatement).map((table) => summarySql(table, share));
+      const parts = common.slice(at, at + collectionsPerStatement).map((table) => summarySql(table, share));
       for (const { collection, keys } of await equalOf(clients, parts.join(' union all '), logger))
         equal.set(collection, keys);
     }
@@ -65,11 +66,31 @@ export async function compareSmall(
   }
 }
 
+/**
+ * Sets up the sessions, and returns the collections that each node has. A new collection reaches the nodes one after
+ * the other, and a server would log an error for a missing table.
+ */
+async function onAllNodes(
+  clients: readonly pg.Client[],
+  tables: readonly CollectionTable[],
+): Promise<CollectionTable[]> {
+  const sql = `select set_config('lock_timeout', '${lockTimeoutMs}', false), set_config('jit', 'off', false),
+    array(select c.name from pgquorum.collection c) as names`;
+  try {
+    const found = await settled(clients.map((client) => client.query<{ names: string[] }>(sql)));
+    const names = found.map(({ rows }) => new Set(rows[0]!.names));
+    return tables.filter(({ collection }) => names.every((ofNode) => ofNode.has(collection)));
+  } catch (cause) {
+    if (sqlStateOf(cause) === null && !isUnreachable(cause)) throw cause;
+    // The passes go on without that node, or report its error.
+    return [];
+  }
+}
+
 async function equalOf(clients: readonly pg.Client[], sql: string, logger: Logger): Promise<Summary[]> {
   try {
     const found = await settled(
       clients.map(async (client) => {
-        await client.query(`set lock_timeout = ${lockTimeoutMs}; set jit = off`);
         return new Map((await client.query<Summary>(sql)).rows.map((row) => [row.collection, row]));
       }),
     );
@@ -79,7 +100,7 @@ async function equalOf(clients: readonly pg.Client[], sql: string, logger: Logge
     );
   } catch (cause) {
     if (sqlStateOf(cause) === null && !isUnreachable(cause)) throw cause;
-    // A table is locked, or missing on a node. The pass of its collection waits for it, or reports it.
+    // A table is locked, or was dropped just now. The pass of its collection waits for it, or reports it.
     logger.debug({ err: cause }, 'small collections are compared one by one');
     return [];
   }
