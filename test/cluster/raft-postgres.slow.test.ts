@@ -1,7 +1,8 @@
 /** Raft members that keep their state in their nodes' databases, and send each other messages through them. */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, test } from '@jest/globals';
+import { expect, jest, test } from '@jest/globals';
+import pg from 'pg';
 import { RaftNode } from '#core/raft/raft-node.ts';
 import type { Envelope } from '#core/raft/core/recovery.ts';
 import type { StateMachine } from '#core/raft/ports.ts';
@@ -200,6 +201,26 @@ test('a process that was frozen cannot vote or confirm entries when another one 
   } finally {
     await Promise.all([frozen.close(), next.close()]);
   }
+});
+
+test('two processes that send for one member, as during a takeover, cause no error on the server', async () => {
+  await using fresh = await freshNodes({ count: 2 });
+  const members = new Map(fresh.nodes.map((address, at) => [at + 1, address]));
+  const [former, next] = [mailboxOn(1, members, 100), mailboxOn(1, members, 100)];
+  using errors = jest.spyOn(pg.Query.prototype as unknown as { handleError(error: Error): void }, 'handleError');
+  const deliver = (mailbox: typeof next, commit: number) =>
+    eventually(`heartbeat ${commit} arrives`, async () => {
+      const message = { kind: 'heartbeat', commit, reads: 0 };
+      mailbox.send([{ from: 1, to: 2, starts: {}, kind: 'message', message } as unknown as Envelope]);
+      const sql = `select from pgquorum.raft_message where body::jsonb #>> '{message,commit}' = $1`;
+      return (await query(fresh.nodes[1]!, sql, [commit])).length > 0;
+    });
+  try {
+    for (const [commit, mailbox] of [next, former, next].entries()) await deliver(mailbox, commit);
+  } finally {
+    await Promise.all([former.stop(), next.stop()]);
+  }
+  expect(errors.mock.calls.map(([error]) => error.message)).toEqual([]);
 });
 
 test('after a failover to a standby the member has to ask: the last votes may be missing', async () => {

@@ -13,6 +13,7 @@
  * the mark. The leader then receives the last answer again, which is safe: any message may arrive twice.
  */
 import type pg from 'pg';
+import { PgquorumError } from '../platform/errors/error.ts';
 import { pause } from '../platform/loops.ts';
 import { runPrepared } from '../postgres/driver/statements.pg.ts';
 import { settled } from '../postgres/settled.ts';
@@ -55,8 +56,10 @@ const keptRows = 4;
 const inPlaceMax = 20;
 
 const lastSql = 'select coalesce(max(m.number), 0) as last from pgquorum.raft_message m where m.sender = $1';
+/** A process that has just lost the member may still send, and use the same numbers. */
 const insertSql = `insert into pgquorum.raft_message (sender, number, body)
-  select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)`;
+  select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)
+  on conflict do nothing`;
 /**
  * An idle group sends the same message again and again. The receiver keeps the last one, so it need not travel. This
  * also fetches the marks. It returns no row if it finds both the message and a mark.
@@ -64,7 +67,7 @@ const insertSql = `insert into pgquorum.raft_message (sender, number, body)
 const repeatSql = (isAnswered: 'null' | 'false'): string => `with repeated as (
     insert into pgquorum.raft_message (sender, number, body, is_answered)
     select m.sender, m.number + 1, m.body, ${isAnswered} from pgquorum.raft_message m
-    where m.sender = $1 and m.number = $2 returning true
+    where m.sender = $1 and m.number = $2 on conflict do nothing returning true
   ), fetched as (
     update pgquorum.raft_message m set is_answered = null
     where m.sender = $1 and m.number > $2 - ${keptRows} and m.is_answered returning true
@@ -202,7 +205,7 @@ class Outbox {
     this.#repeatable = isUrgent(batch.at(-1)!) ? undefined : bodies.at(-1);
     const beganMs = performance.now();
     // Two transactions, but one round trip.
-    await settled([
+    const [inserted] = await settled([
       isRepeat
         ? this.#repeat(client, values)
         : runPrepared(client, { name: 'raft send', text: insertSql, values: [...values, bodies] }),
@@ -211,6 +214,9 @@ class Outbox {
         : undefined,
     ]);
     this.#tookMs = performance.now() - beganMs;
+    // The next connection reads the last number again.
+    if (inserted !== undefined && inserted.rowCount !== bodies.length)
+      throw new PgquorumError('lock_lost', 'another process has sent messages for this member');
   }
 
   async #repeat(client: pg.Client, values: unknown[]): Promise<void> {
@@ -222,7 +228,7 @@ class Outbox {
       values,
     });
     const { isRepeated = true, isAnswered = true } = rows[0] ?? {};
-    // Somebody has deleted the last message. This one is lost, and the next one travels whole.
+    // Somebody has deleted the last message, or used the next number. This one is lost. The next travels whole.
     if (!isRepeated) this.#repeatable = undefined;
     if (isAnswered && this.#answer !== undefined) this.#receive(this.#answer.envelope);
   }
