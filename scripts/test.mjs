@@ -73,6 +73,7 @@ const endurance = [
   'membership/managed',
   'membership/open-cluster',
   'membership/waits',
+  'postgres/footprint',
   'python/package',
   'regions/control',
   'regions/idle',

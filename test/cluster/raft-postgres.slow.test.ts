@@ -207,7 +207,10 @@ test('two processes that send for one member, as during a takeover, cause no err
   await using fresh = await freshNodes({ count: 2 });
   const members = new Map(fresh.nodes.map((address, at) => [at + 1, address]));
   const [former, next] = [mailboxOn(1, members, 100), mailboxOn(1, members, 100)];
-  using errors = jest.spyOn(pg.Query.prototype as unknown as { handleError(error: Error): void }, 'handleError');
+  using errors = jest.spyOn(
+    pg.Query.prototype as unknown as { handleError(error: Error): void },
+    'handleError',
+  );
   const deliver = (mailbox: typeof next, commit: number) =>
     eventually(`heartbeat ${commit} arrives`, async () => {
       const message = { kind: 'heartbeat', commit, reads: 0 };

@@ -14,18 +14,25 @@ const rowsOf = (heading: string): string[][] =>
     .replaceAll(/^\|.*\n\| -.*\n/gm, '')
     .split('\n')
     .filter((line) => line.startsWith('|'))
-    .map((line) => line.split('|').slice(1, -1).map((cell) => cell.trim()));
+    .map((line) =>
+      line
+        .split('|')
+        .slice(1, -1)
+        .map((cell) => cell.trim()),
+    );
 
 /** The names with which the items of a section's lists begin. */
 export const namesOnPage = (heading: string): string[] =>
   [...section(heading).matchAll(/^- ((?:`[^`]+`,?\s*)+):/gm)].flatMap(([, names]) => codeIn(names!));
 
-export const functionsOnPage = (): string[] =>
-  codeIn(section('Functions').replaceAll(/^These .*$/gm, ''));
+export const functionsOnPage = (): string[] => codeIn(section('Functions').replaceAll(/^These .*$/gm, ''));
 
 /** Computes a formula such as `2 × (n - 1) + 4`. */
 function compute(formula: string, nodes: number): number {
-  const terms = formula.replaceAll('(n - 1)', String(nodes - 1)).replaceAll('n', String(nodes)).split(' + ');
+  const terms = formula
+    .replaceAll('(n - 1)', String(nodes - 1))
+    .replaceAll('n', String(nodes))
+    .split(' + ');
   const product = (term: string): number => term.split(' × ').reduce((all, one) => all * Number(one), 1);
   return terms.reduce((sum, term) => sum + product(term), 0);
 }

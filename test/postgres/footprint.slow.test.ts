@@ -32,7 +32,8 @@ const asSuper = <R extends Record<string, unknown>>(node: TestServer, text: stri
 const urlOf = ({ gateway }: TestGateway): string => `http://127.0.0.1:${gateway.httpPort}`;
 const cli = (...args: string[]) => jsonOfCli(args, { env: { PGQUORUM_URL: urlOf(gateways[0]!) } });
 const logOf = (node: TestServer): string[] => readFileSync(node.logFile, 'utf8').split('\n');
-const keys = (prefix: string, count: number): string[] => Array.from({ length: count }, (_, at) => prefix + at);
+const keys = (prefix: string, count: number): string[] =>
+  Array.from({ length: count }, (_, at) => prefix + at);
 
 /** Everything in a database, except for the parts of tables, and the indexes of our own tables. */
 const objectsSql = `select 'relation', relname from pg_class where relnamespace <> 'pg_toast'::regnamespace
@@ -54,7 +55,11 @@ const objectsOf = async (node: TestServer): Promise<string[]> =>
   );
 
 function startReplicator(): void {
-  const process = new AppProcess('replicator', replicatorEnv, join(servers.folder, `replicator${replicators.length}`));
+  const process = new AppProcess(
+    'replicator',
+    replicatorEnv,
+    join(servers.folder, `replicator${replicators.length}`),
+  );
   process.start();
   replicators.push(process);
   running.defer(async () => void (await process.kill('SIGKILL')));
@@ -65,9 +70,15 @@ beforeAll(async () => {
     count: 4,
     major: [18, 16, 18, 18],
     // Notices show the commits that were refused without an error.
-    settings: { log_connections: 'on', log_disconnections: 'on', log_min_messages: 'notice', log_line_prefix: '%m [%p] %a: ' },
+    settings: {
+      log_connections: 'on',
+      log_disconnections: 'on',
+      log_min_messages: 'notice',
+      log_line_prefix: '%m [%p] %a: ',
+    },
   });
-  for (const node of servers.nodes) await query(node, 'drop publication pgquorum; drop schema pgquorum cascade');
+  for (const node of servers.nodes)
+    await query(node, 'drop publication pgquorum; drop schema pgquorum cascade');
   founders = servers.nodes.slice(0, 3);
   objectsBefore = await objectsOf(founders[0]!);
   const env = { PGQUORUM_BACKUP_TARGET: join(servers.folder, 'backups'), PGQUORUM_PG_BIN: pgBin };
@@ -76,7 +87,9 @@ beforeAll(async () => {
   // All processes start at once, on empty databases.
   startReplicator();
   gateways = await Promise.all(
-    founders.slice(0, 2).map(({ zone }) => startGateway({ nodes, cluster, env: { ...env, PGQUORUM_ZONE: zone } })),
+    founders
+      .slice(0, 2)
+      .map(({ zone }) => startGateway({ nodes, cluster, env: { ...env, PGQUORUM_ZONE: zone } })),
   );
   for (const gateway of gateways) running.use(gateway);
   clients = gateways.map((gateway) => new PgquorumClient({ url: urlOf(gateway) }));
@@ -110,11 +123,15 @@ async function writeThroughGateways(): Promise<void> {
   }
   const ifMatch = (await vectors.get('docs', 'all0')).version!.text;
   await vectors.patch('docs', 'all0', { metadata: { first: true } }, { ifMatch });
-  await expect(vectors.patch('docs', 'all0', { metadata: { first: false } }, { ifMatch })).rejects.toMatchObject({
+  await expect(
+    vectors.patch('docs', 'all0', { metadata: { first: false } }, { ifMatch }),
+  ).rejects.toMatchObject({
     status: 412,
   });
   await vectors.search('docs', { embedding: [1, 2, 3], k: 3 });
-  await clients[0]!.transactions.run([{ op: 'upsert', collection: 'docs', vectors: [{ id: 't', embedding: [1, 1, 1] }] }]);
+  await clients[0]!.transactions.run([
+    { op: 'upsert', collection: 'docs', vectors: [{ id: 't', embedding: [1, 1, 1] }] },
+  ]);
   await using lease = await clients[0]!.leases.acquire('work');
   await vectors.upsert('docs', [{ id: 'fenced', embedding: [1, 2, 3] }], { lease });
   expect(await clients[1]!.leases.tryAcquire('work', { holder: 'other' })).toMatchObject({ kind: 'held' });
@@ -144,7 +161,9 @@ async function expectSlotsAndOrigins(nodes: readonly TestServer[]): Promise<void
     const origins = await namesOf(node, 'select roname as name from pg_replication_origin');
     for (const name of [...slots, ...origins]) expect(name).toMatch(new RegExp(`^(${patterns.join('|')})$`));
     // The other two are for archives.
-    expect(slots.filter((name) => !name.includes('_a_'))).toHaveLength(needOnPage('replication slots', nodes.length) - 2);
+    expect(slots.filter((name) => !name.includes('_a_'))).toHaveLength(
+      needOnPage('replication slots', nodes.length) - 2,
+    );
     expect(origins.length).toBeGreaterThan(0);
     expect(origins.length).toBeLessThanOrEqual(needOnPage('replication origins', nodes.length));
   }
@@ -159,7 +178,8 @@ function connectionsOf(node: TestServer): { names: string[]; most: number } {
     const pid = /\[(\d+)\]/.exec(line)?.[1] ?? '';
     const name = /connection authorized: .*application_name=(pgquorum (?!embedded).*)/.exec(line)?.[1];
     if (name !== undefined) names.push(name);
-    if (name !== undefined && !line.includes('replication connection')) most = Math.max(most, open.add(pid).size);
+    if (name !== undefined && !line.includes('replication connection'))
+      most = Math.max(most, open.add(pid).size);
     if (line.includes('disconnection:')) open.delete(pid);
   }
   return { names, most };
@@ -181,7 +201,8 @@ test('three nodes under load have the slots, origins and connections that the pa
   await cli('collections', 'drop', 'brief', '--yes');
   await cli('backup');
   await expectSlotsAndOrigins(founders);
-  const allowed = needOnPage('connections of all', 3) + gateways.length * needOnPage('connections of each', 3);
+  const allowed =
+    needOnPage('connections of all', 3) + gateways.length * needOnPage('connections of each', 3);
   for (const node of founders) {
     expect(connectionsOf(node).most).toBeGreaterThan(needOnPage('connections while idle', 3));
     expect(connectionsOf(node).most).toBeLessThanOrEqual(allowed);
@@ -199,7 +220,8 @@ test('all that, a standby that takes over, and the stop leave no error and no wa
   startReplicator();
   const waits = new Set<string>();
   await eventually('the standby has waited in vain', async () => {
-    const sql = `select pid || ' ' || query_start as name from pg_stat_activity where query ~ '^select pgquorum.wait_for_lock'`;
+    const sql = `select pid || ' ' || query_start as name from pg_stat_activity
+      where query ~ '^select pgquorum.wait_for_lock'`;
     for (const wait of await namesOf(founders[0]!, sql)) waits.add(wait);
     return new Set([...waits].map((wait) => wait.split(' ')[0])).size < waits.size;
   });
@@ -210,10 +232,15 @@ test('all that, a standby that takes over, and the stop leave no error and no wa
   await running.disposeAsync();
   const lines = servers.nodes.flatMap((node) => logOf(node).map((line) => `${node.name} ${line}`));
   const trouble = lines.flatMap((line, at) =>
-    /\b(ERROR|FATAL|PANIC|WARNING): /.test(line) && !isOfSlowMachine(line) ? [lines.slice(at, at + 4).join('\n')] : [],
+    /\b(ERROR|FATAL|PANIC|WARNING): /.test(line) && !isOfSlowMachine(line)
+      ? [lines.slice(at, at + 4).join('\n')]
+      : [],
   );
   expect(trouble).toEqual([]);
-  for (const refusal of [/must be repeated: the request was sent before/, /must be repeated: collection docs/])
+  for (const refusal of [
+    /must be repeated: the request was sent before/,
+    /must be repeated: collection docs/,
+  ])
     expect(lines.some((line) => refusal.test(line))).toBe(true);
 });
 
@@ -240,7 +267,8 @@ test('the guard is the first trigger of a table, also beside names that begin wi
   for (const name of ['0_first', '_first', 'A', '#1'])
     await query(
       founders[1]!,
-      `create trigger "${name}" before update on docs for each row execute function suppress_redundant_updates_trigger()`,
+      `create trigger "${name}" before update on docs for each row
+        execute function suppress_redundant_updates_trigger()`,
     );
   const sql = `select tgname as name from pg_trigger where tgrelid = 'docs'::regclass order by tgname limit 1`;
   expect(await namesOf(founders[1]!, sql)).toEqual(['!pgquorum_guard']);

@@ -13,7 +13,8 @@ import { namesOnPage, needsOnPage } from './footprint-page.ts';
 const sizes = [3, 6, 12];
 
 test('the figures of each row follow from its formula', () => {
-  for (const row of needsOnPage) expect([row.what, ...row.figures]).toEqual([row.what, ...sizes.map(row.with)]);
+  for (const row of needsOnPage)
+    expect([row.what, ...row.figures]).toEqual([row.what, ...sizes.map(row.with)]);
 });
 
 test.each(sizes)('the page asks for what preflight asks for with %i nodes', (nodes) => {

@@ -380,7 +380,10 @@ test('a collection that has not reached a node yet is no error, and is not count
      drop table pgquorum.version_docs`,
   );
   // A server logs each error that it sends.
-  using sent = jest.spyOn(pg.Query.prototype as unknown as { handleError(error: Error): void }, 'handleError');
+  using sent = jest.spyOn(
+    pg.Query.prototype as unknown as { handleError(error: Error): void },
+    'handleError',
+  );
   expect(await verifyDue(as(cluster, 0), signal)).toBe(0);
-  expect(sent.mock.calls).toEqual([]);
+  expect(sent.mock.calls.map(([error]) => error.message)).toEqual([]);
 });
