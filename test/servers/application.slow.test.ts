@@ -1,6 +1,8 @@
 /** pg_upgrade creates all objects again: event triggers, partitions and the publication have other oids or marks. */
 import { expect, test } from '@jest/globals';
 import { prepareForPgUpgrade } from '#core/membership/pg-upgrade/prepare.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { followAdvice } from '../health/health-fixture.ts';
@@ -11,7 +13,8 @@ test('the schema node is upgraded with its partitions and event triggers, while 
     await using app = await Application.start({ log: 'wal', servers });
     const { scene } = app;
     const first = servers.nodes[0]!;
-    await scene.call('PUT', '/v1/collections/docs', { dimensions: 3 });
+    const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
+    await createCollection({ nodes, name: 'docs', definition: testDefinition });
     await app.run(
       0,
       `create table pay (id serial, year int, gone int, amount int, primary key (year, id)) partition by list (year);
@@ -21,7 +24,6 @@ test('the schema node is upgraded with its partitions and event triggers, while 
     );
     await app.converged();
 
-    const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
     await prepareForPgUpgrade({ nodes, cluster: scene.fresh.cluster, node: 'n1', waitMs: 300_000 });
     const vectors = Array.from({ length: 30 }, (_, at) => ({ id: `k${at}`, embedding: [1, 2, at] }));
     const answer = await scene.gateway.send('POST', '/v1/collections/docs/vectors?consistency=quorum', {
@@ -37,6 +39,7 @@ test('the schema node is upgraded with its partitions and event triggers, while 
       await first.start();
     });
 
+    await app.healthy();
     await app.run(0, 'alter table pay add column note text');
     await app.run(
       0,

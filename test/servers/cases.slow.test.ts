@@ -6,7 +6,7 @@ import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { withClient } from '../guarantees/convergence/states.ts';
-import { copyFolder, identityOf } from '../identity/scene.ts';
+import { copyFolder, drained, identityOf } from '../identity/scene.ts';
 import {
   configure,
   copiesOf,
@@ -111,6 +111,21 @@ test('a write that passes the closed node is copied to the others', () =>
     expect(await copiesOf(stage)).toContainEqual(expect.stringContaining('is missing'));
     for (const server of servers)
       expect(await query(server, `select from docs where id = 'passed'`)).toHaveLength(1);
+  }));
+
+test('a node that goes back to its old server after the upgrade is opened by a cancel, and resynced', () =>
+  withStage({ major: [18, 18, 18] }, async (stage) => {
+    const { first, writers, cli } = stage;
+    await upgrade(stage);
+    await replicates(stage);
+    await drained(stage, 0);
+    await first.stop();
+    await copyFolder(join(dirname(first.dataDir), 'old'), first.dataDir);
+    await first.start();
+    writers[0]!.resume();
+    expect(await cli('prepare-pg-upgrade', 'n1', '--cancel')).toMatchObject(done);
+    await replicates(stage);
+    expect(await copiesOf(stage)).toContainEqual(expect.stringContaining('n1 has a new number'));
   }));
 
 test('doctor names each missing setting, and a standby that lacks what a peer has read is resynced', () =>
