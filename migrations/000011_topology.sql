@@ -122,6 +122,21 @@ comment on table pgquorum.proposal is
   'Commands that processes want decided. The Raft member of this node takes them. They may get lost: the proposer'
   ' asks again.';
 
+create unlogged table pgquorum.process (
+  id uuid not null,
+  application text collate "C" not null,
+  host text collate "C" not null,
+  pid integer not null,
+  release text collate "C" not null,
+  version integer not null,
+  started_at timestamptz not null,
+  seen_at timestamptz not null default clock_timestamp(),
+  constraint process_pkey primary key (id)
+) with (fillfactor = 50);
+comment on table pgquorum.process is
+  'The gateways and replicators that report to this node. Each reports to one node, every 10 seconds.';
+comment on column pgquorum.process.version is 'The highest cluster version that the process knows.';
+
 create table pgquorum.reconciled (
   collection text collate "C" not null,
   epoch bigint not null default 0,

@@ -5941,6 +5941,7 @@ CREATE TABLE pgquorum.migration (
     number integer NOT NULL,
     name text NOT NULL COLLATE pg_catalog."C",
     checksum text NOT NULL COLLATE pg_catalog."C",
+    min_version integer NOT NULL,
     applied_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
 );
 
@@ -5949,6 +5950,12 @@ CREATE TABLE pgquorum.migration (
 --
 
 COMMENT ON TABLE pgquorum.migration IS 'The files of the schema that were run in this database.';
+
+--
+-- Name: COLUMN migration.min_version; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.migration.min_version IS 'A program that does not know this cluster version cannot work with the schema.';
 
 --
 -- Name: open_gate; Type: TABLE; Schema: pgquorum; Owner: -
@@ -6048,6 +6055,34 @@ COMMENT ON COLUMN pgquorum.pause.times IS 'How often changes were missed. Only a
 --
 
 COMMENT ON COLUMN pgquorum.pause.place IS 'How far the copy is, and the value of `times` when it began.';
+
+--
+-- Name: process; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.process (
+    id uuid NOT NULL,
+    application text NOT NULL COLLATE pg_catalog."C",
+    host text NOT NULL COLLATE pg_catalog."C",
+    pid integer NOT NULL,
+    release text NOT NULL COLLATE pg_catalog."C",
+    version integer NOT NULL,
+    started_at timestamp with time zone NOT NULL,
+    seen_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+)
+WITH (fillfactor='50');
+
+--
+-- Name: TABLE process; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.process IS 'The gateways and replicators that report to this node. Each reports to one node, every 10 seconds.';
+
+--
+-- Name: COLUMN process.version; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.process.version IS 'The highest cluster version that the process knows.';
 
 --
 -- Name: progress; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7431,6 +7466,13 @@ ALTER TABLE ONLY pgquorum.parked
 
 ALTER TABLE ONLY pgquorum.pause
     ADD CONSTRAINT pause_pkey PRIMARY KEY (collection, origin, missed);
+
+--
+-- Name: process process_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.process
+    ADD CONSTRAINT process_pkey PRIMARY KEY (id);
 
 --
 -- Name: progress progress_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

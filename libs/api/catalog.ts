@@ -24,6 +24,7 @@ import { gatewayOperations, statusOperations } from './features/status.ts';
 import { streamOperations } from './features/streams.ts';
 import { transactionOperations } from './features/transactions.ts';
 import { searchOperations, vectorOperations } from './features/vectors.ts';
+import { versionOperations } from './features/versions.ts';
 import type { InputOf, Operation, ResultOf } from './operation.ts';
 
 export const api = {
@@ -43,6 +44,7 @@ export const api = {
   ...schemaChangeOperations,
   ...streamOperations,
   ...controlOperations,
+  ...versionOperations,
   ...leaseOperations,
   ...shardOperations,
   ...backupOperations,

@@ -76,6 +76,8 @@ export const routes = {
   removeLearner: { method: 'DELETE', path: '/v1/cluster/learners/{name}', repeatable: true },
   addWitness: { method: 'POST', path: '/v1/cluster/witness', repeatable: true },
   removeWitness: { method: 'DELETE', path: '/v1/cluster/witness/{name}', repeatable: false },
+  getVersions: { method: 'GET', path: '/v1/cluster/versions', repeatable: true },
+  raiseVersion: { method: 'POST', path: '/v1/cluster/versions/raise', repeatable: true },
   listLeases: { method: 'GET', path: '/v1/leases', repeatable: true },
   getLease: { method: 'GET', path: '/v1/leases/{resource}', repeatable: true },
   acquireLease: { method: 'POST', path: '/v1/leases/{resource}', repeatable: true },
@@ -362,6 +364,16 @@ export class ClusterCalls extends Calls {
   /** Removes a witness, also one that cannot be reached. */
   removeWitness(name: string, options?: CallOptions): Promise<void> {
     return this.transport.json(requestTo(routes.removeWitness, { name }), options);
+  }
+
+  /** The cluster version, and the release of each running gateway and replicator. */
+  versions(options?: CallOptions): Promise<Api.Versions> {
+    return this.transport.json(requestTo(routes.getVersions), options);
+  }
+
+  /** Ends an upgrade: raises the cluster version, if all processes know the new one. */
+  raiseVersion(options?: CallOptions): Promise<Api.Versions> {
+    return this.transport.json(requestTo(routes.raiseVersion), options);
   }
 
   /** The node that writes each shard of a leased collection. */

@@ -1352,6 +1352,27 @@ export interface NewWitness {
   readonly zone?: string;
 }
 
+export interface Versions {
+  /** Says which commands and formats the processes may write. */
+  readonly clusterVersion: number;
+  /** A process that was killed stays for 30 s. */
+  readonly processes: readonly RunningProcess[];
+  /** Processes that report to these nodes may be missing. */
+  readonly unreachable: readonly string[];
+}
+
+export interface RunningProcess {
+  readonly id: string;
+  readonly application: 'gateway' | 'replicator';
+  readonly host: string;
+  readonly pid: number;
+  /** The release of pgquorum that it runs. */
+  readonly release: string;
+  /** The highest cluster version that it knows. */
+  readonly version: number;
+  readonly startedAt: string;
+}
+
 export interface LeaseQuery {
   /** The beginning of the resources. `pgquorum:` lists pgquorum's own leases. */
   readonly prefix?: string;
@@ -1712,6 +1733,8 @@ export interface Health {
   readonly transactionsInDoubt?: InDoubtSummary;
   /** The tables of attached schemas that are not replicated. Absent if there is none. */
   readonly localTables?: readonly LocalTable[];
+  /** Absent unless a process knows a higher version than the cluster has. */
+  readonly upgrade?: Upgrade;
 }
 
 export interface HealthProblem {
@@ -1821,6 +1844,14 @@ export interface LocalTable {
   readonly table: string;
   readonly reason: 'no_key' | 'unlogged' | 'materialized' | 'foreign' | 'extension' | 'not_attached';
   readonly nodes: readonly string[];
+}
+
+export interface Upgrade {
+  readonly clusterVersion: number;
+  /** The highest version that a running process knows. */
+  readonly newestVersion: number;
+  /** The number of running processes that do not know it. */
+  readonly olderProcesses: number;
 }
 
 export interface Overview {

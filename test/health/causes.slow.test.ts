@@ -342,13 +342,13 @@ test.each([
   ],
   [
     'a newer schema',
-    `insert into pgquorum.migration (number, name, checksum) values (999, 'later', '')`,
+    `insert into pgquorum.migration (number, name, checksum, min_version) values (999, 'later', '', 99)`,
     'delete from pgquorum.migration where number = 999',
     'upgrade this process',
   ],
   [
     'a newer schema that this process cannot read',
-    `insert into pgquorum.migration (number, name, checksum) values (999, 'later', '');
+    `insert into pgquorum.migration (number, name, checksum, min_version) values (999, 'later', '', 99);
      alter table pgquorum.index_check rename present to found`,
     'delete from pgquorum.migration where number = 999; alter table pgquorum.index_check rename found to present',
     'upgrade this process',

@@ -6,6 +6,7 @@ import { loadMigrations, migrate } from '#core/postgres/migrate.pg.ts';
 import { readMigration, type Migration } from '#core/postgres/migrations.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
 
 const addresses = (fresh: FreshNodes) =>
   fresh.nodes.map((node) => ({ name: node.name, url: node.url, zone: node.zone, weight: 1 }));
@@ -141,22 +142,54 @@ test('a database of another cluster, name or change log is refused', async () =>
   await refused({ nodes: [nodes[0]!, { ...nodes[1]!, name: 'renamed' }] });
 });
 
-test('older code refuses a newer schema, and leaves it alone', async () => {
+test('older code accepts a later migration, unless that needs a version which it does not know', async () => {
   await using fresh = await freshNodes({ count: 1, bare: true });
   const known = await loadMigrations();
+  const found = () => foundCluster({ nodes: addresses(fresh), cluster: fresh.cluster, log: 'wal' });
   await one(fresh.nodes[0]!.url, async (client) => {
     await migrate(client, next(known, 'create table pgquorum.newer (a integer);'));
-    await expect(migrate(client, known)).rejects.toMatchObject({
-      code: 'schema_newer',
-      detail: expect.stringContaining(`that this program knows is ${known.length}`),
+    expect(await migrate(client, known)).toEqual([]);
+    await client.query('update pgquorum.migration set min_version = 99 where number > $1', [known.length]);
+    await expect(found()).rejects.toMatchObject({
+      code: 'program_too_old',
+      detail: expect.stringContaining(`migration ${known.length + 1} of the database needs version 99`),
     });
-    expect(await rows(client, 'select count(*)::int as count from pgquorum.migration')).toEqual([
-      { count: known.length + 1 },
-    ]);
+    expect(await rows(client, 'select from pgquorum.node')).toEqual([]);
   });
-  await expect(
-    foundCluster({ nodes: addresses(fresh), cluster: fresh.cluster, log: 'wal' }),
-  ).rejects.toMatchObject({ code: 'schema_newer' });
+});
+
+test('a migration that waits for a table lets other statements pass, and runs when the table is free', async () => {
+  await using fresh = await freshNodes({ count: 1 });
+  const later = next(await loadMigrations(), 'alter table pgquorum.event add later integer;');
+  await withClients(fresh.nodes[0]!.url, 3, async ([migrating, dump, request]) => {
+    await dump!.query('begin; select from pgquorum.event');
+    await expect(migrate(migrating!, later, 0)).rejects.toMatchObject({
+      code: 'migration_failed',
+      detail: expect.stringContaining('a long transaction, such as a dump, holds a table'),
+    });
+    const applied = migrate(migrating!, later, Infinity);
+    const waits = `select from pg_locks where relation = 'pgquorum.event'::regclass and not granted`;
+    await eventually('the migration waits', async () => (await rows(request!, waits)).length > 0, {
+      everyMs: 5,
+    });
+    await request!.query('select from pgquorum.event');
+    await dump!.query('commit');
+    expect(await applied).toEqual([later.length]);
+  });
+});
+
+test('a cluster of a development build is refused for its migrations, also if it lacks columns', async () => {
+  await using fresh = await freshNodes({ count: 1 });
+  const found = () => foundCluster({ nodes: addresses(fresh), cluster: fresh.cluster, log: 'wal' });
+  await found();
+  await one(fresh.nodes[0]!.url, (client) =>
+    client.query(`alter table pgquorum.node rename zone to region; alter table pgquorum.migration drop min_version;
+      update pgquorum.migration set checksum = 'other' where number = 13`),
+  );
+  await expect(found()).rejects.toMatchObject({
+    code: 'migration_changed',
+    detail: expect.stringMatching(/^migration 13 of this program differs .* pgquorum uninstall/),
+  });
 });
 
 test('a migration that was edited after it ran is refused', async () => {
@@ -168,8 +201,8 @@ test('a migration that was edited after it ran is refused', async () => {
       at === 0 ? readMigration('000001_nodes.sql', `${migration.sql}\n-- a later thought`) : migration,
     );
     await expect(migrate(client, edited)).rejects.toMatchObject({
-      code: 'migration_failed',
-      detail: expect.stringContaining('migration 1 has changed since it was applied'),
+      code: 'migration_changed',
+      detail: expect.stringContaining('migration 1 of this program differs'),
     });
     expect(await migrate(client, known)).toEqual([]);
   });

@@ -21,6 +21,7 @@ import { status } from './commands/status.ts';
 import { transactions } from './commands/transactions.ts';
 import { down, gateway, replicator, up } from './commands/up.ts';
 import { deleteRows, get, patch, put, search, tail } from './commands/vectors.ts';
+import { versions } from './commands/versions.ts';
 import type { Catalog } from './help.ts';
 
 export const catalog: Catalog = {
@@ -56,6 +57,7 @@ export const catalog: Catalog = {
     writers,
     leader,
     resume,
+    versions,
     throttle,
     jobs,
     events,

@@ -1,7 +1,18 @@
 /** The text of `pgquorum status`: one screen, or every problem in full. Pure. */
 import { localReasonTexts } from '#core/schema/whole/local-tables.ts';
 import type { Alias, Health, HealthProblem, Node } from '../../../libs/client/index.ts';
-import { agoText, bold, counted, dim, durationText, folded, oneLine, shortened, stateText } from './text.ts';
+import {
+  agoText,
+  bold,
+  counted,
+  dim,
+  durationText,
+  folded,
+  oneLine,
+  shortened,
+  stateText,
+  upgradeText,
+} from './text.ts';
 
 export interface Status {
   readonly health: Health;
@@ -44,6 +55,7 @@ function heading({ health, nodes, lagMs, aliases = [], readOnly = [] }: Status):
       ? `${counted(doubted.count, 'transaction')} in doubt, the oldest for ${durationText(doubted.oldestMs)}: ` +
         'pgquorum transactions'
       : '',
+    health.upgrade ? upgradeText(health.upgrade) : '',
     fewOf(
       'aliases',
       aliases.map(({ name, collection }) => `${name} -> ${collection}`),

@@ -5,6 +5,7 @@
  * sequences but marks, which `forTerminal` replaces after it has made the text harmless.
  */
 import type { JobProgress } from '../../../libs/client/index.ts';
+import type { Upgrade } from '#core/cluster/versions/versions.ts';
 
 /** The marks are noncharacters of Unicode, from U+FDD0 on. Their order is that of these codes. */
 const styleCodes = [0, 1, 2, 31, 32, 33];
@@ -174,3 +175,9 @@ export const closest = (word: string, names: readonly string[]): string | undefi
   names
     .filter((name) => distance(word, name) <= Math.min(2, name.length - 1))
     .toSorted((a, b) => distance(word, a) - distance(word, b))[0];
+
+export const upgradeText = ({ clusterVersion, newestVersion, olderProcesses }: Upgrade): string =>
+  `upgrade from version ${clusterVersion} to ${newestVersion}: ` +
+  (olderProcesses === 0
+    ? 'all processes are upgraded; end it with pgquorum versions raise'
+    : `${olderProcesses} of the processes ${olderProcesses === 1 ? 'is' : 'are'} not upgraded yet`);

@@ -25,6 +25,7 @@ import { StatusModule } from './features/status.ts';
 import { StreamsModule } from './features/streams/streams.module.ts';
 import { TransactionsModule } from './features/transactions.ts';
 import { VectorsModule } from './features/vectors/vectors.module.ts';
+import { VersionsModule } from './features/versions.ts';
 
 export const features = [
   CollectionsModule,
@@ -41,6 +42,7 @@ export const features = [
   ReplicationModule,
   StreamsModule,
   ControlModule,
+  VersionsModule,
   EmbeddedNodesModule,
   LeasesModule,
   ShardsModule,

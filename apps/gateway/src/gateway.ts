@@ -31,7 +31,7 @@ import { openNodes, type OpenNodes } from './open-nodes.ts';
 import { ErrorFilter } from './serving/error.filter.ts';
 import { RightsGuard } from './serving/rights.guard.ts';
 
-export interface Gateway {
+export interface Gateway extends Pick<OpenNodes, 'tooOld'> {
   readonly host: string;
   readonly httpPort: number;
   readonly grpcPort: number;
@@ -119,6 +119,7 @@ async function listen({
       httpPort,
       grpcPort: grpc.port,
       routes,
+      tooOld: opened.tooOld,
       close: (options) => closeAll(app, opened, options?.graceMs ?? 0),
     };
   } catch (cause) {

@@ -135,7 +135,7 @@ export class GatewayMetrics {
     this.#refresh = async (): Promise<void> => {
       const [status, examined] = await Promise.all([board.read(), board.health()]);
       state.show(status);
-      health.show(examined);
+      health.show(examined, nodes.clusterVersion);
       pool.reset();
       breaker.reset();
       for (const node of nodes.all) breaker.set({ node: node.name, state: node.breaker }, 1);

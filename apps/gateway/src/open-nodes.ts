@@ -5,10 +5,22 @@ import { connectionShares } from '#core/postgres/connection-shares.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { admitWaiting, openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { ProcessReporter } from '#core/cluster/versions/processes.pg.ts';
+import type { PgquorumError } from '#core/platform/errors/error.ts';
 
 export interface OpenNodes {
   readonly nodes: Nodes;
+  /** Resolves if the cluster gets a version that this program does not know. It then serves no request. */
+  readonly tooOld: Promise<PgquorumError>;
   close(): Promise<void>;
+}
+
+function checkZone({ zone }: Settings, zones: readonly string[], logger: Logger): void {
+  if (zone !== undefined && !zones.includes(zone))
+    logger.warn(
+      `no node is in the zone ${zone} of this gateway, so it uses the primary of each shard, wherever ` +
+        `that is; if that is not intended, set PGQUORUM_ZONE to one of ${zones.join(', ')}`,
+    );
 }
 
 export async function openNodes(settings: Settings, logger: Logger): Promise<OpenNodes> {
@@ -21,21 +33,25 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
   const { nodes: members, unreachable, waiting, topology } = await openCluster(opening);
   for (const { name, problem } of [...unreachable, ...waiting])
     logger.warn({ node: name, problem }, `started without node ${name}: ${problem}`);
-  const zones = [...new Set(members.map(({ address }) => address.zone))];
-  if (settings.zone !== undefined && !zones.includes(settings.zone))
-    logger.warn(
-      `no node is in the zone ${settings.zone} of this gateway, so it uses the primary of each shard, wherever ` +
-        `that is; if that is not intended, set PGQUORUM_ZONE to one of ${zones.join(', ')}`,
-    );
+  checkZone(settings, [...new Set(members.map(({ address }) => address.zone))], logger);
+  const tooOld = Promise.withResolvers<PgquorumError>();
+  void tooOld.promise.then((err) => logger.fatal({ err }, err.detail));
   const nodes = new Nodes(members, {
     ...connectionShares(settings),
     zone: settings.zone,
     staysReady: true,
     waiting,
     topology,
+    onTooOld: tooOld.resolve,
   });
   // Before the first request, it must be known which nodes lack a change of a collection.
   await nodes.probeBriefly();
+  const nearestFirst = () =>
+    nodes.inOrder(
+      nodes.all.map(({ name }) => name),
+      'nearest',
+    );
+  const reporter = new ProcessReporter({ application: 'gateway', nodes: nearestFirst, logger });
   const end = new AbortController();
   const onWaiting = (now: typeof waiting): void => {
     nodes.waiting = now;
@@ -51,9 +67,10 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
         );
   return {
     nodes,
+    tooOld: tooOld.promise,
     close: async () => {
       end.abort();
-      await admitting;
+      await Promise.all([admitting, reporter.stop()]);
       await nodes.close();
     },
   };

@@ -27,21 +27,22 @@ async function run(): Promise<void> {
   logger.info({ host: gateway.host, ...ports }, 'listening');
   process.send?.({ kind: 'listening', ...ports });
   let closing = false;
-  const close = (signal: string): void => {
+  const close = (signal: string, exitCode = 0): void => {
     if (closing) return;
     closing = true;
     logger.info({ signal }, 'stopping');
     setTimeout(() => process.exit(1), closeTimeoutMs).unref();
     gateway.close({ graceMs }).then(
-      () => process.exit(0),
+      () => process.exit(exitCode),
       (cause: unknown) => {
         logger.error({ err: cause }, 'the gateway did not stop cleanly');
         process.exit(1);
       },
     );
   };
-  process.on('SIGTERM', close);
-  process.on('SIGINT', close);
+  process.on('SIGTERM', () => close('SIGTERM'));
+  process.on('SIGINT', () => close('SIGINT'));
+  void gateway.tooOld.then(({ code }) => close(code, 1));
   // The process that started this one has ended, so it can no longer stop it.
   process.on('disconnect', () => close('disconnect'));
 }

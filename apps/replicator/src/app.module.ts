@@ -111,7 +111,8 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
   const nodesChanged = (): void => supervisor.nodesChanged();
   const members: Replication['members'] = new Set();
-  const view = new ClusterView({ nodes, topology, settings, members, nodesChanged });
+  const tooOld: Replication['tooOld'] = Promise.withResolvers();
+  const view = new ClusterView({ nodes, topology, settings, members, nodesChanged, tooOld });
   const replication: Replication = {
     settings,
     log,
@@ -127,6 +128,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     metrics,
     paces,
     nodesChanged,
+    tooOld,
     view,
   };
   const supervisor = new Supervisor(replication);

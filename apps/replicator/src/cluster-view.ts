@@ -3,6 +3,7 @@ import type { ControlMember } from '#core/cluster/control/member.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { NodeTopology } from '#core/cluster/topology/topology.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
+import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 
@@ -14,18 +15,20 @@ interface ViewOptions {
   readonly members: ReadonlySet<ControlMember>;
   /** Called when the nodes of the cluster change. */
   readonly nodesChanged: () => void;
+  readonly tooOld: PromiseWithResolvers<PgquorumError>;
 }
 
 export class ClusterView {
   readonly nodes: Nodes;
   readonly board: StatusBoard;
 
-  constructor({ nodes, topology, settings, members, nodesChanged }: ViewOptions) {
+  constructor({ nodes, topology, settings, members, nodesChanged, tooOld }: ViewOptions) {
     this.nodes = new Nodes(nodes, {
       poolMax: 1,
       application: 'pgquorum watch',
       onlyWatches: true,
       topology,
+      onTooOld: tooOld.resolve,
       lend: (address) => [...members].flatMap((member) => member.lend(address) ?? [])[0],
     });
     this.nodes.onChange(nodesChanged);

@@ -28,7 +28,7 @@ import {
   fenceReturned,
   keepShards,
   rebalanceShards,
-  runRaftMember,
+  serveNode,
   serveWitness,
   reconcileTopology,
 } from './membership.ts';
@@ -101,7 +101,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     alone: true,
     everyMs: 0,
     does: 'takes part in the decisions of the cluster',
-    run: runRaftMember,
+    run: serveNode,
   },
   {
     name: 'topology',

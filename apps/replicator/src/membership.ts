@@ -16,6 +16,7 @@ import { runControlMember, controlSettings } from '#core/cluster/control/member.
 import { openWitness } from '#core/membership/witness/witness.pg.ts';
 import type { TopologyNode } from '#core/cluster/topology/topology.ts';
 import { runNodeReconciler } from '#core/schema/reconcile-node.pg.ts';
+import { catchUpSchema } from '#core/membership/founding/survey.pg.ts';
 
 type ProcessLoop = (r: Replication) => (schedule: Schedule) => Promise<void>;
 type NodeLoop = (r: Replication) => (schedule: Schedule, node: ClusterNode) => Promise<void>;
@@ -40,7 +41,7 @@ export const admitNodes: ProcessLoop =
 const othersOf = (nodes: readonly ClusterNode[], { name }: ClusterNode): ClusterNode[] =>
   nodes.filter((other) => other.name !== name);
 
-export const runRaftMember =
+const runRaftMember =
   (r: Replication) =>
   (schedule: Schedule, { name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<void> => {
     const memory = r.memories.get(name) ?? { marks: [] };
@@ -62,6 +63,12 @@ export const runRaftMember =
       schedule,
     );
   };
+
+/** The loop restarts whenever the node was away, so this is where it gets the migrations that it has missed. */
+export const serveNode: NodeLoop = (r) => async (schedule, node) => {
+  await catchUpSchema(node.address, r.settings.cluster);
+  await runRaftMember(r)(schedule, node);
+};
 
 export const serveWitness =
   (r: Replication) =>

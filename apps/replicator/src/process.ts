@@ -8,6 +8,7 @@ import { loadSettings } from '#core/platform/config/settings.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { startReplicator } from './app.module.ts';
+import { REPLICATION, type Replication } from './tokens.ts';
 
 /**
  * After this time the process ends, even if loops still run. Lanes take at most 10 s to finish their changes. The next
@@ -23,7 +24,7 @@ async function main(): Promise<void> {
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');
   const replicator = await startReplicator(settings, logger);
   let stopping = false;
-  const stop = (signal: string): void => {
+  const stop = (signal: string, exitCode = 0): void => {
     if (stopping) return;
     stopping = true;
     logger.info({ signal }, 'draining');
@@ -34,7 +35,7 @@ async function main(): Promise<void> {
     replicator.close().then(
       () => {
         logger.info('stopped');
-        process.exit(0);
+        process.exit(exitCode);
       },
       (error: unknown) => {
         logger.fatal({ err: error }, 'the replicator did not stop cleanly');
@@ -42,8 +43,9 @@ async function main(): Promise<void> {
       },
     );
   };
-  process.on('SIGTERM', stop);
-  process.on('SIGINT', stop);
+  process.on('SIGTERM', () => stop('SIGTERM'));
+  process.on('SIGINT', () => stop('SIGINT'));
+  void replicator.get<Replication>(REPLICATION).tooOld.promise.then(({ code }) => stop(code, 1));
   // The parent process that opened this channel has ended, and cannot stop this process any more.
   process.on('disconnect', () => stop('disconnect'));
 }

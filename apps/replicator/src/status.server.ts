@@ -43,7 +43,7 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
     const path = (request.url ?? '/').split('?')[0];
     if (path === '/metrics') {
       const { metrics, view } = this.#replication;
-      health.show(await view.board.health());
+      health.show(await view.board.health(), view.nodes.clusterVersion);
       const text = await metrics.registry.metrics();
       response.writeHead(200, { 'content-type': metrics.registry.contentType }).end(text);
     } else if (path === '/healthz')

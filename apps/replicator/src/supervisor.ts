@@ -11,6 +11,7 @@ import { ClusterView } from './cluster-view.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
+import { ProcessReporter } from '#core/cluster/versions/processes.pg.ts';
 
 const againMs = 1000;
 
@@ -20,12 +21,28 @@ export class Supervisor {
   readonly #stopping = new AbortController();
   #isStale = false;
   #reconciling: Promise<void> | null = null;
+  #reporter: ProcessReporter | undefined;
+  #stopped: Promise<void> | undefined;
 
   constructor(replication: Replication) {
     this.#replication = replication;
   }
 
   start(): void {
+    const r = this.#replication;
+    // The nodes that it serves are the nearest.
+    const nodes = () => r.view.nodes.inOrder([...r.served, ...r.nodes].map(({ name }) => name));
+    this.#reporter = new ProcessReporter({ application: 'replicator', nodes, logger: r.logger });
+    this.#startLoops();
+    r.tooOld.promise
+      .then((err) => {
+        r.logger.fatal({ err }, err.detail);
+        return this.stop();
+      })
+      .catch((err: unknown) => r.logger.error({ err }, 'the loops did not stop cleanly'));
+  }
+
+  #startLoops(): void {
     for (const [key, options] of wantedLoops(this.#replication))
       if (!this.#loops.has(key)) this.#loops.set(key, new Loop(this.#replication, options));
   }
@@ -36,10 +53,15 @@ export class Supervisor {
     this.#reconciling ??= this.#reconcile().finally(() => (this.#reconciling = null));
   }
 
-  async stop(): Promise<void> {
+  stop(): Promise<void> {
+    return (this.#stopped ??= this.#stop());
+  }
+
+  async #stop(): Promise<void> {
     this.#stopping.abort();
     await this.#reconciling;
     await Promise.all([...this.#loops.values()].map((loop) => loop.stop()));
+    await this.#reporter?.stop();
     await this.#replication.view.close();
   }
 
@@ -75,7 +97,7 @@ export class Supervisor {
     const gone = [...this.#loops].filter(([key]) => !wanted.has(key));
     await Promise.all(gone.map(([, loop]) => loop.stop()));
     for (const [key] of gone) this.#loops.delete(key);
-    this.start();
+    this.#startLoops();
     if (r.view !== oldView) await oldView.close();
   }
 }

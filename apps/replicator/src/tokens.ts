@@ -1,6 +1,7 @@
 /** The shared dependencies of all loops, and the token under which they are injected. */
 import type { Paces } from '#core/platform/bandwidth/pace.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
+import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode, WaitingNode } from '#core/postgres/cluster-node.ts';
 import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
@@ -28,6 +29,8 @@ export interface Replication {
   readonly opening: FoundOptions;
   /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. */
   readonly nodesChanged: () => void;
+  /** Resolves if the cluster gets a version that this program does not know. All loops then stop. */
+  readonly tooOld: PromiseWithResolvers<PgquorumError>;
 
   // These are replaced when the nodes of the cluster change (supervisor.ts).
   nodes: readonly ClusterNode[];

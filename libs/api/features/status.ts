@@ -96,6 +96,15 @@ export const health = shows<Health>()(
         )
         .optional()
         .describe('The tables of attached schemas that are not replicated. Absent if there is none.'),
+      upgrade: z
+        .object({
+          clusterVersion: z.int(),
+          newestVersion: z.int().describe('The highest version that a running process knows.'),
+          olderProcesses: z.int().describe('The number of running processes that do not know it.'),
+        })
+        .meta({ id: 'Upgrade' })
+        .optional()
+        .describe('Absent unless a process knows a higher version than the cluster has.'),
     })
     .meta({ id: 'Health' }),
 );

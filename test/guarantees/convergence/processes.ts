@@ -31,20 +31,25 @@ export class AppProcess {
   #child: ChildProcess | null = null;
   #messages: { kind: string; http?: number; grpc?: number }[] = [];
   readonly #restarts: boolean;
+  readonly #root: string;
   #restarting: NodeJS.Timeout | undefined;
   #isEnding = false;
 
-  /** With `restarts`, the process is started again if it ends with an error, as a supervisor does. */
+  /**
+   * With `restarts`, the process is started again if it ends with an error, as a supervisor does.
+   * `root` is the folder of another build.
+   */
   constructor(
     app: App,
     env: Readonly<Record<string, string>>,
     logFile: string,
-    { restarts = false }: { readonly restarts?: boolean } = {},
+    { restarts = false, root = projectRoot }: { readonly restarts?: boolean; readonly root?: string } = {},
   ) {
     this.#app = app;
     this.#env = env;
     this.#logFile = logFile;
     this.#restarts = restarts;
+    this.#root = root;
   }
 
   get pid(): number | undefined {
@@ -55,7 +60,7 @@ export class AppProcess {
   start(more: Readonly<Record<string, string>> = {}): void {
     this.#isEnding = false;
     const args = this.#app === 'cli' ? ['up'] : [];
-    const child = spawn(node, [join(projectRoot, `dist/apps/${this.#app}/src/main.js`), ...args], {
+    const child = spawn(node, [join(this.#root, `dist/apps/${this.#app}/src/main.js`), ...args], {
       env: cleanEnvironment({ ...this.#env, ...more }),
       stdio: ['ignore', 'pipe', 'pipe', 'ipc'],
     });

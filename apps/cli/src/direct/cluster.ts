@@ -7,6 +7,7 @@ import { dataFolderPaths } from '#embedded/data-folder.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { readSettings } from '../settings.ts';
 import { readClusterFile } from '../supervisor/cluster-file.ts';
+import { requireVersionOn } from '#core/cluster/versions/raise.pg.ts';
 
 /** Returns the nodes from the settings. If there are none, returns those of the embedded cluster that is running. */
 export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[]> {
@@ -20,9 +21,16 @@ export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[
   return running.nodes.map((node) => ({ ...node, weight: 1 }));
 }
 
+/** Like `nodesOf`, for commands that write. Throws if this program does not know the version of the cluster. */
+export async function writableNodesOf(settings: Settings): Promise<readonly NodeAddress[]> {
+  const nodes = await nodesOf(settings);
+  await requireVersionOn(nodes);
+  return nodes;
+}
+
 /** The commands use the databases and no gateway. So they need no key, and a lease ends with their process. */
 export async function openLeaseStore(ttlMs?: number): Promise<LeaseStore> {
   const settings = readSettings();
-  const network = new PostgresLeaseNetwork(settings.cluster, await nodesOf(settings));
+  const network = new PostgresLeaseNetwork(settings.cluster, await writableNodesOf(settings));
   return new LeaseStore(network, { holder: processHolder(), ttlMs });
 }

@@ -6,10 +6,10 @@ import type { Cli } from '../cli.ts';
 import { runGuarded } from '../guarded-command.ts';
 import { environmentWith } from '../settings.ts';
 import { jsonLine } from '../text.ts';
-import { nodesOf } from './cluster.ts';
+import { writableNodesOf } from './cluster.ts';
 
 export async function migrateNodes(cli: Cli): Promise<void> {
-  for (const node of await nodesOf(cli.settings)) {
+  for (const node of await writableNodesOf(cli.settings)) {
     const client = await connect(node, { application: 'pgquorum migrate' });
     try {
       const applied = await migrate(client);
@@ -29,11 +29,18 @@ export async function runMigration(
 ): Promise<number> {
   const print = (text: string, outcome: object): void =>
     void process.stderr.write(cli.options.json ? jsonLine(outcome) : `pgquorum: ${text}\n`);
-  const { result, stillClosed, keyless } = await whileQuiet(await nodesOf(cli.settings), options, (quiet) => {
-    const { schemaNode, closed } = quiet;
-    print(`the schema node is ${schemaNode}; writers wait on: ${closed.join(', ')}`, { schemaNode, closed });
-    return runGuarded(command, { env: environmentWith({ SCHEMA_NODE: schemaNode }), permit: quiet });
-  });
+  const { result, stillClosed, keyless } = await whileQuiet(
+    await writableNodesOf(cli.settings),
+    options,
+    (quiet) => {
+      const { schemaNode, closed } = quiet;
+      print(`the schema node is ${schemaNode}; writers wait on: ${closed.join(', ')}`, {
+        schemaNode,
+        closed,
+      });
+      return runGuarded(command, { env: environmentWith({ SCHEMA_NODE: schemaNode }), permit: quiet });
+    },
+  );
   for (const one of keyless) {
     const [{ table }, statement] = [one, addKeySql(one)];
     print(

@@ -1,6 +1,6 @@
 import { cancelPgUpgrade, prepareForPgUpgrade } from '#core/membership/pg-upgrade/prepare.pg.ts';
 import type { Cli } from '../cli.ts';
-import { nodesOf } from './cluster.ts';
+import { writableNodesOf } from './cluster.ts';
 
 interface Given {
   readonly node: string;
@@ -12,7 +12,7 @@ interface Given {
 export async function prepareNode({ node, cancel, waitMs }: Given, cli: Cli): Promise<number> {
   const { settings } = cli;
   const onStep = (step: string): void => cli.note(step);
-  const options = { node, waitMs, onStep, nodes: await nodesOf(settings), cluster: settings.cluster };
+  const options = { node, waitMs, onStep, nodes: await writableNodesOf(settings), cluster: settings.cluster };
   if (cancel) {
     const wasPrepared = await cancelPgUpgrade(options);
     cli.print({ node, wasPrepared }, `${node} ${wasPrepared ? 'accepts writes again' : 'was not prepared'}`);

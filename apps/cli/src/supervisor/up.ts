@@ -17,12 +17,16 @@ import { clearUninstallMark } from '#core/postgres/uninstalled.pg.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
 import { witnessesOf, type Topology } from '#core/cluster/topology/topology.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
+import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
 import { readClusterFile, removeClusterFile, writeClusterFile } from './cluster-file.ts';
 import { ProcessRecord } from './leftovers.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
+import { adoptOwnVersion } from '#core/cluster/versions/raise.pg.ts';
+import { clusterVersion } from '#core/cluster/topology/cluster-version.ts';
+import { programVersions } from '#core/platform/config/versions.ts';
 
 export async function up(isJson = false): Promise<number> {
   const settings = readSettings();
@@ -109,13 +113,14 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, isJson: b
     await servers?.start();
     if (!stop.signal.aborted) {
       const listed = servers?.nodes ?? (await listedNodes(settings, print));
-      const { nodes, topology } = await (servers === undefined ? openCluster : openEmbedded)({
+      const opening: FoundOptions = {
         nodes: listed,
         cluster: settings.cluster,
         log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
         signal: stop.signal,
         onWaiting: print,
-      });
+      };
+      const { nodes, topology } = await (servers ? openEmbedded(opening, folder) : openCluster(opening));
       // The cluster was opened with the real addresses, because it stores them.
       regions = await openRegions(settings, listed);
       applications = new Applications({
@@ -239,8 +244,25 @@ function stopSignal(): StopSignal {
   };
 }
 
+/** This command starts all processes of embedded nodes. So no older one runs, and it ends an upgrade by itself. */
+async function openEmbedded(opening: FoundOptions, { root }: DataFolder): Promise<OpenedCluster> {
+  const opened = await openOrFoundAgain(opening).catch((cause: unknown) => {
+    if (!isPgquorumError(cause) || cause.code !== 'migration_changed') throw cause;
+    throw new PgquorumError(
+      'migration_changed',
+      `the data folder ${root} was made by a development build of pgquorum, and cannot be upgraded. To begin with ` +
+        'an empty cluster, rename or delete that folder, or set PGQUORUM_DATA_DIR to another one. To keep its rows, ' +
+        'first start it with that build and run pgquorum export for each collection',
+      { cause },
+    );
+  });
+  if (opened.topology.index > 0 && clusterVersion(opened.topology) < programVersions.newest)
+    print(`raised the cluster version to ${await adoptOwnVersion(opened.nodes, 'pgquorum up')}`);
+  return opened;
+}
+
 /** Embedded nodes run only with this command, so nobody else could allow a new installation after an uninstall. */
-const openEmbedded: typeof openCluster = async (opening) => {
+const openOrFoundAgain: typeof openCluster = async (opening) => {
   try {
     return await openCluster(opening);
   } catch (cause) {

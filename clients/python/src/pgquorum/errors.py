@@ -815,10 +815,26 @@ class SettingsInvalid(PgquorumError):
     code = "settings_invalid"
 
 
-class SchemaNewer(PgquorumError):
-    """The database has a newer schema than this program. Run the newer program."""
+class ProgramTooOld(PgquorumError):
+    """This program is too old for the cluster. It has changed nothing. Run the release that the other processes
+    have: `pgquorum versions` lists them.
+    """
 
-    code = "schema_newer"
+    code = "program_too_old"
+
+
+class UpgradeUnfinished(PgquorumError):
+    """An upgrade is not finished. Upgrade all gateways and replicators, then run `pgquorum versions raise`."""
+
+    code = "upgrade_unfinished"
+
+
+class MigrationChanged(PgquorumError):
+    """The database was set up by a build with other migrations. A development build has set it up, or this
+    installation is damaged. docs/operating/upgrades.md says how to keep the rows.
+    """
+
+    code = "migration_changed"
 
 
 class MigrationFailed(PgquorumError):

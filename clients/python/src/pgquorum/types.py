@@ -566,12 +566,12 @@ class ItemProblem(TypedDict):
         "lease_unsupported", "writer_elsewhere", "replicas_unavailable", "stale_shard_map", "timeout",
         "transaction_aborted", "transaction_not_found", "transaction_committed", "transaction_too_large",
         "too_many_transactions", "condition_failed", "prepared_transactions_disabled", "write_outcome_unknown",
-        "overloaded", "not_ready", "shutting_down", "settings_invalid", "schema_newer", "migration_failed",
-        "node_cannot_serve", "node_unreachable", "node_misfit", "preflight_failed", "position_lost", "slot_in_use",
-        "lock_lost", "schema_drift", "backup_target_not_allowed", "backup_target_refused",
-        "backup_target_unreachable", "backup_target_full", "backup_file_missing", "backup_damaged",
-        "backup_key_missing", "postgres_missing", "embedded_failed", "not_embedded", "majority_needed",
-        "already_running", "invariant_broken", "internal"]
+        "overloaded", "not_ready", "shutting_down", "settings_invalid", "program_too_old", "upgrade_unfinished",
+        "migration_changed", "migration_failed", "node_cannot_serve", "node_unreachable", "node_misfit",
+        "preflight_failed", "position_lost", "slot_in_use", "lock_lost", "schema_drift",
+        "backup_target_not_allowed", "backup_target_refused", "backup_target_unreachable", "backup_target_full",
+        "backup_file_missing", "backup_damaged", "backup_key_missing", "postgres_missing", "embedded_failed",
+        "not_embedded", "majority_needed", "already_running", "invariant_broken", "internal"]
     )
     detail: str
     hint: str
@@ -1659,6 +1659,29 @@ class NewWitness(TypedDict):
 
 
 @final
+class RunningProcess(TypedDict):
+    id: str
+    application: Literal["gateway", "replicator"]
+    host: str
+    pid: int
+    release: str
+    """The release of pgquorum that it runs."""
+    version: int
+    """The highest cluster version that it knows."""
+    startedAt: str
+
+
+@final
+class Versions(TypedDict):
+    clusterVersion: int
+    """Says which commands and formats the processes may write."""
+    processes: Sequence[RunningProcess]
+    """A process that was killed stays for 30 s."""
+    unreachable: Sequence[str]
+    """Processes that report to these nodes may be missing."""
+
+
+@final
 class LeaseQuery(TypedDict):
     prefix: NotRequired[str]
     """The beginning of the resources. `pgquorum:` lists pgquorum's own leases."""
@@ -2121,6 +2144,15 @@ class LocalTable(TypedDict):
 
 
 @final
+class Upgrade(TypedDict):
+    clusterVersion: int
+    newestVersion: int
+    """The highest version that a running process knows."""
+    olderProcesses: int
+    """The number of running processes that do not know it."""
+
+
+@final
 class Health(TypedDict):
     status: Literal["healthy", "degraded", "unavailable"]
     healthyNodes: int
@@ -2132,6 +2164,8 @@ class Health(TypedDict):
     """Absent if there is none. They are a problem only after PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS."""
     localTables: NotRequired[Sequence[LocalTable]]
     """The tables of attached schemas that are not replicated. Absent if there is none."""
+    upgrade: NotRequired[Upgrade]
+    """Absent unless a process knows a higher version than the cluster has."""
 
 
 @final

@@ -2,15 +2,26 @@
  * Migrates one database to the newest schema. Any number of processes may run this at the same time: an advisory lock
  * lets one of them do the work, and the others find it done. Everything runs in one transaction, so a failing migration
  * changes nothing.
+ *
+ * Processes of the release before go on working meanwhile and afterwards (docs/internals/compatibility.md).
  */
 import { readFile, readdir } from 'node:fs/promises';
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { ClientBase } from 'pg';
 import { projectRoot } from '../platform/config/project-root.ts';
-import { PgquorumError } from '../platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
+import { jittered } from '../platform/loops.ts';
+import { programVersions } from '../platform/config/versions.ts';
 import { locks } from './locks.ts';
-import { pendingMigrations, readMigration, type AppliedMigration, type Migration } from './migrations.ts';
-import { isConnectionError } from './sqlstate.ts';
+import {
+  appliedSql,
+  pendingMigrations,
+  readMigration,
+  type AppliedMigration,
+  type Migration,
+} from './migrations.ts';
+import { isConnectionError, isLockConflict } from './sqlstate.ts';
 import { transaction } from './transaction.pg.ts';
 import { refuseUninstalled } from './uninstalled.pg.ts';
 
@@ -21,16 +32,48 @@ export async function loadMigrations(folder = join(projectRoot, 'migrations')): 
   );
 }
 
-/** Returns the numbers of the migrations that this call applied. */
-export async function migrate(client: ClientBase, known?: readonly Migration[]): Promise<number[]> {
+/**
+ * Requests queue behind a migration that waits for a table, so it waits only this long. That is far less than
+ * `deadlock_timeout`, so the migration gives way before Postgres would abort a request.
+ */
+const lockTimeoutMs = 100;
+const retryAfterMs = 300;
+
+/** Returns the numbers of the migrations that this call applied. While tables are locked, it tries for `withinMs`. */
+export async function migrate(
+  client: ClientBase,
+  known?: readonly Migration[],
+  withinMs = 60_000,
+): Promise<number[]> {
   const migrations = known ?? (await loadMigrations());
-  return transaction(client, async () => {
-    await client.query(`select pg_advisory_xact_lock(${locks.migration})`);
-    const applied = await appliedMigrations(client);
-    const pending = pendingMigrations(migrations, applied);
-    for (const migration of pending) await runOne(client, migration);
-    return pending.map((migration) => migration.number);
-  });
+  const untilMs = performance.now() + withinMs;
+  for (;;) {
+    try {
+      return await transaction(client, () => runPending(client, migrations));
+    } catch (cause) {
+      if (!isPgquorumError(cause) || !isLockConflict(cause.cause) || performance.now() > untilMs) throw cause;
+      await sleep(jittered(retryAfterMs));
+    }
+  }
+}
+
+async function runPending(client: ClientBase, known: readonly Migration[]): Promise<number[]> {
+  await client.query(`select pg_advisory_xact_lock(${locks.migration})`);
+  const applied = await appliedMigrations(client);
+  const pending = pendingMigrations(known, applied);
+  if (applied.length > 0 && pending.length > 0)
+    await client.query(`set local lock_timeout = ${lockTimeoutMs}`);
+  for (const migration of pending) await runOne(client, migration);
+  return pending.map((migration) => migration.number);
+}
+
+/** Changes nothing. The database must have been migrated before. Throws as `pendingMigrations` does. */
+export async function missingMigrations(
+  client: Pick<ClientBase, 'query'>,
+  known?: readonly Migration[],
+): Promise<Migration[]> {
+  const { rows } = await client.query<AppliedMigration>(appliedSql);
+  return pendingMigrations(known ?? (await loadMigrations()), rows);
 }
 
 async function appliedMigrations(client: ClientBase): Promise<AppliedMigration[]> {
@@ -47,34 +90,35 @@ async function appliedMigrations(client: ClientBase): Promise<AppliedMigration[]
   number integer not null,
   name text collate "C" not null,
   checksum text collate "C" not null,
+  min_version integer not null,
   applied_at timestamptz not null default clock_timestamp(),
   constraint migration_pkey primary key (number)
 )`);
     await client.query(
-      `comment on table pgquorum.migration is 'The files of the schema that were run in this database.'`,
+      `comment on table pgquorum.migration is 'The files of the schema that were run in this database.';
+       comment on column pgquorum.migration.min_version is
+         'A program that does not know this cluster version cannot work with the schema.'`,
     );
     return [];
   }
-  const rows = await client.query<AppliedMigration>(
-    'select number, checksum from pgquorum.migration order by number',
-  );
-  return rows.rows;
+  return (await client.query<AppliedMigration>(appliedSql)).rows;
 }
 
 async function runOne(client: ClientBase, migration: Migration): Promise<void> {
   try {
+    await client.query(
+      'insert into pgquorum.migration (number, name, checksum, min_version) values ($1, $2, $3, $4)',
+      [migration.number, migration.name, migration.checksum, programVersions.oldest],
+    );
+    // This comes last, because requests wait for its locks until the commit.
     await client.query(migration.sql);
-    await client.query('insert into pgquorum.migration (number, name, checksum) values ($1, $2, $3)', [
-      migration.number,
-      migration.name,
-      migration.checksum,
-    ]);
   } catch (cause) {
     if (isConnectionError(cause)) throw cause;
-    throw new PgquorumError(
-      'migration_failed',
-      `migration ${migration.number} (${migration.name}): ${(cause as Error).message}`,
-      { cause },
-    );
+    const why = isLockConflict(cause)
+      ? 'a long transaction, such as a dump, holds a table that it changes. Try again when that has ended'
+      : (cause as Error).message;
+    throw new PgquorumError('migration_failed', `migration ${migration.number} (${migration.name}): ${why}`, {
+      cause,
+    });
   }
 }

@@ -1,6 +1,7 @@
 /** Reads the files in migrations/ and decides which of them to apply. Pure. */
 import { createHash } from 'node:crypto';
 import { PgquorumError } from '../platform/errors/error.ts';
+import { programVersions, tooOld } from '../platform/config/versions.ts';
 
 export interface Migration {
   readonly number: number;
@@ -25,11 +26,17 @@ export function readMigration(file: string, sql: string): Migration {
 export interface AppliedMigration {
   readonly number: number;
   readonly checksum: string;
+  /** Programs that do not know this cluster version cannot work with the schema. Null in a development build's. */
+  readonly minVersion: number | null;
 }
 
+/** Reads the table as JSON, because that of a development build may lack a column. */
+export const appliedSql = `select m.number, m.checksum, to_jsonb(m) -> 'min_version' as "minVersion"
+  from pgquorum.migration m order by m.number`;
+
 /**
- * The migrations that are still to apply, in order. Throws if the database is newer than this program, or if a file was
- * edited or is missing.
+ * The migrations that are still to apply, in order. The database may have later ones, from the next release. Throws if
+ * one of those does not allow this program, or if a file was edited or is missing.
  */
 export function pendingMigrations(
   known: readonly Migration[],
@@ -40,17 +47,15 @@ export function pendingMigrations(
     if (migration.number !== at + 1)
       throw new PgquorumError('migration_failed', `migration ${at + 1} is missing from this program`);
   });
-  const newest = sorted.length;
-  for (const one of applied) {
-    if (one.number > newest)
+  for (const { number, checksum, minVersion } of applied) {
+    if (minVersion !== null && minVersion > programVersions.newest)
+      throw tooOld(`migration ${number} of the database needs version ${minVersion}`);
+    if (number <= sorted.length && sorted[number - 1]!.checksum !== checksum)
       throw new PgquorumError(
-        'schema_newer',
-        `the database has migration ${one.number}, but the newest that this program knows is ${newest}`,
-      );
-    if (sorted[one.number - 1]!.checksum !== one.checksum)
-      throw new PgquorumError(
-        'migration_failed',
-        `migration ${one.number} has changed since it was applied to this database`,
+        'migration_changed',
+        `migration ${number} of this program differs from the one that was applied to the database, so another ` +
+          'build has set it up. With that build, run pgquorum uninstall, which leaves plain tables. Then attach ' +
+          'them again with this one',
       );
   }
   return sorted.slice(applied.length);

@@ -1662,6 +1662,24 @@ class ClusterCalls(Calls):
         )
         self._transport.json(request)
 
+    def versions(self) -> api.Versions:
+        """The cluster version, and the release of each running gateway and replicator."""
+        request = Request(
+            "GET",
+            "/v1/cluster/versions",
+            repeat="always",
+        )
+        return cast(api.Versions, self._transport.json(request))
+
+    def raise_version(self) -> api.Versions:
+        """Ends an upgrade: raises the cluster version, if all processes know the new one."""
+        request = Request(
+            "POST",
+            "/v1/cluster/versions/raise",
+            repeat="always",
+        )
+        return cast(api.Versions, self._transport.json(request))
+
     def writers(self, collection: str) -> Sequence[api.ShardWriter]:
         """The node that writes each shard of a leased collection."""
         request = Request(

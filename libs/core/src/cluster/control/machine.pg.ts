@@ -16,13 +16,21 @@ import {
   type TransactionCommand,
 } from '../topology/transaction-state.ts';
 import { fromSnapshot, snapshotOf } from '../topology/snapshot.ts';
-import { noTopology } from '../topology/topology.ts';
+import { noTopology, type Topology } from '../topology/topology.ts';
+import { clusterVersion, commandOf, versionNeeded } from '../topology/cluster-version.ts';
+import { programVersions, tooOld } from '../../platform/config/versions.ts';
 
 /** The indexes that the tables have. */
 export interface Stored {
   readonly topology: number;
   readonly leases: number;
   readonly transactions: number;
+}
+
+/** A version that is too low is no reason to stop: after a start, the log is applied again from an old snapshot. */
+function stopIfTooOld(topology: Topology): void {
+  const version = clusterVersion(topology);
+  if (version > programVersions.newest) throw tooOld(`the cluster has version ${version}`);
 }
 
 export class ControlMachine implements StateMachine {
@@ -40,13 +48,16 @@ export class ControlMachine implements StateMachine {
 
   async apply(command: Uint8Array, index: number): Promise<void> {
     const proposal = JSON.parse(Buffer.from(command).toString()) as Proposal | TransactionCommand;
+    versionNeeded(commandOf(proposal)); // throws if the command is unknown
     if (isTransactionCommand(proposal)) {
       const changes = this.transactions.apply(proposal, index, this);
       if (index > this.#atStart.transactions) await storeDecisionChanges(this.#client, index, changes);
       return;
     }
     const { topology, leases } = this;
-    ({ topology: this.topology, leases: this.leases } = nextMachineState(this, proposal, index));
+    const next = nextMachineState(this, proposal, index);
+    stopIfTooOld(next.topology);
+    ({ topology: this.topology, leases: this.leases } = next);
     if (this.leases !== leases && index > this.#atStart.leases)
       await storeLeases(this.#client, this.leases, leases);
     if (this.topology !== topology && index > this.#atStart.topology)
@@ -66,6 +77,7 @@ export class ControlMachine implements StateMachine {
 
   async restore(snapshot: Uint8Array): Promise<void> {
     const { topology, leases, transactions } = fromSnapshot(snapshot);
+    stopIfTooOld(topology);
     this.topology = topology;
     this.leases = leases;
     this.transactions = new TransactionDecisions(transactions);

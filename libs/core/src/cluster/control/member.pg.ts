@@ -54,6 +54,7 @@ import {
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import type { LentConnection } from '../../postgres/status-session.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
+import { commandOf, requireProposable } from '../topology/cluster-version.ts';
 
 /** A notification announces each proposal. So this only bounds how late a silent database is noticed. */
 const pollEveryMs = 2000;
@@ -341,6 +342,7 @@ export class ControlMember {
   /** The proposer waits for the decision in the history, and asks again if there is none. */
   async #propose(proposal: Proposal | TransactionCommand): Promise<void> {
     try {
+      requireProposable(this.#topology, commandOf(proposal));
       // A command that cannot be applied would stop every member for good. So it is tried first.
       if (isTransactionCommand(proposal)) {
         const machine = this.raft.stateMachine;

@@ -9,6 +9,7 @@
  *   the voters. After `replicas_unavailable` the command may still be decided, so it must be safe to repeat.
  * - `decide` also reconciles the nodes that can be reached with the new topology (reconcile.pg.ts). The other nodes do
  *   that themselves when they are back.
+ * - All calls throw if this program does not know the version of the cluster (topology/cluster-version.ts).
  *
  * A proposal is a row in the database of a node. The Raft member of that node takes it from there (member.pg.ts).
  */
@@ -38,6 +39,12 @@ import type { AbortCommand, CommitCommand } from '../topology/transaction-state.
 import { wantedVoters, withVoters } from '../topology/voters.ts';
 import { latestStatus, type MemberStatus } from '../topology/member-status.ts';
 import { cannotWrite, isWriteRefused } from '../../postgres/unwritable.pg.ts';
+import {
+  clusterVersion,
+  requireProposable,
+  requireUsable,
+  versionNeeded,
+} from '../topology/cluster-version.ts';
 
 export interface ReachedMember extends MemberStatus {
   readonly address: NodeAddress;
@@ -126,7 +133,7 @@ export class TopologyStore implements AsyncDisposable {
       return noTopology;
     });
     if (reached.some(({ name, member }) => nodeNamed(topology, name)?.member !== member)) return this.read();
-    if (topology.index > this.#known.index) this.#known = topology;
+    this.#learn(topology);
     this.#rely(found);
     return this.#known;
   }
@@ -136,6 +143,7 @@ export class TopologyStore implements AsyncDisposable {
     const rowId = randomUUID();
     const id = command.kind === 'cancel-join' ? cancelledJoinId(command.attempt) : rowId;
     const proposal: TopologyProposal = { id, by, at: new Date().toISOString(), command };
+    if (versionNeeded(command) > clusterVersion(this.#known)) requireProposable(await this.read(), command);
     // A join may have been cancelled before, under the same id.
     if (!this.#known.history.has(id))
       await this.#send(rowId, proposal, async (one) => {
@@ -427,7 +435,13 @@ export class TopologyStore implements AsyncDisposable {
 
   async #readFrom(node: ReachedMember): Promise<void> {
     const topology = await this.#on(node, readTopology);
-    if (topology !== undefined && topology.index > this.#known.index) this.#known = topology;
+    if (topology !== undefined) this.#learn(topology);
+  }
+
+  #learn(topology: Topology): void {
+    if (topology.index <= this.#known.index) return;
+    requireUsable(topology);
+    this.#known = topology;
   }
 
   /** Returns undefined if the node cannot take part: it is down, read-only, or no longer a node. */

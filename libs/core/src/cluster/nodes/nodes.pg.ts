@@ -24,6 +24,7 @@ import { CatchingUp } from './catching-up.ts';
 import { Node, type KnownNode, type NodeOptions } from './node.pg.ts';
 import type { ProbeAnswer } from './probe.pg.ts';
 import { Revisions, type Committed } from './revisions.ts';
+import { programVersions, tooOld } from '../../platform/config/versions.ts';
 
 export interface NodesOptions {
   /** Connections to each node, without those for probes and status. */
@@ -47,6 +48,8 @@ export interface NodesOptions {
   readonly waiting?: readonly WaitingNode[];
   /** The topology from which the caller has the nodes. */
   readonly topology?: NodeTopology;
+  /** Called if the cluster has a version that this program does not know. All nodes then count as down. */
+  readonly onTooOld?: (cause: PgquorumError) => void;
 }
 
 const firstProbeMs = 500;
@@ -71,6 +74,7 @@ export class Nodes {
   /** Listed nodes that could not join yet, and why. They are used as soon as the topology has them. */
   waiting: readonly WaitingNode[];
   #rotation = 0;
+  #clusterVersion = 0;
   #activeAtMs = performance.now();
 
   constructor(nodes: readonly ClusterNode[], options: NodesOptions) {
@@ -100,6 +104,7 @@ export class Nodes {
             'node_unreachable',
             'the database at its address belongs to a removed node',
           );
+        this.#noteVersion(answer.clusterVersion);
         if (hasPositions || wasAway) this.#catchingUp.answered(from.name, answer, wasAway);
         // Resting nodes send no positions. Those of all nodes are needed to see that one has caught up.
         else if (this.#all.some((one) => one.isUp && this.isBehind(one))) this.#noteActivity();
@@ -112,6 +117,19 @@ export class Nodes {
         this.#reconcile();
       },
     });
+  }
+
+  #noteVersion(version: number): void {
+    this.#clusterVersion = Math.max(this.#clusterVersion, version);
+    if (this.#clusterVersion <= programVersions.newest) return;
+    const cause = tooOld(`the cluster has version ${this.#clusterVersion}`);
+    this.#options.onTooOld?.(cause);
+    throw cause;
+  }
+
+  /** The highest one that a probe has read. 0 before the first answer. */
+  get clusterVersion(): number {
+    return this.#clusterVersion;
   }
 
   get #isQuiet(): boolean {

@@ -16,6 +16,7 @@ import { topologyOf, type TopologyPart, type NodeTopology } from '../topology/to
 import { graceMs, type Followed } from './catching-up.ts';
 import { isKnownSql, questionSql, RepeatedQuestion, type Question } from './repeated-question.pg.ts';
 import type { Unwritable } from '../../postgres/cluster-node.ts';
+import { clusterVersionSql } from '../topology/cluster-version.ts';
 
 /** Who a node is, and whether it can serve. Both the probe and the report begin with this. */
 export interface NodeState {
@@ -61,11 +62,12 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly revisions: Readonly<Record<string, number>>;
   /** The node has a decision about a transaction, or something that looks like a prepared part. */
   readonly hasTransactions: boolean;
+  readonly clusterVersion: number;
 }
 
 /** Nobody reads `published` here. A change of it makes resting readers of the WAL check the publication. */
 const steady = `${nodeStateSql},
-  'published', ${publishedMarkSql},
+  'published', ${publishedMarkSql}, 'clusterVersion', ${clusterVersionSql},
   'isClosed', (select coalesce(bool_and(m.retired), false) from pgquorum.member m where m.name = n.name),
   'highestNumber', (select coalesce(max(m.number), 0) from pgquorum.member m),
   'reconciled', (select coalesce(max(t.reconciled), 0) from pgquorum.topology t),

@@ -165,10 +165,10 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     }),
   ],
   [
-    /but the newest that this program knows is/,
+    /this program is too old/,
     (node) => ({
       cause: 'version',
-      why: `a newer version of pgquorum has updated the schema on node ${node}, so this process is too old`,
+      why: `a newer release of pgquorum has upgraded node ${node}, so this process is too old`,
       next: 'upgrade this process, and all other gateways and replicators',
     }),
   ],

@@ -5,8 +5,8 @@
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts';
-import { loadMigrations } from '../../postgres/migrate.pg.ts';
-import { pendingMigrations, type AppliedMigration, type Migration } from '../../postgres/migrations.ts';
+import { loadMigrations, missingMigrations } from '../../postgres/migrate.pg.ts';
+import type { Migration } from '../../postgres/migrations.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import { msSql } from '../../postgres/time.ts';
 import { isUnreachable, sqlStateOf, sqlStateInText } from '../../postgres/sqlstate.ts';
@@ -164,11 +164,8 @@ async function readUnfit(client: pg.Pool, known: readonly Migration[]): Promise<
   // Slots need the same right as a replication connection, which would take a WAL sender each time.
   const { problem } = await readServer(client, { mayReplicate: await mayRun(client, trials.useSlots) });
   if (problem !== null) return problem;
-  const { rows } = await client.query<AppliedMigration>(
-    'select number, checksum from pgquorum.migration order by number',
-  );
   try {
-    const [missing] = pendingMigrations(known, rows);
+    const [missing] = await missingMigrations(client, known);
     return missing && `the database lacks migration ${missing.number}, which this program needs`;
   } catch (cause) {
     if (!isPgquorumError(cause)) throw cause;

@@ -14,6 +14,7 @@ import { schemaFindings } from './schema-problems.ts';
 import { transactionFindings } from './transaction-problems.ts';
 import { writerFindings } from './writer-problems.ts';
 import { localTablesOf } from '../../schema/whole/local-tables.ts';
+import { joinVersions, upgradeOf } from '../../cluster/versions/versions.ts';
 
 /** Problems that may cause others come first. */
 export function findProblems(evidence: Evidence): Finding[] {
@@ -92,6 +93,7 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
   const localTables = localTablesOf(
     nodes.map(({ name, details }) => ({ name, local: details?.local ?? [] })),
   );
+  const upgrade = upgradeOf(joinVersions(nodes.flatMap(({ details }) => details?.versions ?? [])));
   const isUnavailable = problems.some(({ code }) => code === 'no_writable_node');
   return {
     status: isUnavailable ? 'unavailable' : problems.length > 0 ? 'degraded' : 'healthy',
@@ -101,5 +103,6 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
     ...(archive && { archive }),
     ...(transactionsInDoubt && { transactionsInDoubt }),
     ...(localTables.length > 0 && { localTables }),
+    ...(upgrade && { upgrade }),
   };
 }

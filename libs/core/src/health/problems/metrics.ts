@@ -6,6 +6,8 @@ export class HealthMetrics {
   readonly #health: Gauge<'status'>;
   readonly #problems: Gauge<'code'>;
   readonly #archiveLag: Gauge<'backup'>;
+  readonly #clusterVersion: Gauge;
+  readonly #upgrade: Gauge;
 
   constructor(registry: Registry) {
     const registers = [registry];
@@ -27,9 +29,21 @@ export class HealthMetrics {
       labelNames: ['backup'],
       registers,
     });
+    this.#clusterVersion = new Gauge({
+      name: 'pgquorum_cluster_version',
+      help: 'The cluster version, which says which commands and formats may be written. 0 until a node has answered.',
+      registers,
+    });
+    this.#upgrade = new Gauge({
+      name: 'pgquorum_upgrade_unfinished',
+      help: '1 while a process knows a higher version than the cluster has.',
+      registers,
+    });
   }
 
-  show(health: Health): void {
+  show(health: Health, clusterVersion: number): void {
+    this.#clusterVersion.set(clusterVersion);
+    this.#upgrade.set(Number(health.upgrade !== undefined));
     this.#archiveLag.reset();
     if (health.archive) this.#archiveLag.set({ backup: health.archive.backup }, health.archive.lagMs / 1000);
     for (const status of healthStatuses) this.#health.set({ status }, Number(status === health.status));

@@ -2,6 +2,7 @@
 import { offered, type Action, type Advice } from '../../platform/errors/actions.ts';
 import type { InDoubtSummary } from '../status/in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
+import type { Upgrade } from '../../cluster/versions/versions.ts';
 
 /** Each code names a kind of problem. The codes are stable, and docs/operating/health.md explains each one. */
 export const problemCodes = [
@@ -111,6 +112,8 @@ export interface Health {
   readonly transactionsInDoubt?: InDoubtSummary | undefined;
   /** The tables of attached schemas that are not replicated. Absent if there is none. They are no problem. */
   readonly localTables?: readonly LocalTable[] | undefined;
+  /** Absent unless a process knows a higher version than the cluster has. That is no problem. */
+  readonly upgrade?: Upgrade | undefined;
 }
 
 /** The work that a lock of another session may hold up. */

@@ -28,6 +28,7 @@ import { addReplicaJob, removeReplicaJob } from '../../cluster/topology/replica-
 import { localTablesSql } from '../../schema/whole/local-tables.ts';
 import { moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.pg.ts';
 import type { NodeFacts, Report } from './report.ts';
+import { versionsSql } from '../../cluster/versions/processes.pg.ts';
 
 const countedMax = 10_000;
 
@@ -174,7 +175,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   exists (select from pgquorum.collection c where c.definition #> '{attached,withSchema}' = 'true'
     union all select from pgquorum.topology_part p where p.kind = 'settings' and p.name = '${schemaChangesSetting}')
     as "hasWholeSchema",
-  ${rowsSql(archiveFactsSql)} as archives,
+  ${rowsSql(archiveFactsSql)} as archives, ${versionsSql} as versions,
   json_build_object('schedule', ${backupScheduleSql}, 'runs', ${backupRunsSql},
     'nowMs', ${msSql('clock_timestamp()')}) as backups,
   (select to_json(d) from (select l.id::text, l.sqlstate, ${sinceSql('l.at')} from pgquorum.dead_letter l
@@ -200,6 +201,7 @@ const jobKinds = [addReplicaJob, removeReplicaJob, moveJob, takeShardsJob, rebal
 
 const sectionsSql: Readonly<Record<keyof Report, string>> = {
   member: memberStatusSql,
+  versions: versionsSql,
   details: `(select to_json(details) from (${detailsSql}) details)`,
   jobs: rowsSql(`select j.id, j.kind from pgquorum.job j
     where j.state in ('waiting', 'running') and j.kind in (${jobKinds.map(quoteText).join(', ')})`),

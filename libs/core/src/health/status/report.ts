@@ -15,9 +15,11 @@ import type { SchemaChanges } from '../../cluster/topology/schema-changes.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
 import type { InDoubtFacts } from './in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
+import type { Versions } from '../../cluster/versions/versions.ts';
 
 /** The sections besides the facts. A witness has only `member`. */
 export interface Report {
+  readonly versions: Versions;
   /** Null if the database has no topology yet. */
   readonly member: MemberStatus | null;
   readonly details: NodeDetails;
@@ -161,6 +163,7 @@ export interface NodeDetails {
     readonly runs: BackupRuns | null;
     readonly nowMs: number;
   };
+  readonly versions?: Versions;
   readonly archives?: readonly ArchiveFacts[];
   /** The oldest clash of each collection, and how many it has. */
   readonly clashes?: readonly (NotedClash & { readonly count: number })[];

@@ -58,6 +58,8 @@ import { cannotWrite, requireWritable } from '../../postgres/unwritable.pg.ts';
 import { flushSql } from '../../postgres/flush.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { isConnectionError } from '../../postgres/sqlstate.ts';
+import { withVersion } from '../../cluster/topology/cluster-version.ts';
+import { programVersions } from '../../platform/config/versions.ts';
 
 export interface FoundOptions extends SurveyOptions {
   readonly signal?: AbortSignal;
@@ -189,7 +191,7 @@ async function foundFirst(options: FoundOptions, places: readonly Place[]): Prom
     nodes: new Map(founders.map((node) => [String(node.member), node])),
   };
   const voters = wantedVoters(named).toSorted((a, b) => a - b);
-  const topology = withVoters(named, voters);
+  const topology = withVersion(withVoters(named, voters), programVersions.newest);
   return withWatchdog(places, async () => {
     // An attempt that was interrupted may have had another list.
     for (const { client, identity } of places)

@@ -1,7 +1,7 @@
 /**
  * Finds out what is at the addresses of a process, and at the further addresses that the topology has. It brings the
  * schema of the cluster's nodes up to date, and changes nothing else. A database of another cluster or of a removed
- * node is not touched.
+ * node is not touched, and neither is any database if this program does not know the version of the cluster.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -10,7 +10,7 @@ import type { FoundNode } from '../../model/node-numbers.ts';
 import { withConnection, describeOther } from '../../postgres/connect.pg.ts';
 import { withWatchdog } from '../../postgres/watchdog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { migrate } from '../../postgres/migrate.pg.ts';
+import { migrate, missingMigrations } from '../../postgres/migrate.pg.ts';
 import { reconcileDumpRights } from '../../collections/dump-rights.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
 import {
@@ -23,6 +23,8 @@ import {
 import { hasTopologyTables, readTopology } from '../../cluster/control/tables.pg.ts';
 import { takesCollections } from '../../schema/create/reconcile-collection.pg.ts';
 import { checkServer } from '../preflight/check-server.pg.ts';
+import { requireUsable } from '../../cluster/topology/cluster-version.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 
 export interface SurveyOptions {
   readonly nodes: readonly NodeAddress[];
@@ -65,6 +67,7 @@ export async function survey(options: SurveyOptions): Promise<Survey> {
   for (let addresses = options.nodes; ;) {
     const fresh = addresses.filter(({ name }) => !found.has(name));
     if (fresh.length === 0) {
+      requireUsable(topology);
       const entries = addresses.map(({ name }) => judged(found.get(name)!, topology, options));
       return { topology, entries: await Promise.all(entries.map(migrated)) };
     }
@@ -84,7 +87,13 @@ const reaching = <T>(address: NodeAddress, work: (client: pg.Client) => Promise<
 const unknown = { identity: null, isSetUp: false, topology: noTopology };
 
 const surveyNode = (address: NodeAddress, { cluster }: SurveyOptions): Promise<SurveyEntry> =>
-  reaching(address, (client) => readSurveyEntry(client, address, cluster)).catch((problem: unknown) => ({
+  reaching(address, (client) =>
+    readSurveyEntry(client, address, cluster).catch(async (cause: unknown) => {
+      // The migrations may show why the schema is another one.
+      if (hasCondition(cause, 'undefined_table', 'undefined_column')) await missingMigrations(client);
+      throw cause;
+    }),
+  ).catch((problem: unknown) => ({
     ...unknown,
     address,
     problem,
@@ -155,6 +164,15 @@ async function migrated(entry: SurveyEntry): Promise<SurveyEntry> {
   } catch (problem) {
     return { ...entry, problem };
   }
+}
+
+/** For a node that was down when the processes of a new release started. Another database is not touched. */
+export async function catchUpSchema(node: NodeAddress, cluster: string): Promise<void> {
+  await reaching(node, async (client) => {
+    const identity = await readIdentity(client);
+    if (identity?.cluster !== cluster || identity.name !== node.name) return;
+    if ((await missingMigrations(client)).length > 0) await updateSchema(client, node);
+  });
 }
 
 export async function updateSchema(client: pg.Client, node: NodeAddress): Promise<void> {

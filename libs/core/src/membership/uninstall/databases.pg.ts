@@ -10,6 +10,7 @@ import { openAddress } from '../../cluster/topology/sealed-address.ts';
 import { newestOf, noTopology, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
 import { refusing, type DrainReason, type Refusal } from '../../schema/attach/drain.pg.ts';
 import { readIdentity } from '../founding/survey.pg.ts';
+import { requireUsable } from '../../cluster/topology/cluster-version.ts';
 
 type Reason =
   DrainReason | 'unreachable' | 'busy' | 'partial' | 'dependents' | 'table_changed' | 'interrupted';
@@ -62,6 +63,7 @@ export async function findDatabases(options: FindOptions): Promise<Databases> {
     });
   const listed = await readAll(nodes);
   const topology = newestOf([noTopology, ...listed.map((one) => one.topology)]);
+  requireUsable(topology);
   const members = presentNodes(topology);
   const isMember = ({ name }: { readonly name: string }): boolean =>
     topology.index === 0 || members.some((member) => member.name === name);

@@ -838,12 +838,27 @@ export const errorCodes = {
     'The settings are not valid',
     'The detail lists all mistakes; see docs/reference/settings.md.',
   ),
-  schema_newer: entry(
+  program_too_old: entry(
     500,
     'FAILED_PRECONDITION',
     false,
-    'The database has a newer schema than this program',
-    'Run the newer program.',
+    'This program is too old for the cluster',
+    'It has changed nothing. Run the release that the other processes have: `pgquorum versions` lists them.',
+  ),
+  upgrade_unfinished: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'An upgrade is not finished',
+    'Upgrade all gateways and replicators, then run `pgquorum versions raise`.',
+  ),
+  migration_changed: entry(
+    500,
+    'FAILED_PRECONDITION',
+    false,
+    'The database was set up by a build with other migrations',
+    'A development build has set it up, or this installation is damaged. docs/operating/upgrades.md says how to ' +
+      'keep the rows.',
   ),
   migration_failed: entry(
     500,

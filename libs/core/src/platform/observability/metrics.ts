@@ -3,6 +3,8 @@
  * metrics endpoint has one registry. Tests may create any number.
  */
 import { collectDefaultMetrics, Counter, Gauge, Histogram, Registry } from 'prom-client';
+import { packageVersion } from '../config/project-root.ts';
+import { programVersions } from '../config/versions.ts';
 
 export { Counter, Gauge, Histogram, Registry };
 
@@ -17,5 +19,11 @@ export function createRegistry(options: { readonly app: string; readonly cluster
   collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: 60_000 });
   for (const part of ['min', 'max', 'mean', 'stddev', 'p50', 'p90', 'p99'])
     registry.removeSingleMetric(`nodejs_eventloop_lag_${part}_seconds`);
+  new Gauge({
+    name: 'pgquorum_build_info',
+    help: 'Always 1. The labels are the release of this process, and the highest cluster version that it knows.',
+    labelNames: ['release', 'version'],
+    registers: [registry],
+  }).set({ release: packageVersion(), version: programVersions.newest }, 1);
   return registry;
 }

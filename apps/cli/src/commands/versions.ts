@@ -1,0 +1,47 @@
+/** The commands with which an operator follows an upgrade of pgquorum, and ends it. */
+import { upgradeOf } from '#core/cluster/versions/versions.ts';
+import { command } from '../command.ts';
+import { agoText, upgradeText } from '../text.ts';
+
+const raise = command({
+  use: 'raise',
+  about: 'End an upgrade: raise the cluster version, so that the new release may use all its features',
+  details:
+    'It is refused while an older gateway or replicator runs. Afterwards the older release cannot start.',
+  destroys: true,
+  examples: ['pgquorum versions raise'],
+  run: async (_, cli) => {
+    await cli.confirm('Afterwards there is no way back to the older release.');
+    const found = await cli.client.cluster.raiseVersion();
+    cli.print(found, `the cluster has version ${found.clusterVersion}`);
+  },
+});
+
+export const versions = command({
+  use: 'versions',
+  about: 'Show the cluster version, and the release of each gateway and replicator',
+  commands: [raise],
+  examples: ['pgquorum versions', 'pgquorum versions raise'],
+  run: async (_, cli) => {
+    const found = await cli.client.cluster.versions();
+    const upgrade = upgradeOf(found);
+    const table = cli.table(
+      found.processes,
+      {
+        PROCESS: (one) => one.application,
+        HOST: (one) => one.host,
+        PID: (one) => one.pid,
+        RELEASE: (one) => one.release,
+        VERSION: (one) => one.version,
+        STARTED: (one) => agoText(one.startedAt),
+      },
+      'no process has reported yet',
+    );
+    const lines = [
+      upgrade ? upgradeText(upgrade) : `the cluster has version ${found.clusterVersion}`,
+      table,
+      ...found.unreachable.map((name) => `node ${name} cannot be reached, so processes may be missing`),
+    ];
+    cli.print(found, lines.join('\n'));
+  },
+});

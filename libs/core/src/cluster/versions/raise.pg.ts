@@ -1,0 +1,43 @@
+/** Raises the cluster version, and checks it for commands that use the databases directly. */
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { programVersions, requireKnownVersion } from '../../platform/config/versions.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { TopologyStore } from '../control/store.pg.ts';
+import { hasTopologyTables } from '../control/tables.pg.ts';
+import { clusterVersion, clusterVersionSql, versionSetting } from '../topology/cluster-version.ts';
+
+/** Raises the cluster version to that of this program. The caller knows that no older process runs. */
+export async function adoptOwnVersion(
+  nodes: ConstructorParameters<typeof TopologyStore>[0],
+  by: string,
+): Promise<number> {
+  await using store = new TopologyStore(nodes);
+  const { newest } = programVersions;
+  // The store refuses a cluster with a higher version, so this never lowers it.
+  if (clusterVersion(await store.read()) < newest) await store.set(versionSetting, () => newest, by);
+  return newest;
+}
+
+const connection = { application: 'pgquorum cli', patience: 'brief', answerWithinMs: 5000 } as const;
+
+/**
+ * For commands that write to databases without opening the cluster. Throws if this program must not work with it.
+ * Nodes that are down are left to the caller.
+ */
+export async function requireVersionOn(nodes: readonly NodeAddress[]): Promise<void> {
+  const versions = await settled(
+    nodes.map((node) =>
+      withConnection(node, connection, async (client) => {
+        if (!(await hasTopologyTables(client))) return [];
+        const text = `select ${clusterVersionSql} as version from pgquorum.topology t where t.index > 0`;
+        return (await client.query<{ version: number }>(text)).rows.map(({ version }) => version);
+      }).catch((cause: unknown) => {
+        if (!isUnreachable(cause)) throw cause;
+        return [];
+      }),
+    ),
+  );
+  if (versions.flat().length > 0) requireKnownVersion(Math.max(...versions.flat()));
+}
