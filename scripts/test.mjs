@@ -97,6 +97,8 @@ const endurance = [
   'transactions/recovery',
   'transactions/topology',
   'transactions/topology-failures',
+  'upgrade/rolling',
+  'upgrade/too-old',
   'verify/continuous',
 ];
 /** `test:delayed` runs these files with random pauses before each statement. The long form does so with more. */

@@ -1,0 +1,54 @@
+/** `pgquorum up` with a data folder that another build has made. */
+import { chmodSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from '@jest/globals';
+import { dataFolderPaths } from '#embedded/data-folder.ts';
+import { Guard } from '#embedded/guard.ts';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { temporaryFolder } from '../backup/target-contract.ts';
+import { AppProcess } from '../guarantees/convergence/processes.ts';
+
+function startUp(dataDir: string) {
+  const logFile = `${dataDir}.log`;
+  writeFileSync(logFile, '');
+  const env = { PGQUORUM_DATA_DIR: dataDir, PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0' };
+  const process = new AppProcess('cli', env, logFile);
+  const guard = new Guard();
+  process.start();
+  guard.add(process.pid!, dataDir);
+  const { pid } = process;
+  return {
+    process,
+    prints: (text: string) =>
+      eventually(`it prints "${text}"`, () => readFileSync(logFile, 'utf8').includes(text)),
+    async [Symbol.asyncDispose]() {
+      await process.kill('SIGTERM');
+      guard.remove(pid!);
+    },
+  };
+}
+
+test('the folder of a development build is refused with a way out, and that way works', async () => {
+  using folder = temporaryFolder();
+  chmodSync(folder.path, 0o711);
+  const dataDir = join(folder.path, 'data');
+  {
+    await using first = startUp(dataDir);
+    await first.prints('pgquorum ready');
+    const { nodes } = readClusterFile(dataFolderPaths(dataDir).clusterFile)!;
+    for (const node of nodes)
+      await query(node, `update pgquorum.migration set checksum = 'other' where number = 13`);
+  }
+  {
+    await using refused = startUp(dataDir);
+    await refused.process.endedBy();
+    expect(await refused.process.kill('SIGKILL')).toBe(1);
+    await refused.prints(`${dataDir} was made by a development build`);
+    await refused.prints('rename or delete that folder');
+  }
+  renameSync(dataDir, join(folder.path, 'old'));
+  await using again = startUp(dataDir);
+  await again.prints('pgquorum ready');
+});

@@ -1,0 +1,193 @@
+/** Upgrades a cluster to the next release (next-release.ts), one process at a time, while clients use it. */
+import { randomUUID } from 'node:crypto';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { expect, test } from '@jest/globals';
+import { sendProposal } from '#core/cluster/control/tables.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { withClient } from '#embedded/database.pg.ts';
+import { withServers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import type { PgquorumClient } from '../../libs/client/index.ts';
+import { Deployment, type Started, type StartedGateway } from './deployment.ts';
+import { nextCommand, nextRelease, nextVersion } from './next-release.ts';
+
+const thisVersion = nextVersion - 1;
+const patient = { timeoutMs: 60_000 };
+
+/** Sends requests of each kind all the time, as through a load balancer. Nothing is repeated. */
+class Load {
+  readonly failures: string[] = [];
+  /** The ids of the rows that were acknowledged. */
+  readonly written: string[] = [];
+  readonly done = new Map<string, number>();
+  /** The gateways that get requests, each with those under way. */
+  readonly #gateways = new Map<StartedGateway, Set<Promise<void>>>();
+  readonly #running: Promise<void>[];
+  #isStopped = false;
+
+  constructor(deployment: Deployment, gateways: readonly StartedGateway[]) {
+    for (const gateway of gateways) this.add(gateway);
+    const write = async (client: PgquorumClient, id: string, consistency: 'one' | 'quorum' | 'all') => {
+      const options = { ...patient, consistency, idempotencyKey: id };
+      const [result] = (await client.vectors.upsert('docs', [{ id, embedding: [1, 2, 3] }], options)).results;
+      if ('error' in result!) throw new Error(JSON.stringify(result));
+      this.written.push(id);
+      await client.vectors.get('docs', id, { ...patient, consistency: 'all' });
+    };
+    const kinds: Record<string, (client: PgquorumClient, id: string, count: number) => Promise<unknown>> = {
+      write: (client, id, count) => write(client, id, (['one', 'quorum', 'all'] as const)[count % 3]!),
+      search: (client) => client.vectors.search('docs', { embedding: [1, 2, 3], k: 3 }, patient),
+      transaction: async (client, id) => {
+        const vectors = [`${id} a`, `${id} b`].map((one) => ({ id: one, embedding: [1, 2, 3] }));
+        await client.transactions.run([{ op: 'upsert', collection: 'docs', vectors }], patient);
+        this.written.push(...vectors.map((one) => one.id));
+      },
+      // Each of these is an entry of the Raft log.
+      decision: (client, _, count) => client.replication.setThrottle({ bytesPerSecond: 1e9 + count }),
+      sql: async (_, id, count) => {
+        await deployment.query(count % 3, `insert into docs values ('${id}', '[3,2,1]')`);
+        this.written.push(id);
+      },
+    };
+    this.#running = Object.entries(kinds).map(([kind, send]) => this.#run(kind, send));
+  }
+
+  async #run(kind: string, send: (client: PgquorumClient, id: string, count: number) => Promise<unknown>) {
+    for (let count = 0; !this.#isStopped; count++) {
+      const [{ client }, open] = [...this.#gateways][count % this.#gateways.size]!;
+      const request = send(client, `${kind} ${count}`, count).then(
+        () => undefined,
+        (cause: unknown) => void this.failures.push(`${kind} ${count}: ${String(cause)}`),
+      );
+      open.add(request);
+      await request;
+      open.delete(request);
+      this.done.set(kind, count + 1);
+      await sleep(20); // leaves processor time to the processes that start
+    }
+  }
+
+  add(gateway: StartedGateway): void {
+    this.#gateways.set(gateway, new Set());
+  }
+
+  async drain(gateway: StartedGateway): Promise<void> {
+    const open = this.#gateways.get(gateway)!;
+    this.#gateways.delete(gateway);
+    await Promise.all(open);
+  }
+
+  /** Waits until each gateway and each node has had further requests of each kind. */
+  async goesOn(): Promise<void> {
+    const before = new Map(this.done);
+    const hasGone = ([kind, count]: [string, number]) => count > (before.get(kind) ?? 0) + 3;
+    await eventually('requests go on', () => [...this.done].filter(hasGone).length === this.#running.length);
+    expect(this.failures).toEqual([]);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#isStopped = true;
+    await Promise.all(this.#running);
+  }
+}
+
+const stop = async ({ process }: Started) => expect(await process.kill('SIGTERM')).toBe(0);
+const metricsOf = async ({ url }: StartedGateway) => (await fetch(`${url}/metrics`)).text();
+
+const untilProcesses = ({ client }: StartedGateway, versions: readonly number[]) =>
+  eventually(`the processes know the versions ${versions.join()}`, async () => {
+    const { processes } = await client.cluster.versions();
+    return (
+      processes
+        .map(({ version }) => version - thisVersion)
+        .toSorted((a, b) => a - b)
+        .join() === versions.join()
+    );
+  });
+
+/** Neither a gateway nor a member, old or new, lets the further command into the log. */
+async function expectCommandHeldBack(deployment: Deployment, gateway: StartedGateway, members: Started[]) {
+  await expect(gateway.client.cluster.resumeVoters()).rejects.toMatchObject({
+    code: 'upgrade_unfinished',
+    detail: expect.stringContaining(`${nextCommand.kind} needs cluster version ${nextVersion}`),
+  });
+  for (const [place, { url }] of deployment.nodes.entries())
+    await eventually('the member has refused the proposal', async () => {
+      const proposal = { id: randomUUID(), by: 'a test', at: new Date().toISOString(), command: nextCommand };
+      await withClient(url, (client) => sendProposal(client, proposal.id, proposal));
+      return members[place]!.log().includes(`the command ${nextCommand.kind}`);
+    });
+  const entries = `select from pgquorum.raft_entry where position('${nextCommand.kind}' in data) > 0`;
+  expect((await deployment.onAll(entries)).flat()).toEqual([]);
+}
+
+test('no request fails while one process after the other is upgraded, and one goes back', async () => {
+  await withServers({ count: 3 }, async (servers) => {
+    await using deployment = new Deployment(servers);
+    const { nodes, cluster } = deployment;
+    await foundCluster({ nodes, cluster, log: 'wal' });
+    const replicators = await Promise.all(nodes.map(({ name }) => deployment.replicator('this', name)));
+    const gateways = await Promise.all([deployment.gateway('this'), deployment.gateway('this')]);
+    await gateways[0].client.collections.put('docs', { dimension: 3, index: { type: 'none' } });
+    await using load = new Load(deployment, gateways);
+    const replace = async (place: number, release: 'this' | 'next') => {
+      await stop(replicators[place]!);
+      replicators[place] = await deployment.replicator(release, nodes[place]!.name);
+      await load.goesOn();
+    };
+    const overlap = async (place: number) => {
+      const old = replicators[place]!;
+      replicators[place] = await deployment.replicator('next', nodes[place]!.name, () => stop(old));
+      await load.goesOn();
+    };
+    const upgradeGateway = async (place: 0 | 1) => {
+      await load.drain(gateways[place]);
+      await stop(gateways[place]);
+      load.add((gateways[place] = await deployment.gateway('next')));
+      await load.goesOn();
+    };
+    await load.goesOn();
+
+    await replace(0, 'next');
+    expect(await deployment.onAll('select later from pgquorum.node')).toEqual(
+      nodes.map(() => [{ later: null }]),
+    );
+    await upgradeGateway(0);
+    await untilProcesses(gateways[1], [0, 0, 0, 1, 1]);
+    await expectCommandHeldBack(deployment, gateways[0], replicators);
+    for (const { client } of gateways)
+      await expect(client.cluster.raiseVersion()).rejects.toMatchObject({
+        code: 'upgrade_unfinished',
+        detail: expect.stringContaining(`(pid ${replicators[2]!.process.pid})`),
+      });
+    const upgrade = { clusterVersion: thisVersion, newestVersion: nextVersion, olderProcesses: 3 };
+    await eventually('the old gateway finds the cluster healthy', async () => {
+      expect(await gateways[1].client.cluster.health()).toMatchObject({ status: 'healthy', upgrade });
+      return true;
+    });
+    expect(await metricsOf(gateways[1])).toMatch(/^pgquorum_upgrade_unfinished\{.*\} 1$/m);
+
+    await replace(0, 'this');
+    for (const place of nodes.keys()) await overlap(place);
+    await upgradeGateway(1);
+    await untilProcesses(gateways[1], [1, 1, 1, 1, 1]);
+    expect(await gateways[1].client.cluster.raiseVersion()).toMatchObject({ clusterVersion: nextVersion });
+    await gateways[0].client.cluster.resumeVoters();
+    await load.goesOn();
+    await load[Symbol.asyncDispose]();
+    expect(load.failures).toEqual([]);
+
+    await eventually('all nodes have the command and every acknowledged row', async () => {
+      const found = await deployment.onAll(`select array(select id from docs order by id collate "C") as ids,
+        (select value from pgquorum.topology_setting where name = 'calls') as calls`);
+      expect(found).toEqual(nodes.map(() => [{ ids: load.written.toSorted(), calls: 1 }]));
+      return true;
+    });
+    const metrics = await metricsOf(gateways[0]);
+    expect(metrics).toMatch(new RegExp(`^pgquorum_cluster_version\\{.*\\} ${nextVersion}$`, 'm'));
+    expect(metrics).toMatch(/^pgquorum_upgrade_unfinished\{.*\} 0$/m);
+    expect(metrics).toContain(`pgquorum_build_info{release="${nextRelease}",version="${nextVersion}"`);
+    for (const { process } of [...replicators, ...gateways]) process.checkRunning();
+    process.stderr.write(`requests during the upgrade: ${JSON.stringify(Object.fromEntries(load.done))}\n`);
+  });
+});
