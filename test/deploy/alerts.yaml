@@ -315,6 +315,21 @@ tests:
               summary: Requests at g wait for a connection to node n1.
               runbook_url: docs/operating/running.md#connections
 
+  - name: an upgrade may stay unfinished for a day
+    interval: 4m
+    input_series:
+      - { series: 'pgquorum_upgrade_unfinished{cluster="a", instance="g"}', values: 1x360 }
+      - { series: 'pgquorum_upgrade_unfinished{cluster="b", instance="h"}', values: 0x360 }
+    alert_rule_test:
+      - { eval_time: 23h, alertname: PgquorumUpgradeUnfinished, exp_alerts: [] }
+      - eval_time: 24h
+        alertname: PgquorumUpgradeUnfinished
+        exp_alerts:
+          - exp_labels: { cluster: a, severity: warning }
+            exp_annotations:
+              summary: Cluster a runs a new release, but its version has not been raised for a day.
+              runbook_url: docs/operating/upgrades.md#raising-the-version
+
   - name: WAL above 8 GiB alerts once, however many gateways report it
     interval: 1m
     input_series:

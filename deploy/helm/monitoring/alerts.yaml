@@ -244,6 +244,14 @@ groups:
           summary: Requests at {{ $labels.instance }} wait for a connection to node {{ $labels.node }}.
           runbook_url: docs/operating/running.md#connections
 
+      - alert: PgquorumUpgradeUnfinished
+        expr: max by (cluster) (pgquorum_upgrade_unfinished) == 1
+        for: 24h
+        labels: { severity: warning }
+        annotations:
+          summary: Cluster {{ $labels.cluster }} runs a new release, but its version has not been raised for a day.
+          runbook_url: docs/operating/upgrades.md#raising-the-version
+
   - name: pgquorum-data
     rules:
       # Half of the max_slot_wal_keep_size of the examples. Change it if yours is another.
