@@ -3,7 +3,7 @@ import { cpSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { gunzipSync } from 'node:zlib';
-import { beforeAll, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { decodeEntries, encodeEntry, fileName, parseFileName } from '#core/backup/archive/files.ts';
 import { listArchive } from '#core/backup/archive/read.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
@@ -13,11 +13,15 @@ import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { Archiving } from '../backup/archiving.ts';
 import { lines, restoreInto, withFields } from '../backup/restoring.ts';
 import { Taking } from '../backup/taking.ts';
+import { temporaryFolder } from '../backup/target-contract.ts';
 import { golden, goldenPath } from './golden.ts';
 import { createSample, firstWrites, laterWrites } from './sample-writes.ts';
 
 const folder = goldenPath('backup');
-const from = { target: () => openTarget({ backupTarget: folder }) };
+/** A restore writes a hold into its backup, and the golden files must not change even for a moment. */
+const copy = temporaryFolder();
+afterAll(() => copy[Symbol.dispose]());
+const from = { target: () => openTarget({ backupTarget: copy.path }) };
 
 const contentOf = async (cluster: TestCluster): Promise<string[]> => [
   ...(await cluster.state(0, 'sample')),
@@ -48,6 +52,7 @@ let contents: string[][];
 let manifest: Manifest;
 beforeAll(async () => {
   contents = await golden('backup-contents.jsonl', record);
+  cpSync(folder, copy.path, { recursive: true });
   manifest = await readManifest(await from.target(), readdirSync(folder)[0]!);
 });
 
