@@ -15,9 +15,9 @@ test('a prepared node goes from Postgres 16 to 18 while all nodes are written, a
       code: '25006',
       message: expect.stringContaining('prepared for pg_upgrade'),
     });
-    expect(await cli('prepare-pg-upgrade', 'n2')).toMatchObject({
+    expect(await cli('prepare-pg-upgrade', 'n2', '--json')).toMatchObject({
       code: 1,
-      stderr: expect.stringContaining('one node at a time'),
+      stderr: expect.stringMatching(/"code": ?"pg_upgrade_refused".*one node at a time/s),
     });
 
     await first.stop();
