@@ -46,7 +46,8 @@ export function failureOf(cause: unknown): Failure {
     return { code, detail, hint, exitCode: exitCodeOf(code), more: extra };
   }
   const detail = cause instanceof Error ? cause.message || cause.name : String(cause);
-  if (isConnectionError(cause))
+  // A missing file has the same code as a missing socket. Only the error of a file has a path.
+  if (isConnectionError(cause) && !('path' in (cause as Error)))
     return {
       code: 'node_unreachable',
       detail: `a connection was lost while the command ran: ${detail}`,
