@@ -1,4 +1,4 @@
-/** What a primary can see of its physical standbys. Every role may read this. */
+/** Queries that describe the physical standbys of a primary. Every role may run them. */
 
 /**
  * SQL: the slots in synchronized_standby_slots that no standby reads. Nothing is read from a failover slot meanwhile.

@@ -615,10 +615,9 @@ export class Node implements StatusSession {
 
 type Use = StatusSession['useStatus'];
 
-/** After an error the connection is closed. */
 /**
- * After a timeout the connection is kept if the server still answers on it. A new one would need far more time for its
- * first statement, so a busy server would get one new connection after the other, and stay busy because of them.
+ * After an error the connection is closed, except after a timeout if the server still answers on it. A new one needs
+ * far more time for its first statement, so a busy server would get one after the other, and stay busy because of them.
  */
 async function borrow<T>(pool: pg.Pool, work: (client: pg.PoolClient) => Promise<T>): Promise<T> {
   const client = await pool.connect();

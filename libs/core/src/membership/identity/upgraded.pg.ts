@@ -114,7 +114,7 @@ async function moveReader(
   const onWaiting = (problem: string): void => logger.warn(problem);
   const made = await recreateSlot(client, slot, { node: node.address, signal, onWaiting });
   signal.throwIfAborted();
-  // Whoever has just found the old position lost names the old value of `synced`, and begins no resync.
+  // An edge may have just found its old position lost. It begins a resync only if `synced` has not changed since.
   await reader.query(
     `with moved as (update pgquorum.progress set position = $4 where origin = $1 and log = $2)
      update pgquorum.source set publication = $3, synced = synced + 1 where origin = $1 and log = $2`,

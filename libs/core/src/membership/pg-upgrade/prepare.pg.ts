@@ -40,7 +40,7 @@ export interface PrepareOptions {
 
 export interface PreparedNode {
   readonly node: string;
-  /** What else on the server pg_upgrade would refuse or lose. */
+  /** Other logical slots and prepared transactions on the server. pg_upgrade would refuse or lose them. */
   readonly obstacles: readonly string[];
 }
 

@@ -812,7 +812,7 @@ const server: Rule = (inspection) => {
 /** Besides the appliers, these need an origin each: parked changes, a copy, and deliveries of gateways. */
 const otherOrigins = 2 + briefOriginsMax;
 
-/** What each node of a cluster needs. A test compares docs/operating/footprint.md with this. */
+/** The slots, origins and connections that each node needs. A test compares docs/operating/footprint.md with this. */
 export const nodeNeeds = (nodes: number, needs: PreflightNeeds) => ({
   slots: readersOf(nodes, needs) + ofArchives,
   origins: (nodes - 1) * (needs.applyLanes ?? 2) + otherOrigins,
