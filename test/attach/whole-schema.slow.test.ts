@@ -225,6 +225,22 @@ test('code of the application that runs while its objects are created has only i
   }
 });
 
+test("the plan does not grant pgquorum a role that is a member of pgquorum's own", async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  const admin = `${cluster.cluster}_admin`;
+  await cluster.asSuper(
+    0,
+    `create role ${admin} in role pgquorum; create table theirs (id int primary key);
+    alter table theirs owner to ${admin}`,
+  );
+  const { refusals, nodes } = await plan(cluster, { schemas: ['public'] });
+  expect(refusals.map(({ reason }) => reason)).toContainEqual(
+    `role "${admin}" is a member of pgquorum's role, so it cannot be granted to that role`,
+  );
+  expect(nodes.map(({ script }) => script).join()).not.toContain(`grant "${admin}"`);
+  await cluster.asSuper(0, `drop owned by ${admin}; drop role ${admin}`);
+});
+
 test("no role gets pgquorum's rights by what it has put into the schema, nor pgquorum a superuser's", async () => {
   await using cluster = await foundTestCluster({ count: 2 });
   const [stranger, deputy] = [`${cluster.cluster}_stranger`, `${cluster.cluster}_deputy`];

@@ -43,7 +43,7 @@ const tablesSql = `select n.nspname as schema, c.relname as name from pg_class c
 const databaseSql = `select current_database() as name, current_user::text as role,
   current_setting('server_version_num')::int / 10000 as major,
   ${rowsSql(`select r.rolname as name, quote_ident(r.rolname) as quoted, r.rolsuper as "isSuper",
-      ${reachesSuperuserSql('r.oid')} as "reachesSuper",
+      ${reachesSuperuserSql('r.oid')} as "reachesSuper", pg_has_role(r.oid, current_user, 'member') as "isOurMember",
       r.rolcanlogin as "canLogIn", pg_has_role(r.oid, 'usage') as "isOurs", used.oid is not null as "isUsed",
       coalesce(used.owns, false) as "ownsTables"
     from pg_roles r left join (

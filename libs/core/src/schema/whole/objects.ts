@@ -16,6 +16,8 @@ export interface Role {
   readonly canLogIn: boolean;
   /** Whether pgquorum's role has its rights. */
   readonly isOurs: boolean;
+  /** Whether it is a member of pgquorum's role, as the administrator of a managed server is. */
+  readonly isOurMember: boolean;
   /** Whether it owns something in the schemas, or has a privilege on it. */
   readonly isUsed: boolean;
   /** Whether it owns a table of the schemas. */
@@ -218,15 +220,19 @@ function rolesPart(
         wayOut: `alter role ${name} nosuperuser`,
       });
     else if (!isOwner || there?.isOurs === true) continue;
-    else if (there?.reachesSuper === true) refusals.push(tooMighty(target.node, role.name));
+    else if (there !== undefined && !isGrantable(there)) refusals.push(notGrantable(target.node, there));
     else script.push(`grant ${name} to ${quoteName(target.role)}`);
   }
   return { script, refusals };
 }
 
-export const tooMighty = (node: string, role: string): Refusal => ({
+export const isGrantable = (role: Role): boolean => !role.reachesSuper && !role.isOurMember;
+
+export const notGrantable = (node: string, { name, reachesSuper }: Role): Refusal => ({
   node,
-  reason: `role ${quoteName(role)} can become a superuser, so pgquorum must not have its rights`,
+  reason: reachesSuper
+    ? `role ${quoteName(name)} can become a superuser, so pgquorum must not have its rights`
+    : `role ${quoteName(name)} is a member of pgquorum's role, so it cannot be granted to that role`,
   wayOut: 'revoke that membership from it, or give its objects to another role',
 });
 

@@ -19,7 +19,7 @@ import { isSame } from '../attach/row-report.ts';
 import { inspectTable } from '../tables/inspect-table.pg.ts';
 import { listedTablesSql, type ListedTable } from './local-tables.ts';
 import { findLack, readDatabases, tryMissing, type Creation, type Place } from './objects.pg.ts';
-import { scriptOf, tableOf, tooMighty, type Database, type Lack } from './objects.ts';
+import { isGrantable, notGrantable, scriptOf, tableOf, type Database, type Lack } from './objects.ts';
 import type { CollectionDefaults, PlannedNode, SchemaPlan, SchemaRequest } from './request.ts';
 import {
   inWaves,
@@ -260,8 +260,8 @@ function rightsOn(database: Database, at: number, tables: readonly TableWork[], 
     const { table } = one.nodes[at]!;
     if (table === null || table.isOwned || !isReplicated(one)) continue;
     const owner = database.roles.find(({ name }) => name === table.owner);
-    if (owner?.reachesSuper !== true) script.push(`grant ${quoteName(table.owner)} to ${role}`);
-    else if (!owner.isSuper) refusals.push(tooMighty(database.node, table.owner));
+    if (owner === undefined || isGrantable(owner)) script.push(`grant ${quoteName(table.owner)} to ${role}`);
+    else if (!owner.isSuper) refusals.push(notGrantable(database.node, owner));
     else
       refusals.push({
         node: database.node,
