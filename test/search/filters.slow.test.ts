@@ -289,7 +289,11 @@ test('an index that misses rows is rebuilt, gives way to other work meanwhile, a
   expect((await few.send('PUT', '/v1/collections/groups', { body: { dimension: 16 } })).status).toBe(201);
   await breakIndex(few);
   const all = { embedding: Array.from({ length: 16 }, () => 1), k: 2000, include: [] };
-  const { body } = await few.send('POST', '/v1/collections/groups/search', { body: all });
+  // No replicator runs yet, so n2 has no rows. The lock keeps it from answering if n1 is slow.
+  const { body } = await withConnection(few.nodes[1]!, { application: 'a test' }, async (client) => {
+    await client.query('begin; lock table groups');
+    return few.send('POST', '/v1/collections/groups/search', { body: all });
+  });
   expect((body as { matches: unknown[] }).matches).toHaveLength(2000);
 
   // A rebuild has to wait for older transactions.
