@@ -40,7 +40,7 @@ const needs = {
   openTransactionsMax: 24,
 } as const;
 
-/** What `pgquorum init` and `pgquorum doctor` say. */
+/** Returns the output of `pgquorum init` and `pgquorum doctor`. */
 async function check({ node }: ManagedServer) {
   const inspections = await inspectNodes({ nodes: [node], ...needs });
   const { ok, findings } = preflightReport(inspections, needs);

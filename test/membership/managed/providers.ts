@@ -15,7 +15,7 @@ import { psql } from '../../cli/administrator.ts';
 interface Rights {
   /** The role of the provider of which the administrator is a member. Null: the administrator is a superuser. */
   readonly group: string | null;
-  /** What the group may do. It cannot grant these to others. */
+  /** The rights of the group. It cannot grant these to others. */
   readonly may?: readonly ('replica role' | 'origins' | 'event triggers')[];
   /** Only members of rds_replication may replicate. */
   readonly rds?: true;
@@ -143,7 +143,7 @@ export class ManagedServer implements AsyncDisposable {
     );
   }
 
-  /** What the customer does in the provider's console. */
+  /** The steps that the customer takes in the provider's console. */
   async switchOnLogicalReplication(): Promise<void> {
     await psql(this.server, `alter system set wal_level = 'logical'`);
     await this.server.restart();

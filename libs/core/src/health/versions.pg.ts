@@ -5,9 +5,8 @@ import { adoptOwnVersion } from '../cluster/versions/raise.pg.ts';
 import { joinVersions, upgradeOf, type Versions } from '../cluster/versions/versions.ts';
 import { programVersions } from '../platform/config/versions.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
-import { connectionProblem } from '../postgres/connect.pg.ts';
 import { settled } from '../postgres/settled.ts';
-import { isUnreachable } from '../postgres/sqlstate.ts';
+import { isTimeout, isUnreachable } from '../postgres/sqlstate.ts';
 import { readReport } from './status/report.pg.ts';
 
 export interface VersionsView extends Versions {
@@ -23,7 +22,7 @@ export async function readVersions({ all }: Nodes): Promise<VersionsView> {
       try {
         if (isUp) return [(await readReport(statusPool, 'versions')).versions];
       } catch (cause) {
-        if (!isUnreachable(cause) && !/timeout/i.test(connectionProblem(cause))) throw cause;
+        if (!isUnreachable(cause) && !isTimeout(cause)) throw cause;
       }
       unreachable.push(name);
       return [];

@@ -8,7 +8,7 @@ import type pg from 'pg';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { timeOver, type Deadline } from './deadline.ts';
 import { destroySocket, socketOf } from './driver/fields.pg.ts';
-import { isConnectionError, isStalePlan } from './sqlstate.ts';
+import { isConnectionError, isPoolExhausted, isStalePlan } from './sqlstate.ts';
 import { isReadOnly } from './unwritable.pg.ts';
 
 const retryMs = 200;
@@ -55,12 +55,9 @@ export async function patiently<T>(deadline: Deadline, work: () => Promise<T>): 
   }
 }
 
-/** The pool's own message when all its connections were busy for too long. */
-const poolExhausted = /timeout exceeded when trying to connect/i;
-
 /** The error that the caller gets if there was no free connection. */
 export const noConnection = (cause: unknown): unknown =>
-  cause instanceof Error && poolExhausted.test(cause.message)
+  isPoolExhausted(cause)
     ? new PgquorumError('overloaded', 'all connections to the node are busy', { cause })
     : cause;
 

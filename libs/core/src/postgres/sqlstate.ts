@@ -227,10 +227,15 @@ export function isConnectionError(error: unknown): boolean {
 export const isUnreachable = (error: unknown): boolean =>
   isPgquorumError(error) ? error.code === 'node_unreachable' : isConnectionError(error);
 
-/** The server has cancelled the statement, or the driver has stopped waiting for its answer. */
+/** The server has cancelled the statement, or the driver has stopped waiting for an answer or a connection. */
 export const isTimeout = (error: unknown): boolean =>
   hasCondition(error, 'query_canceled') ||
+  isPoolExhausted(error) ||
   (error instanceof Error && /query read timeout/i.test(error.message));
+
+/** All connections of a pool were busy for too long. */
+export const isPoolExhausted = (error: unknown): boolean =>
+  error instanceof Error && /timeout exceeded when trying to connect/i.test(error.message);
 
 /** The error goes away if the transaction is repeated at once. */
 export const isTransient = (error: unknown): boolean =>
