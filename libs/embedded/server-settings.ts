@@ -44,8 +44,6 @@ export const testServerSettings: ServerSettings = {
   log_checkpoints: 'off',
   fsync: 'off',
   log_lock_waits: 'on',
-  // The server repeats these at each login with a password in plain text.
-  scram_iterations: '1',
 };
 
 /** Postgres 18 has a separate setting for origins, with a default of 10. Older versions use the setting for slots. */

@@ -18,11 +18,10 @@ import {
   withDatabase,
 } from '#embedded/database.pg.ts';
 import { freePorts, isPortFree } from '#embedded/ports.ts';
-import { testServerSettings } from '#embedded/server-settings.ts';
 import { PostgresServer } from '#embedded/server.ts';
 import { guardWhileAlive } from '#embedded/guard.ts';
 import { isPortTaken, majorsOf, type TestNode } from './servers.pg.ts';
-import { copyTemplate, templateFor, type TestMajor } from './template.pg.ts';
+import { copyTemplate, templateFor, templateSettings, type TestMajor } from './template.pg.ts';
 import { sharedInTestRun, testRunPid } from './test-run.ts';
 
 export interface FreshNodesOptions {
@@ -156,7 +155,7 @@ async function startShared(
   chownTo(folder, template.account);
   const dataDir = join(folder, 'data');
   const settings = {
-    ...testServerSettings,
+    ...templateSettings,
     max_connections: '400',
     max_replication_slots: '100',
     max_wal_senders: '100',

@@ -22,14 +22,13 @@ import {
   withClient,
 } from '#embedded/database.pg.ts';
 import { freePorts } from '#embedded/ports.ts';
-import { testServerSettings } from '#embedded/server-settings.ts';
 import { processesIn, signal } from '#embedded/process.ts';
 import { PostgresServer, type ServerOptions, type StopMode } from '#embedded/server.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { Guard } from '#embedded/guard.ts';
 import type { Installation } from '#embedded/installation.ts';
 import { pgUpgrade } from './pg-upgrade.ts';
-import { copyTemplate, templateFor, testInstallation, type Template, type TestMajor } from './template.pg.ts';
+import { copyTemplate, templateFor, templateSettings, testInstallation, type Template, type TestMajor } from './template.pg.ts';
 
 export interface ServersOptions {
   readonly count?: number;
@@ -156,7 +155,7 @@ class Server implements TestServer {
     this.dataDir = join(folder, this.name, 'data');
     this.logFile = join(folder, this.name, 'log');
     const settings = {
-      ...testServerSettings,
+      ...templateSettings,
       ...(options.fsync === true ? { fsync: 'on' } : {}),
       ...options.settings,
     };

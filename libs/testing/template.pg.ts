@@ -43,6 +43,9 @@ import { testServerSettings } from '#embedded/server-settings.ts';
 import { PostgresServer } from '#embedded/server.ts';
 import { loadMigrations, migrate } from '#core/postgres/migrate.pg.ts';
 
+/** The settings of a template and its copies. A server repeats the iterations at each login with a plain password. */
+export const templateSettings = { ...testServerSettings, scram_iterations: '1' };
+
 export type TestMajor = 16 | 18;
 
 export interface Template {
@@ -154,7 +157,7 @@ async function build(
       account,
       dataDir: join(work, 'data'),
       logFile: join(work, 'log'),
-      settings: testServerSettings,
+      settings: templateSettings,
     });
     await server.init(secrets.superPassword);
     // The SCRAM exchange takes a third of the time of a connection, and tests open many. So tests send the password in
