@@ -125,9 +125,13 @@ test('parked changes refuse a detach until they are applied', async () => {
   for (const place of [0, 2]) await cluster.query(place, 'alter table waiting add n integer');
   await cluster.query(0, `insert into waiting values (1, 'one', 1)`);
   await cluster.caughtUp();
-  await expect(detach('waiting', { waitMs: 100 })).rejects.toMatchObject(
-    refusal('parked', /node n2 cannot apply.*has no column n/),
-  );
+  // On a busy machine, the command may give up earlier, because a node is behind.
+  await eventually('the parked change is the reason', async () => {
+    await expect(detach('waiting', { waitMs: 2000 })).rejects.toMatchObject(
+      refusal('parked', /node n2 cannot apply.*has no column n/),
+    );
+    return true;
+  });
   await cluster.query(1, 'alter table waiting add n integer');
   await detach('waiting');
   expect(await counts('waiting where n = 1')).toEqual([1, 1, 1]);

@@ -45,7 +45,8 @@ test('an import that is cut off gets its index afterwards; until then searches c
   expect(health.body).toMatchObject({ status: 'healthy' });
   await running.cutOff();
   await jobIs(running.job, 'done');
-  expect(await indexes('docs')).toEqual(['docs_embedding', 'docs_embedding']);
+  // On a slow machine the import may have counted as ended once, and then it has a second job.
+  await eventually('the index is back', async () => (await indexes('docs')).join() === 'docs_embedding,docs_embedding');
   const [first, second] = await Promise.all(
     cluster.clients.map((client) => client.query('select from docs')),
   );

@@ -74,6 +74,11 @@ test('a body of 100 MB, and a small one that becomes as large, are never held', 
     [packed, { 'content-encoding': 'gzip' }],
   ] as const) {
     const before = held();
+    // The gateway runs in this process. If the collection of garbage takes seconds, its probes time out.
+    await eventually('the gateway reaches its nodes', async () => {
+      const { status } = await gateway.send('GET', '/v1/collections', { headers: as('root') });
+      return status === 200;
+    });
     let most = 0;
     let timer: NodeJS.Timeout;
     // Measuring takes time itself, so it uses at most a tenth of the time.

@@ -115,9 +115,12 @@ test('0 and -0 are one key, and a session that rounds floats writes the same key
   expect(await equal('metric')).toContain('(-0,1.2345678,b)');
   const key = '["0","1.2345678"]';
   for (const node of app.nodes) {
-    expect(
-      await app.scene.query(node, `select key from pgquorum.conflict where collection = 'metric'`),
-    ).toEqual([{ key }]);
+    // The node of the winner has the right row before it learns of the conflict.
+    const conflicts = await eventually('the node has the conflict', async () => {
+      const found = await app.scene.query(node, `select key from pgquorum.conflict where collection = 'metric'`);
+      return found.length > 0 && found;
+    });
+    expect(conflicts).toEqual([{ key }]);
     expect(await app.scene.query(node, 'select shard from pgquorum.version_metric where value = 0')).toEqual([
       { shard: keyHash(key) % 4 },
     ]);

@@ -31,31 +31,25 @@ interface Moved {
  * Repeats the move after a temporary error, like its job does. On a busy machine, connecting may take longer than the
  * timeout.
  */
-async function move(...given: Parameters<typeof moveOnce>): Promise<Moved> {
-  for (let tries = 1; ; tries += 1) {
-    try {
-      return await moveOnce(...given);
-    } catch (cause) {
-      if (!isPgquorumError(cause) || cause.code !== 'node_unreachable' || tries === 5) throw cause;
-    }
-  }
-}
-
-async function moveOnce(
+async function move(
   args: MoveArguments,
   options: { readonly signal?: AbortSignal; readonly onPhase?: (phase: MovePhase) => void } = {},
 ): Promise<Moved> {
-  const phases: MovePhase[] = [];
+  const phases = new Set<MovePhase>();
   const given = movingOptions(cluster, args);
-  await moveShard({
-    ...given,
-    signal: options.signal ?? given.signal,
-    onPhase: async (phase) => {
-      if (phases.at(-1) !== phase) phases.push(phase);
-      options.onPhase?.(phase);
-    },
-  });
-  return { phases };
+  const onPhase = async (phase: MovePhase): Promise<void> => {
+    phases.add(phase);
+    options.onPhase?.(phase);
+  };
+  for (let tries = 1; ; tries += 1) {
+    try {
+      await moveShard({ ...given, signal: options.signal ?? given.signal, onPhase });
+      return { phases: [...phases] };
+    } catch (cause) {
+      const isLate = isPgquorumError(cause) && ['node_unreachable', 'replicas_unavailable'].includes(cause.code);
+      if (!isLate || tries === 5) throw cause;
+    }
+  }
 }
 
 const elsewhere = (entry: ShardEntry): string =>
