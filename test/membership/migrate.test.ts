@@ -4,6 +4,7 @@ import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { loadMigrations, migrate } from '#core/postgres/migrate.pg.ts';
 import { readMigration, type Migration } from '#core/postgres/migrations.ts';
+import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -206,6 +207,18 @@ test('a migration that was edited after it ran is refused', async () => {
     });
     expect(await migrate(client, known)).toEqual([]);
   });
+});
+
+test('a process does not start with a node on which a migration has failed', async () => {
+  await using fresh = await freshNodes({ count: 2 });
+  const nodes = fresh.nodes.map((node) => ({ ...node, weight: 1 }));
+  const options = { nodes, cluster: fresh.cluster, log: 'wal' } as const;
+  await openCluster(options);
+  // The last migration runs again, and finds its objects.
+  await one(nodes[1]!.url, (client) =>
+    client.query('delete from pgquorum.migration where number = (select max(number) from pgquorum.migration)'),
+  );
+  await expect(openCluster(options)).rejects.toMatchObject({ code: 'migration_failed' });
 });
 
 test('a migration that fails leaves nothing, and can be run once it is repaired', async () => {
