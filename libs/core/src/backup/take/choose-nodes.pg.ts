@@ -86,7 +86,7 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
         ({ name }) => `${name} was down or read-only: writes that it had not sent may be missing`,
       ),
       ...(isInParts ? fit : []).flatMap((one) =>
-        usable.includes(one) ? [] : `${one.node.name} had no replicator, and was left out`,
+        usable.includes(one) ? [] : `${one.node.name} had no replicator or was closed, and was left out`,
       ),
       ...chosen.flatMap(({ warnings }) => warnings),
     ],
@@ -105,6 +105,7 @@ interface NodeFacts {
   readonly epochs: Record<string, number> | null;
   readonly changed: Record<string, string> | null;
   readonly waiting: string[];
+  /** Infinite while the node is prepared for pg_upgrade, because it gets no archive then. */
   readonly silentMs: number;
   readonly hasTwoPhases: boolean;
   readonly held: string[];
@@ -112,8 +113,8 @@ interface NodeFacts {
 
 const factsSql = `select n.joining_since is not null as "isJoining",
   exists (select from pgquorum.resync) as "isResyncing",
-  coalesce((select ${msSql('clock_timestamp() - h.at')} from pgquorum.heartbeat h where h.number = n.number),
-    'infinity') as "silentMs",
+  coalesce((select ${msSql('clock_timestamp() - h.at')} from pgquorum.heartbeat h
+    where h.number = n.number and n.pg_upgrade is null), 'infinity') as "silentMs",
   (select t.transaction_index > 0 from pgquorum.topology t) as "hasTwoPhases",
   array(select r.collection || ' ' || r.shard from pgquorum.shard_role r where r.role = 'replica') as held,
   (select jsonb_object_agg(c.name, coalesce(r.epoch, 0)) from pgquorum.collection c
