@@ -113,6 +113,55 @@ test('a write that passes the closed node is copied to the others', () =>
       expect(await query(server, `select from docs where id = 'passed'`)).toHaveLength(1);
   }));
 
+test('a write that passes the closed node while its slots are created is copied to the others', () =>
+  withStage({ major: [16, 18, 18] }, async (stage) => {
+    const { first, servers, writers, cli } = stage;
+    await withClient(first, async (client) => {
+      await client.query('begin isolation level repeatable read; select 1');
+      expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
+      // The first new slot waits for this transaction.
+      await client.query('select pg_current_xact_id()');
+      const cancelled = cli('prepare-pg-upgrade', 'n1', '--cancel');
+      await eventually(
+        'a slot is being created',
+        async () => (await query(first, 'select from pg_replication_slots')).length > 0,
+      );
+      await client.query(`insert into docs (id, embedding) values ('passed', '[1,2,3]'); commit`);
+      writers[0]!.kept.push('passed');
+      expect(await cancelled).toMatchObject(done);
+    });
+    await replicates(stage);
+    for (const server of servers)
+      expect(await query(server, `select from docs where id = 'passed'`)).toHaveLength(1);
+  }));
+
+test('a peer that cannot write does not keep the node closed', () =>
+  withStage({ major: [18, 18, 18] }, async (stage) => {
+    const { servers, writers, cli } = stage;
+    const peer = servers[1]!;
+    expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
+    await writers[1]!.pause();
+    await configure(peer, { default_transaction_read_only: 'on' });
+    expect(await cli('prepare-pg-upgrade', 'n1', '--cancel')).toMatchObject(done);
+    await written({ servers, writers: writers.slice(0, 1) });
+    await configure(peer, { default_transaction_read_only: 'off' });
+    writers[1]!.resume();
+    await replicates(stage);
+  }));
+
+test('a cancel opens an upgraded node whose peers are gone, and they get its writes if they return', () =>
+  withStage({ major: [16, 18, 18] }, async (stage) => {
+    const { first, servers, writers, cli } = stage;
+    expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
+    await Promise.all(servers.map((server) => server.stop()));
+    await first.upgrade(18);
+    await first.start();
+    expect(await cli('prepare-pg-upgrade', 'n1', '--cancel')).toMatchObject(done);
+    await written({ servers, writers: writers.slice(0, 1) });
+    await Promise.all(servers.slice(1).map((server) => server.start()));
+    await replicates(stage);
+  }));
+
 test('a node that goes back to its old server after the upgrade is opened by a cancel, and resynced', () =>
   withStage({ major: [18, 18, 18] }, async (stage) => {
     const { first, writers, cli } = stage;

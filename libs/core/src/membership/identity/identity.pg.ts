@@ -28,7 +28,7 @@ import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } from './identity.ts';
 import { continueAfterPromotion, forgetAwaited, mirroredSql } from './promoted.pg.ts';
-import { reopen, serverSql } from './upgraded.pg.ts';
+import { openAloneIfCancelled, reopen, serverSql } from './upgraded.pg.ts';
 import { finishRenumbering, startRenumbering } from './renumber.pg.ts';
 import { cannotWrite, isWriteRefused, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
 
@@ -244,6 +244,7 @@ class IdentityWatch {
         this.#calm.rounds = calm;
         return this.#settleIfCalm(own, known);
       case 'unknown':
+        if (own.preparation !== null) await openAloneIfCancelled(client, this.#options.logger);
         return this.#trouble(client, unconfirmed.alone);
       case 'other-alive':
         return this.#trouble(client, verdict.reason);

@@ -1,7 +1,8 @@
 /**
  * Decides whether a promoted standby needs a resync. It takes its spare number in any case. It needs none if:
  * - Its primary let commits wait for a synchronous standby. Gateways and copies pass on only what they can see, so
- *   every write that has left the node in this way is on the standby.
+ *   every write that has left the node in this way is on the standby. It had no second standby, because nothing
+ *   tells which of two was waited for.
  * - Its primary let the readers of failover slots wait for a standby, and no peer has read beyond the point at which
  *   the timeline forked. So every position of a peer means the same in the new history.
  * - It has no unconfirmed writes under the old number, which would have to get new dots.
@@ -14,11 +15,13 @@ import { lsnFromText } from '../../changelog/lsn.ts';
 import { adoptNumber, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
+import { standbysSql } from '../../postgres/standbys.pg.ts';
 import { hasReachedSql, reachedSql } from '../../replication/apply/reached.ts';
 
 /** SQL: the value of pgquorum.token.mirrored. Before Postgres 17, the second setting does not exist. */
 export const mirroredSql = `current_setting('synchronous_standby_names') <> ''
-  and coalesce(current_setting('synchronized_standby_slots', true), '') <> ''`;
+  and coalesce(current_setting('synchronized_standby_slots', true), '') <> ''
+  and (${standbysSql} ->> 'count')::integer <= 1`;
 
 export interface Promoted {
   readonly address: NodeAddress;
@@ -56,7 +59,7 @@ export async function continueAfterPromotion(promoted: Promoted): Promise<string
   const { client, own } = promoted;
   const peers = promoted.peers.filter((peer) => peer !== null);
   const { rows } = await client.query<{ mirrored: boolean; wasConfirmed: boolean }>(ownSql);
-  if (!rows[0]!.mirrored) return 'its primary lacked synchronous_standby_names or synchronized_standby_slots';
+  if (!rows[0]!.mirrored) return 'its primary lacked synchronous_standby_names or synchronized_standby_slots, or had several standbys';
   if (!rows[0]!.wasConfirmed) return 'an earlier start of the server was not confirmed';
   if (peers.length < promoted.peers.length) return 'not all other nodes answer';
   const fork = await forkOf(promoted);

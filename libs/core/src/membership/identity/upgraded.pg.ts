@@ -14,6 +14,8 @@ import type { NewSlot } from '../../changelog/wal/create-slot.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 import { recreateSlot } from '../../replication/resync/recreate-slot.pg.ts';
 
 /** The value of pgquorum.node.pg_upgrade. */
@@ -81,6 +83,19 @@ export async function reopen(options: ReopenOptions): Promise<void> {
   });
 }
 
+/**
+ * For a node that reaches no peer. Only a cancel opens it, because the peers may be gone for good. Its start stays
+ * unconfirmed, as after any restart, and a peer that returns finds its slot missing.
+ */
+export async function openAloneIfCancelled(client: pg.Client, logger: Logger): Promise<void> {
+  const { rowCount } = await client.query(
+    `update pgquorum.node set pg_upgrade = null, system_identifier = ${identifierSql},
+       timeline = case when pg_upgrade ->> 'server' = ${serverSql} then timeline else ${timelineSql} end
+     where pg_upgrade ? 'isCancelled'`,
+  );
+  if (rowCount === 1) logger.warn('the node is open again, but reaches no peer: its peers need a resync');
+}
+
 /** pg_upgrade attaches all partitions again. Without this, their rows would be compared with their versions. */
 const notePartitionsSql = `update pgquorum.collection c set partitions = now.partitions
   from pgquorum.repartitioned() r, pgquorum.partitions_of(r.relation) now (partitions)
@@ -91,9 +106,11 @@ const notePartitionsSql = `update pgquorum.collection c set partitions = now.par
 const republishSql = `update pgquorum.conflict c set applied = false
   where not c.applied and age(c.xmin) between 0 and age($1::xid8::xid)`;
 
+const timelineSql = 'substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)';
+const identifierSql = 'coalesce((select system_identifier::text from pg_control_system()), system_identifier)';
+
 const confirmSql = `update pgquorum.node set pg_upgrade = null, identity_problem = null,
-    started = pg_postmaster_start_time(), timeline = substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8),
-    system_identifier = coalesce((select system_identifier::text from pg_control_system()), system_identifier)
+    started = pg_postmaster_start_time(), timeline = ${timelineSql}, system_identifier = ${identifierSql}
   where setval('pgquorum.unconfirmed_us', pgquorum.server_start_us()) > 0`;
 
 /** `reader` is the node that stores the position: a peer, or with Kafka the node itself, for its feed. */
@@ -103,24 +120,35 @@ async function moveReader(
   drained: Drained,
   { node, logger, signal }: ReopenOptions,
 ): Promise<void> {
+  // A peer that is down or cannot write must not keep this node closed.
+  const skipPeer = (cause: unknown): null => {
+    if (reader === client || !(isUnreachable(cause) || isWriteRefused(cause))) throw cause;
+    logger.warn({ err: cause }, 'a peer cannot store its new position, and needs a resync');
+    return null;
+  };
   // The feed stores its position late. The peers have all changes, so it has sent them.
-  const { rows } = await reader.query<{ slot: string; log: string }>(
-    `select s.slot, s.log from pgquorum.source s join pgquorum.progress p using (origin, log)
-     where s.origin = $1 and (s.log = 'capture' or s.log = 'wal' and p.position >= $2::bigint)`,
-    [node.number, drained.position],
-  );
-  if (rows[0] === undefined) return;
-  const { slot, log } = rows[0];
+  const found = await reader
+    .query<{ slot: string; log: string }>(
+      `select s.slot, s.log from pgquorum.source s join pgquorum.progress p using (origin, log)
+       where s.origin = $1 and (s.log = 'capture' or s.log = 'wal' and p.position >= $2::bigint)`,
+      [node.number, drained.position],
+    )
+    .catch(skipPeer);
+  if (found?.rows[0] === undefined) return;
+  const { slot, log } = found.rows[0];
   const onWaiting = (problem: string): void => logger.warn(problem);
   const made = await recreateSlot(client, slot, { node: node.address, signal, onWaiting });
   signal.throwIfAborted();
+  // A transaction with an old snapshot may have written while the slot was being created.
+  const { rows } = await client.query<Prepared>(`select ${writesSql} as writes from pgquorum.node n`);
   // An edge may have just found its old position lost. It begins a resync only if `synced` has not changed since.
-  await reader.query(
-    `with moved as (update pgquorum.progress set position = $4 where origin = $1 and log = $2)
-     update pgquorum.source set publication = $3, synced = synced + 1 where origin = $1 and log = $2`,
-    [node.number, log, made.publication, String(made.position)],
-  );
-  if (log === 'capture') await moveSent(client, made);
+  const moveSql = `with moved as (update pgquorum.progress set position = $4 where origin = $1 and log = $2)
+    update pgquorum.source set publication = $3, synced = synced + 1 where origin = $1 and log = $2`;
+  const values = [node.number, log, made.publication, String(made.position)];
+  const isMoved =
+    rows[0]!.writes === drained.writes && (await reader.query(moveSql, values).catch(skipPeer)) !== null;
+  if (!isMoved) await client.query('select pg_drop_replication_slot($1)', [slot]);
+  else if (log === 'capture') await moveSent(client, made);
 }
 
 /** If the topic loses its end now, the slot cannot send it again. The last row stays, so that the feed notices. */

@@ -87,7 +87,7 @@ export async function cancelPgUpgrade(options: PrepareOptions): Promise<boolean>
   const isOpen = async (): Promise<boolean> => (await readPreparation(client)) === null;
   if (await until(isOpen, { everyMs: 100, withinMs: options.waitMs })) return rowCount === 1;
   throw refused(
-    `node ${options.node} is not open yet: it opens when its replicator runs, and reaches another node`,
+    `node ${options.node} is not open yet: it opens when its replicator runs`,
   );
 }
 
@@ -118,8 +118,9 @@ async function closeAndDrain(
   options: PrepareOptions,
 ): Promise<void> {
   const { client } = own;
-  // Writers are not refused while a backlog is applied, or if the peers do not read at all.
-  options.onStep?.('waiting for the other nodes to catch up');
+  // Writers are not refused while a backlog is applied, if the peers do not read at all, or if a transaction never ends.
+  options.onStep?.('waiting for open transactions, and for the other nodes to catch up');
+  await waitForWriters(own, options);
   await reconcilePublication(client);
   await drain(own, peers, options);
   options.onStep?.(`closing ${options.node} to writes`);
