@@ -31,78 +31,35 @@ const daily = '.*(?<!\\.slow)\\.test\\.ts$';
 /** The laws of the model run again, with five times as many histories. */
 const slow = '.*\\.(slow|property)\\.test\\.ts$';
 /**
- * These slow files take a minute or more: under load, with random faults, or because they build images, install other
- * applications or type whole tutorials. Only `test:all` and `test:long` include them.
+ * On two slow cores, these slow files take more than a minute: under load, with random faults, or because they start
+ * many clusters, build images or type whole tutorials. Only `test:all` and `test:long` include them.
  */
-const endurance = [
-  'api/fuzzer',
-  'apply/throttle',
-  'attach/foreign-clients',
-  'backup/archive-faults',
-  'backup/moments',
-  'backup/restore-procedure',
-  'backup/schedule',
-  'cluster/control-plane',
-  'cluster/liveness',
-  'cluster/unwritable-node',
-  'cluster/witness',
-  'console/collections',
-  'console/frame',
-  'console/operations',
-  'containers/cluster',
-  'deploy/running',
-  'deployment/package',
-  'documents/library',
-  'documents/ten-minutes',
-  'documents/whole-database',
-  'fuzz/fuzz',
-  'gateway/far-nodes',
-  'gateway/starvation',
-  'guarantees/bank',
-  'guarantees/convergence',
-  'guarantees/failpoints-membership',
-  'guarantees/failpoints-replication',
-  'guarantees/history',
-  'guarantees/mixed',
-  'guarantees/network-faults',
-  'health/causes',
-  'health/control',
-  'kafka/outage',
-  'leases/leases',
-  'leases/takeovers',
-  'membership/lost-node',
-  'membership/managed',
-  'membership/open-cluster',
-  'membership/waits',
-  'postgres/footprint',
-  'python/package',
-  'regions/control',
-  'regions/idle',
-  'rows/rows',
-  'schemas/applications',
-  'schemas/fuzz',
-  'schemas/partitions',
-  'search/quantization',
-  'servers/application',
-  'servers/cases',
-  'servers/failover',
-  'shards/failpoints',
-  'shards/filling',
-  'shards/membership',
-  'shards/rebalance-automatic',
-  'shards/rebalance-kills',
-  'shards/removal',
-  'simulation/leases',
-  'soak/soak',
-  'transactions/backup',
-  'transactions/bank',
-  'transactions/recovery',
-  'transactions/topology',
-  'transactions/topology-failures',
-  'upgrade/rolling',
-  'upgrade/too-old',
-  'verify/continuous',
-];
+const endurance = `
+  api/fuzzer api/malformed-requests apply/replicator-standby apply/sqlstates apply/throttle apply/trouble
+  attach/detach attach/foreign-clients attach/key-changes attach/whole-schema backup/archive-faults backup/moments
+  backup/restore-procedure backup/s3-target backup/schedule backup/take cli/commands cluster/control-plane
+  cluster/control-routes cluster/liveness cluster/unwritable-node cluster/witness collections/ddl
+  collections/half-dropped collections/schema-drift conflicts/custom-resolvers conflicts/vector-clock
+  console/collections console/frame console/operations console/overview containers/cluster containers/services
+  crdt/crdt deploy/running deployment/package documents/client documents/library documents/new-model
+  documents/readme-python documents/ten-minutes documents/whole-database fuzz/fuzz gateway/breaker gateway/far-nodes
+  gateway/locked-table gateway/starvation guarantees/bank guarantees/convergence guarantees/failpoints-membership
+  guarantees/failpoints-replication guarantees/history guarantees/mixed guarantees/network-faults guarantees/regions
+  health/causes health/control identity/identity identity/restored-collections imports/index imports/trouble
+  kafka/broker kafka/change-formats kafka/gaps kafka/identity kafka/outage leases/commands leases/leased-collections
+  leases/leases leases/refusals leases/takeovers leases/writes membership/add-node membership/cancel-removal
+  membership/joining membership/lost-node membership/managed membership/open-cluster membership/remove-node
+  membership/waits postgres/footprint python/package regions/bytes regions/control regions/idle regions/quorum-writes
+  regions/reads-and-patches resync/resync rows/rows schemas/applications schemas/clashes schemas/fuzz
+  schemas/operation schemas/origin schemas/partitions schemas/replay schemas/restore schemas/tables search/filters
+  search/quantization security/tenants servers/application servers/cases servers/failover shards/cleaning
+  shards/failpoints shards/filling shards/membership shards/moves shards/rebalance shards/rebalance-automatic
+  shards/rebalance-kills shards/removal simulation/leases simulation/simulation soak/soak transactions/backup
+  transactions/bank transactions/recovery transactions/servers transactions/snapshots transactions/topology
+  transactions/topology-failures upgrade/rolling upgrade/too-old verify/continuous verify/verify
+`
+  .trim()
+  .split(/\s+/);
 /** `test:delayed` runs these files with random pauses before each statement. The long form does so with more. */
 const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|changelog/feed)\\.test\\.ts$';
 const rest = `(?!test/(${endurance.join('|')})\\.slow|${delayed})${slow}`;
@@ -328,7 +285,7 @@ function report() {
   for (const name of all('failed')) out(`failed: ${name}`);
   if (isDaily) out('left for npm run test:rest: the files named *.slow.test.ts');
   if (options.includes('--rest'))
-    out(`left out: endurance, which npm run test:long runs (${endurance.join(', ')})`);
+    out(`left out: ${endurance.length} files of endurance tests, which npm run test:all runs`);
   const passed = files.reduce((sum, file) => sum + file.passed, 0);
   out(`${passed} passed, ${all('failed').length} failed, ${all('skipped').length} skipped`);
   process.exitCode = all('failed').length > 0 ? 1 : 0;
