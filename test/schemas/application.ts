@@ -80,9 +80,9 @@ export class Application implements AsyncDisposable {
   }
 
   /** Runs `work` while `pgquorum migrate` keeps the other nodes closed. */
-  async quietly(work: () => Promise<unknown>): Promise<void> {
+  async quietly(work: () => Promise<unknown>, waitMs = 120_000): Promise<void> {
     const nodes = this.nodes.map((node) => ({ ...this.scene.fresh.nodes[node]!, weight: 1 }));
-    const { stillClosed } = await whileQuiet(nodes, { without: [], waitMs: 120_000 }, work);
+    const { stillClosed } = await whileQuiet(nodes, { without: [], waitMs }, work);
     expect(stillClosed).toEqual([]);
   }
 

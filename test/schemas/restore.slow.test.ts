@@ -3,6 +3,8 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, expect, test } from '@jest/globals';
+import { connect, closeClient } from '#core/postgres/connect.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import { Application } from './application.ts';
 
 const folder = mkdtempSync(join(tmpdir(), 'pgquorum-schema-backups-'));
@@ -56,4 +58,36 @@ test('an application goes on after the restore of a dropped table, and after tha
   await using app = await start();
   await job(app, '/v1/restores');
   await goOn(app);
+});
+
+test('a backup and pgquorum migrate take turns', async () => {
+  await using app = await start();
+  const { scene } = app;
+  await app.run(0, 'create table bill (id int primary key, note text)');
+  await app.converged();
+  await using holding = new AsyncDisposableStack();
+  let id = '';
+  await app.quietly(async () => {
+    id = (await scene.call<{ job: { id: string } }>('POST', '/v1/backups', {})).job.id;
+    await eventually('the backup waits', async () =>
+      JSON.stringify(await scene.call('GET', `/v1/jobs/${id}`)).includes('pgquorum migrate is running'),
+    );
+    // The backup reads this table after it has locked those of the collections.
+    for (const node of scene.fresh.nodes) {
+      const client = holding.adopt(await connect(node, { application: 'a test' }), closeClient);
+      await client.query('begin; lock table pgquorum.horizon');
+    }
+  });
+  const dumping = `select from pg_stat_activity where application_name = 'pgquorum backup'
+    and datname = current_database() and wait_event = 'relation'`;
+  await eventually('the backup is reading', async () => {
+    const found = await Promise.all(app.nodes.map((node) => scene.query(node, dumping)));
+    return found.flat().length > 0;
+  });
+  const dropping = () => app.run(0, 'alter table bill drop note');
+  await expect(app.quietly(dropping, 500)).rejects.toThrow(/a backup is reading node/);
+  await holding.disposeAsync();
+  await app.quietly(dropping);
+  expect(await scene.finished(id)).toMatchObject({ state: 'done' });
+  await app.converged();
 });

@@ -85,6 +85,8 @@ export const locks = {
   anchor: keyOf('anchor'),
   /** On the schema node, for the job that registers a new node. Schema changes and `pgquorum migrate` share it. */
   joining: keyOf('joining'),
+  /** Shared by backups while they have a snapshot. `pgquorum migrate` takes it exclusively. It is only tried. */
+  snapshots: keyOf('snapshots'),
   /** For migrating the schema. */
   migration: keyOf('migration'),
   /** For setting up nodes and their slots, and for beginning a Raft group. Taken on all nodes. */

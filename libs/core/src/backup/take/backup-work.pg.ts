@@ -9,6 +9,7 @@ import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { pause } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { settled } from '../../postgres/settled.ts';
 import { beginArchive } from '../archive/begin.pg.ts';
 import { backupFolders, findManifest, removeBackup } from '../format/backups.ts';
 import { idsText } from '../format/ids-text.ts';
@@ -168,16 +169,17 @@ async function openSnapshots(
   const onWaiting = (what: string) => logger.info({ backup: id }, `a backup waits: ${what}`);
   await using atOnce =
     hasArchive || nodes.length === 1 ? null : await exportAtOnce(nodes, { withinMs, signal });
-  const snapshots: NodeSnapshot[] = [];
-  for (const [at, node] of nodes.entries()) {
+  // All at once, because pg_dump needs hundreds of round trips, and the tables of the first node are locked meanwhile.
+  const opening = nodes.map(async (node, at) => {
     const request = { cluster, node, backup: id, place: target.place, signal, onWaiting };
     const exportSnapshot = hasArchive
       ? async () => held.use(await beginArchive(request))
       : atOnce === null
         ? undefined
         : () => Promise.resolve(atOnce.exported[at]!);
-    snapshots.push(held.use(await openSnapshot({ node, collections, exportSnapshot, pgBin, signal })));
-  }
+    return held.use(await openSnapshot({ node, collections, exportSnapshot, pgBin, signal }));
+  });
+  const snapshots = await settled(opening);
   const split = atOnce?.split ?? (nodes.length > 1 ? await findSplit(nodes, snapshots, signal) : []);
   return { snapshots, split };
 }

@@ -54,7 +54,7 @@ async function holdingOf(snapshot: NodeSnapshot, { name, table }: CollectionRow)
 }
 
 /**
- * The snapshots are taken one after the other. A shard that moved in between may have no replica in any of them. Then
+ * The snapshots are not of the same moment. A shard that moved in between may have no replica in any of them. Then
  * this throws a temporary error, as it does if all replicas of a shard are down.
  */
 export async function planDumps(

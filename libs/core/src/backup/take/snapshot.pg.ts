@@ -12,11 +12,12 @@ import type pg from 'pg';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import type { JobNode } from '../../jobs/job.ts';
+import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { locks } from '../../postgres/locks.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { msSql } from '../../postgres/time.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
@@ -72,9 +73,10 @@ export async function openSnapshot(options: SnapshotOptions): Promise<NodeSnapsh
   signal.addEventListener('abort', () => void close(), { once: true });
   try {
     const [control, ...sessions] = [await open(), await open(), await open()] as const;
-    const { rows } = await control.query<{ version: string }>(
-      `select current_setting('server_version') as version`,
+    const { rows } = await sessions[0].query<{ version: string }>(
+      `select current_setting('server_version') as version where pg_try_advisory_lock_shared(${locks.snapshots})`,
     );
+    if (rows.length === 0) throw jobWaits('pgquorum migrate is running: the backup begins when it has ended');
     const postgres = rows[0]!.version;
     const program = await findProgram('pg_dump', { pgBin, major: parseInt(postgres) });
     const { snapshot, position, at } = await (options.exportSnapshot?.() ?? exportFrom(control));

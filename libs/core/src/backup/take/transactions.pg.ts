@@ -94,7 +94,7 @@ async function closeGates(clients: readonly pg.Client[], withinMs: number): Prom
   }
 }
 
-/** For snapshots that were taken one after the other. Call it directly after the last one. */
+/** For snapshots that were taken at different moments. Call it directly after the last one. */
 export async function findSplit(
   nodes: readonly JobNode[],
   snapshots: readonly NodeSnapshot[],

@@ -30,7 +30,7 @@ import { refused, SchemaCluster } from './switch.pg.ts';
 export interface QuietOptions {
   /** Nodes that may be down. Writes that only they have may not fit the schema afterwards. */
   readonly without: readonly string[];
-  /** The limit for each wait: for transactions that write, for the drain, and for the nodes to catch up at the end. */
+  /** The limit for each wait: for a backup, for transactions that write, for the drain, and for the nodes to catch up. */
   readonly waitMs: number;
 }
 
@@ -78,6 +78,7 @@ export async function whileQuiet<T>(
   const before = new Set((await readKeyless(origin, schemas)).map(({ table }) => table));
   const id = randomUUID();
   const run = async (permit: Pick<Quiet, 'signal' | 'remainingMs'>): Promise<T> => {
+    await settled([origin, ...peers].map((one) => excludeBackups(one, options.waitMs)));
     await settled(peers.map((peer) => close(peer, id, options.waitMs)));
     await drain([origin, ...peers], options.waitMs);
     const permitted = await origin.client.query(`update pgquorum.quiet set state = 'quiet' where id = $1`, [
@@ -203,6 +204,14 @@ const withPermit = <T>(
       await renewing;
     }
   });
+
+/** A node that is being dumped could not repeat the changes, and would stay closed until the backup has ended. */
+async function excludeBackups({ name, client }: NodeSession, withinMs: number): Promise<void> {
+  const isTaken = async (): Promise<boolean> =>
+    (await client.query(`select where pg_try_advisory_lock(${locks.snapshots})`)).rowCount === 1;
+  if (!(await until(isTaken, { everyMs: 200, withinMs })))
+    throw refused(`a backup is reading node ${name}: repeat the command when it has ended, or cancel its job`);
+}
 
 const lockQuietSql = 'lock table pgquorum.quiet in share row exclusive mode';
 
