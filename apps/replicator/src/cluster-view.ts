@@ -27,6 +27,8 @@ export class ClusterView {
       poolMax: 1,
       application: 'pgquorum watch',
       onlyWatches: true,
+      // Whoever slows the heartbeats wants less idle work, and probes are the largest part of that.
+      probeEveryMs: Math.max(1000, Math.min(4000, settings.heartbeatIntervalMs)),
       topology,
       onTooOld: tooOld.resolve,
       lend: (address) => [...members].flatMap((member) => member.lend(address) ?? [])[0],
