@@ -28,7 +28,14 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { Guard } from '#embedded/guard.ts';
 import type { Installation } from '#embedded/installation.ts';
 import { pgUpgrade } from './pg-upgrade.ts';
-import { copyTemplate, templateFor, templateSettings, testInstallation, type Template, type TestMajor } from './template.pg.ts';
+import {
+  copyTemplate,
+  templateFor,
+  templateSettings,
+  testInstallation,
+  type Template,
+  type TestMajor,
+} from './template.pg.ts';
 
 export interface ServersOptions {
   readonly count?: number;

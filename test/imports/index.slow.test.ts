@@ -46,7 +46,10 @@ test('an import that is cut off gets its index afterwards; until then searches c
   await running.cutOff();
   await jobIs(running.job, 'done');
   // On a slow machine the import may have counted as ended once, and then it has a second job.
-  await eventually('the index is back', async () => (await indexes('docs')).join() === 'docs_embedding,docs_embedding');
+  await eventually(
+    'the index is back',
+    async () => (await indexes('docs')).join() === 'docs_embedding,docs_embedding',
+  );
   const [first, second] = await Promise.all(
     cluster.clients.map((client) => client.query('select from docs')),
   );

@@ -216,7 +216,9 @@ test('a process does not start with a node on which a migration has failed', asy
   await openCluster(options);
   // The last migration runs again, and finds its objects.
   await one(nodes[1]!.url, (client) =>
-    client.query('delete from pgquorum.migration where number = (select max(number) from pgquorum.migration)'),
+    client.query(
+      'delete from pgquorum.migration where number = (select max(number) from pgquorum.migration)',
+    ),
   );
   await expect(openCluster(options)).rejects.toMatchObject({ code: 'migration_failed' });
 });

@@ -117,7 +117,10 @@ test('0 and -0 are one key, and a session that rounds floats writes the same key
   for (const node of app.nodes) {
     // The node of the winner has the right row before it learns of the conflict.
     const conflicts = await eventually('the node has the conflict', async () => {
-      const found = await app.scene.query(node, `select key from pgquorum.conflict where collection = 'metric'`);
+      const found = await app.scene.query(
+        node,
+        `select key from pgquorum.conflict where collection = 'metric'`,
+      );
       return found.length > 0 && found;
     });
     expect(conflicts).toEqual([{ key }]);

@@ -46,7 +46,8 @@ async function move(
       await moveShard({ ...given, signal: options.signal ?? given.signal, onPhase });
       return { phases: [...phases] };
     } catch (cause) {
-      const isLate = isPgquorumError(cause) && ['node_unreachable', 'replicas_unavailable'].includes(cause.code);
+      const isLate =
+        isPgquorumError(cause) && ['node_unreachable', 'replicas_unavailable'].includes(cause.code);
       if (!isLate || tries === 5) throw cause;
     }
   }

@@ -1,6 +1,7 @@
 /** Measures the memory of our processes, the connections of each node, and our own tables. */
 import { appendFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { testPages } from '#core/changelog/wal/heartbeat.pg.ts';
 import { samplePeriodMs } from '#core/health/traffic/samples.ts';
 import { isTransient, isUnreachable, sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
@@ -73,9 +74,11 @@ export class Samples {
   trends(minutes: number): (Trend & { readonly name: string })[] {
     // Samples of the traffic are kept for a day. The middles of the two quarters are half a run apart.
     const traffic = (minutes * 30_000) / samplePeriodMs(heartbeatMs);
+    // The test of the disk fills a table again and again, so its medians depend on the moment.
+    const more: Record<string, number> = { 'rows of sample': traffic, 'rows of disk_test': testPages.kept };
     return [...this.#series].map(([name, { kind, samples }]) => ({
       name,
-      ...trendOf(samples, minutes, slacks[kind] + (name === 'rows of sample' ? traffic : 0)),
+      ...trendOf(samples, minutes, slacks[kind] + (more[name] ?? 0)),
     }));
   }
 

@@ -11,7 +11,7 @@ import { isDiskFull } from '../../postgres/unwritable.pg.ts';
 
 const application = 'pgquorum heartbeat';
 /** Pages of pgquorum.disk_test. A disk that was full needs more than a few free pages before it counts as usable. */
-const testPages = { usual: 1, afterFull: 512, kept: 256 };
+export const testPages = { usual: 1, afterFull: 512, kept: 256 };
 
 /**
  * Updates the heartbeat and records the current WAL position and dot counter. Of the records of the last hour, keeps

@@ -59,7 +59,8 @@ export async function continueAfterPromotion(promoted: Promoted): Promise<string
   const { client, own } = promoted;
   const peers = promoted.peers.filter((peer) => peer !== null);
   const { rows } = await client.query<{ mirrored: boolean; wasConfirmed: boolean }>(ownSql);
-  if (!rows[0]!.mirrored) return 'its primary lacked synchronous_standby_names or synchronized_standby_slots, or had several standbys';
+  if (!rows[0]!.mirrored)
+    return 'its primary lacked synchronous_standby_names or synchronized_standby_slots, or had several standbys';
   if (!rows[0]!.wasConfirmed) return 'an earlier start of the server was not confirmed';
   if (peers.length < promoted.peers.length) return 'not all other nodes answer';
   const fork = await forkOf(promoted);

@@ -107,7 +107,8 @@ const republishSql = `update pgquorum.conflict c set applied = false
   where not c.applied and age(c.xmin) between 0 and age($1::xid8::xid)`;
 
 const timelineSql = 'substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)';
-const identifierSql = 'coalesce((select system_identifier::text from pg_control_system()), system_identifier)';
+const identifierSql =
+  'coalesce((select system_identifier::text from pg_control_system()), system_identifier)';
 
 const confirmSql = `update pgquorum.node set pg_upgrade = null, identity_problem = null,
     started = pg_postmaster_start_time(), timeline = ${timelineSql}, system_identifier = ${identifierSql}

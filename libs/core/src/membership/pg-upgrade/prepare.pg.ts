@@ -86,9 +86,7 @@ export async function cancelPgUpgrade(options: PrepareOptions): Promise<boolean>
   );
   const isOpen = async (): Promise<boolean> => (await readPreparation(client)) === null;
   if (await until(isOpen, { everyMs: 100, withinMs: options.waitMs })) return rowCount === 1;
-  throw refused(
-    `node ${options.node} is not open yet: it opens when its replicator runs`,
-  );
+  throw refused(`node ${options.node} is not open yet: it opens when its replicator runs`);
 }
 
 async function findNodes({ nodes, node }: PrepareOptions): Promise<readonly NodeAddress[]> {

@@ -210,7 +210,9 @@ async function excludeBackups({ name, client }: NodeSession, withinMs: number): 
   const isTaken = async (): Promise<boolean> =>
     (await client.query(`select where pg_try_advisory_lock(${locks.snapshots})`)).rowCount === 1;
   if (!(await until(isTaken, { everyMs: 200, withinMs })))
-    throw refused(`a backup is reading node ${name}: repeat the command when it has ended, or cancel its job`);
+    throw refused(
+      `a backup is reading node ${name}: repeat the command when it has ended, or cancel its job`,
+    );
 }
 
 const lockQuietSql = 'lock table pgquorum.quiet in share row exclusive mode';
