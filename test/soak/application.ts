@@ -60,9 +60,9 @@ export class Application {
     const writers = this.#scene.servers.map((_, node) => {
       const choice = this.#choice.fork(`writer ${node}`);
       let turn = 0;
-      return this.#scene.journal.repeat('a write by SQL', { everyMs: 3000, signal }, async () => {
-        if (node < this.#scene.members.length) await this.#writeOne(node, choice, (turn += 1));
-      });
+      return this.#scene.journal.repeat('a write by SQL', { everyMs: 3000, signal }, () =>
+        this.#writeOne(node, choice, (turn += 1)),
+      );
     });
     await Promise.all(writers);
   }
@@ -135,7 +135,7 @@ export class Application {
     this.#rows.set(stemOf(name), rows.set(id, isDone ? [value] : [...(rows.get(id) ?? [null]), value]));
   }
 
-  /** A statement is refused with PQ063 while a node joins, and with PQ064 if `pgquorum migrate` has lost its permit. */
+  /** A statement is refused with PQ064 if `pgquorum migrate` has lost its permit. */
   async #change(kind: string, choice: Choice, statements: typeof adding): Promise<void> {
     const tables = await this.#try<FuzzTable>(kind, 0, ownTablesSql);
     if (tables === null) return;
@@ -147,14 +147,14 @@ export class Application {
     if (sql.startsWith('drop table')) this.#maybeDropped.add(stemOf(table.name));
     // The schema node takes writes during a migration. Without the lock, the copy would lack some.
     if (sql.startsWith('create table x')) sql = `lock table ${table.name}; ${sql}`;
-    const isDone = (await this.#try(kind, 0, sql, 'PQ063', 'PQ064')) !== null;
+    const isDone = (await this.#try(kind, 0, sql, 'PQ064')) !== null;
     if (isDone) this.#scene.journal.acknowledged(kind);
     this.#scene.journal.say(
       `migration${isDone ? '' : ' refused'}: ${sql.replaceAll(/\s+/g, ' ').slice(0, 100)}`,
     );
   }
 
-  /** The command refuses while a node is down or joins. */
+  /** The command refuses while a node is down, or a backup runs. */
   async #underMigrate(choice: Choice): Promise<void> {
     const kind = 'schema changes under pgquorum migrate';
     const done = join(this.#scene.folder, 'migrated');

@@ -57,12 +57,12 @@ async function restartServer({ scene, choice, lasts }: Turn, how: 'kill' | 'stop
   await server.start();
 }
 
-/** Runs statements on a node that is up. It may be the one that leaves, whose database is dropped then. */
+/** Runs statements on a node, as soon as it is up. */
 async function onNode(
   { scene, choice, lasts }: Turn,
   work: (server: Scene['servers'][number]) => Promise<unknown>,
 ) {
-  const server = choice.of(scene.servers.slice(0, -1));
+  const server = choice.of(scene.servers);
   const once = () =>
     work(server).then(
       () => ({}),
@@ -95,8 +95,9 @@ const kinds: Readonly<Record<string, Fault>> = {
       if (!broker.isRunning) scene.journal.find('a process has ended by itself', `broker ${regionNames[at]}`);
       await broker.kill9();
       await lasts(regionNames[at]!);
-      await broker.start();
-      preferBroker(broker);
+      // Without its priority, a broker needs more than five minutes to start on a busy machine.
+      const running = eventually('the broker runs', () => broker.isRunning);
+      await Promise.all([broker.start(), running.then(() => preferBroker(broker))]);
     },
   },
   'broker frozen': {

@@ -51,10 +51,10 @@ export class Samples {
   }
 
   async take(): Promise<void> {
-    const { programs, members, journal } = this.#scene;
+    const { programs, servers, journal } = this.#scene;
     await Promise.all(programs.filter(({ isAwake }) => isAwake).map((one) => this.#ofProgram(one)));
     const rows = new Map<string, number>();
-    for (const server of members)
+    for (const server of servers)
       await this.#ofServer(server, rows).catch((cause: unknown) => {
         // A server is down, or a migration has locked or dropped a version table.
         if (!isUnreachable(cause) && !isTransient(cause) && sqlStateOf(cause) !== '42P01') throw cause;

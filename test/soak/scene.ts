@@ -39,7 +39,8 @@ const shortRetention = {
   PGQUORUM_CONFLICTS_KEPT_MS: '600000',
   PGQUORUM_EVENTS_KEPT_MS: '600000',
   PGQUORUM_TOMBSTONE_GRACE_MS: '120000',
-  PGQUORUM_VERIFY_INTERVAL_MS: '600000',
+  // A tombstone is purged after three comparisons that no fault disturbs.
+  PGQUORUM_VERIFY_INTERVAL_MS: '240000',
   PGQUORUM_SNAPSHOT_THRESHOLD: '200',
 };
 
@@ -117,8 +118,6 @@ export class Scene implements AsyncDisposable {
   readonly gateways: Program[] = [];
   /** For each collection that was created here, whether it is held in parts. */
   readonly collections = new Map<string, boolean>();
-  /** Whether the last server is a node with all rows. It leaves and joins during the run. */
-  isWhole = true;
   /** The number of each node, by its name. */
   readonly numbers = new Map<string, number>();
   readonly #servers: Servers;
@@ -142,11 +141,6 @@ export class Scene implements AsyncDisposable {
 
   get servers(): readonly TestServer[] {
     return this.#servers.nodes;
-  }
-
-  /** The servers that are nodes with all rows now. */
-  get members(): readonly TestServer[] {
-    return this.isWhole ? this.servers : this.servers.slice(0, -1);
   }
 
   get folder(): string {
@@ -179,10 +173,6 @@ export class Scene implements AsyncDisposable {
       this.gateways.push(this.#program('gateway', zone, zone, { ...ports, PGQUORUM_ZONE: zone }));
     await Promise.all(this.programs.map((program) => program.start()));
     await this.healthy();
-    await this.readNumbers();
-  }
-
-  async readNumbers(): Promise<void> {
     for (const server of this.servers) {
       const read = () => query<{ number: number }>(server, 'select number from pgquorum.node');
       this.numbers.set(server.name, (await eventually(`${server.name} answers`, read))[0]!.number);

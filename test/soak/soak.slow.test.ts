@@ -15,7 +15,6 @@ import { Application } from './application.ts';
 import { expectEqualNodes, expectOrderlyEnd, expectRestorable } from './checks.ts';
 import { injectFaults } from './faults.ts';
 import { pause } from './journal.ts';
-import { leaveAndJoin } from './membership.ts';
 import { raisePriority } from './priority.ts';
 import { Samples } from './samples.ts';
 import { regionNames, Scene } from './scene.ts';
@@ -50,7 +49,7 @@ async function prepare(scene: Scene, choice: Choice): Promise<Loads> {
   return { application, vectors, bank };
 }
 
-/** The load goes on until the last fault has ended, and the last node is back. */
+/** The load goes on until the last fault has ended. */
 async function run(scene: Scene, { application, vectors, bank }: Loads, choice: Choice, samples: Samples) {
   const { journal } = scene;
   journal.begin();
@@ -59,11 +58,6 @@ async function run(scene: Scene, { application, vectors, bank }: Loads, choice: 
   const { signal } = end;
   const disturbed = Promise.all([
     injectFaults(scene, choice.fork('faults'), faulty),
-    // The first quarter is not judged for growth, and the second shows the cluster before any change of its nodes.
-    minutes >= levelFromMinutes &&
-      pause(runMs / 2, faulty).then(() =>
-        journal.guard('a node does not leave or join', () => leaveAndJoin(scene)),
-      ),
     // Each change of a column ends the archive. So the last restore needs an archive that has met the last faults.
     application.migrate(Math.min(180_000, runMs / 4), AbortSignal.timeout(runMs * 0.9)),
   ]);

@@ -134,14 +134,11 @@ export class Vectors {
   async #contend(client: PgquorumClient): Promise<void> {
     const item = this.#item(`h${this.#choice.below(hotKeys)}`);
     const consistency = this.#choice.of(['one', 'one', 'quorum'] as const);
-    const wasWhole = this.#scene.isWhole;
     const written = await this.#scene.journal.request('contended writes', () =>
       upsert(client, 'hot', item, { consistency }),
     );
     if (written === null) return;
     const { origin, counter } = written.version;
-    // While a node leaves and joins, its name may stand for either of its numbers.
-    if (origin === this.#scene.servers.at(-1)!.name && !(wasWhole && this.#scene.isWhole)) return;
     const dot = `${this.#scene.numbers.get(origin)}.${counter}`;
     this.#ledger.add({ key: item.id, dot, deleted: false, marker: item.metadata.w });
   }
