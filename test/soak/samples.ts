@@ -76,6 +76,9 @@ export class Samples {
     const traffic = (minutes * 30_000) / samplePeriodMs(heartbeatMs);
     // The test of the disk fills a table again and again, so its medians depend on the moment.
     const more: Record<string, number> = { 'rows of sample': traffic, 'rows of disk_test': testPages.kept };
+    // The replicator that leads also runs the backups, with six connections to each node. Faults move that role.
+    for (const { name } of this.#scene.replicators)
+      more[`sockets of ${name}`] = 6 * this.#scene.servers.length;
     return [...this.#series].map(([name, { kind, samples }]) => ({
       name,
       ...trendOf(samples, minutes, slacks[kind] + (more[name] ?? 0)),
