@@ -30,7 +30,7 @@ import { refused, SchemaCluster } from './switch.pg.ts';
 export interface QuietOptions {
   /** Nodes that may be down. Writes that only they have may not fit the schema afterwards. */
   readonly without: readonly string[];
-  /** The limit for each wait: for a backup, for transactions that write, for the drain, and for the nodes to catch up. */
+  /** The limit for each wait: for a backup, for writing transactions, for the drain, and for the nodes to catch up. */
   readonly waitMs: number;
 }
 
