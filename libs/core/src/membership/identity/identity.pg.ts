@@ -28,7 +28,7 @@ import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } from './identity.ts';
 import { continueAfterPromotion, forgetAwaited, mirroredSql } from './promoted.pg.ts';
-import { openAloneIfCancelled, reopen, serverSql } from './upgraded.pg.ts';
+import { openAloneIfCancelled, reopen, serverSql, timelineSql } from './upgraded.pg.ts';
 import { finishRenumbering, startRenumbering } from './renumber.pg.ts';
 import { cannotWrite, isWriteRefused, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
 
@@ -118,7 +118,7 @@ const isNotedSql =
 
 const ownSql = `select n.name, n.number, n.spare, n.zone, n.former,
   coalesce(n.started = pg_postmaster_start_time(), false) as confirmed, n.timeline,
-    substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) as timeline_now,
+    ${timelineSql} as timeline_now,
     case when u.last_value in (0, coalesce((extract(epoch from n.started) * 1000000)::bigint, 0)) then
     (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint else l.last_value end::text as since,
     ${isNotedSql} as noted, array(select m.number from pgquorum.member m where not m.spare) as known,

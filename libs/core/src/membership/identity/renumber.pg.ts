@@ -27,6 +27,7 @@ import { waitForRunningTransactions, withWaitSql } from '../../replication/resyn
 import { beginResync } from '../../changelog/resync-state.pg.ts';
 import { recordNumbers, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { identifierSql, timelineSql } from './upgraded.pg.ts';
 
 export interface RenumberingOptions {
   /** A number that was never used for writes. */
@@ -64,8 +65,8 @@ export async function startRenumbering(
     );
     await client.query(
       `update pgquorum.node set former = number, number = $1, spare = null, started = null, identity_problem = $2,
-         continues = $3, timeline = substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8),
-         system_identifier = coalesce((select system_identifier::text from pg_control_system()), system_identifier)`,
+         continues = $3, timeline = ${timelineSql},
+         system_identifier = ${identifierSql}`,
       [number, reason, continues],
     );
     await client.query(

@@ -106,8 +106,9 @@ const notePartitionsSql = `update pgquorum.collection c set partitions = now.par
 const republishSql = `update pgquorum.conflict c set applied = false
   where not c.applied and age(c.xmin) between 0 and age($1::xid8::xid)`;
 
-const timelineSql = 'substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)';
-const identifierSql =
+/** SQL: the values of pgquorum.node.timeline and pgquorum.node.system_identifier for the server as it is now. */
+export const timelineSql = 'substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)';
+export const identifierSql =
   'coalesce((select system_identifier::text from pg_control_system()), system_identifier)';
 
 const confirmSql = `update pgquorum.node set pg_upgrade = null, identity_problem = null,
