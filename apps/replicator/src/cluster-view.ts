@@ -27,7 +27,7 @@ export class ClusterView {
       poolMax: 1,
       application: 'pgquorum watch',
       onlyWatches: true,
-      // Whoever slows the heartbeats wants less idle work, and probes are the largest part of that.
+      // The replicator probes each node once per heartbeat, but at intervals of one to four seconds.
       probeEveryMs: Math.max(1000, Math.min(4000, settings.heartbeatIntervalMs)),
       topology,
       onTooOld: tooOld.resolve,
