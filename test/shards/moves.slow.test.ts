@@ -35,16 +35,18 @@ async function move(
   args: MoveArguments,
   options: { readonly signal?: AbortSignal; readonly onPhase?: (phase: MovePhase) => void } = {},
 ): Promise<Moved> {
-  const phases = new Set<MovePhase>();
+  const phases: MovePhase[] = [];
+  let tries = 1;
   const given = movingOptions(cluster, args);
   const onPhase = async (phase: MovePhase): Promise<void> => {
-    phases.add(phase);
+    // Only a further try may report an earlier phase again.
+    if (tries === 1 ? phases.at(-1) !== phase : !phases.includes(phase)) phases.push(phase);
     options.onPhase?.(phase);
   };
-  for (let tries = 1; ; tries += 1) {
+  for (; ; tries += 1) {
     try {
       await moveShard({ ...given, signal: options.signal ?? given.signal, onPhase });
-      return { phases: [...phases] };
+      return { phases };
     } catch (cause) {
       const isLate =
         isPgquorumError(cause) && ['node_unreachable', 'replicas_unavailable'].includes(cause.code);
