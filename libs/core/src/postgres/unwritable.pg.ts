@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import type { Unwritable } from './cluster-node.ts';
-import { hasCondition } from './sqlstate.ts';
+import { hasCondition, isUnreachable } from './sqlstate.ts';
 
 export type { Unwritable };
 
@@ -38,3 +38,6 @@ export const isDiskFull = (error: unknown): boolean => hasCondition(error, 'disk
 /** The work has failed because its node cannot write. */
 export const isWriteRefused = (error: unknown): boolean =>
   isReadOnly(error) || isDiskFull(error) || (isPgquorumError(error) && error.code === 'node_cannot_serve');
+
+/** The work has failed because its node does not answer, or cannot write. */
+export const isOutOfService = (error: unknown): boolean => isUnreachable(error) || isWriteRefused(error);

@@ -8,8 +8,7 @@ import type { Settings } from '../../platform/config/settings.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Sessions } from '../../postgres/sessions.pg.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
-import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
+import { isOutOfService } from '../../postgres/unwritable.pg.ts';
 import { endArchive, overBudget } from './keeper.pg.ts';
 import { archiveFactsSql, backupArchives, type BackupArchive, type NodeArchives } from './state.ts';
 
@@ -154,7 +153,7 @@ export async function tryOnNode<T>(
   try {
     return await work(await sessions.on(node));
   } catch (cause) {
-    if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
+    if (!isOutOfService(cause)) throw cause;
     await sessions.close(node);
     return null;
   }

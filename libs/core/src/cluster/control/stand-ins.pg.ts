@@ -5,13 +5,12 @@
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { raftNodeDefaults } from '../../raft/raft-node-settings.ts';
 import { type ControlSettings, ControlMember } from './member.pg.ts';
 import { type ControlConnections } from './connections.pg.ts';
-import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
+import { isOutOfService } from '../../postgres/unwritable.pg.ts';
 
 /** Timers hardly matter here: a stand-in asks for votes at once, and notifications announce messages. */
 const settings: ControlSettings = {
@@ -51,7 +50,7 @@ export class StandIns {
       member.ended.catch(() => this.#forget(node.name));
     } catch (cause) {
       await this.#forget(node.name);
-      if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
+      if (!isOutOfService(cause)) throw cause;
     }
   }
 

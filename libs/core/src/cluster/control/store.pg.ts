@@ -38,7 +38,7 @@ import { cancelledJoinId } from '../topology/node-commands.ts';
 import type { AbortCommand, CommitCommand } from '../topology/transaction-state.ts';
 import { wantedVoters, withVoters } from '../topology/voters.ts';
 import { latestStatus, type MemberStatus } from '../topology/member-status.ts';
-import { cannotWrite, isWriteRefused } from '../../postgres/unwritable.pg.ts';
+import { cannotWrite, isOutOfService } from '../../postgres/unwritable.pg.ts';
 import {
   clusterVersion,
   requireProposable,
@@ -223,8 +223,7 @@ export class TopologyStore implements AsyncDisposable {
             reconcilePlacement(client, topology, member),
           );
         } catch (cause) {
-          if (!isUnreachable(cause) && !isWriteRefused(cause) && !hasCondition(cause, 'lock_not_available'))
-            throw cause;
+          if (!isOutOfService(cause) && !hasCondition(cause, 'lock_not_available')) throw cause;
         }
       }),
     );

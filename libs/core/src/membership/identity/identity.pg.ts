@@ -30,7 +30,7 @@ import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } fro
 import { continueAfterPromotion, forgetAwaited, mirroredSql } from './promoted.pg.ts';
 import { openAloneIfCancelled, reopen, serverSql, timelineSql } from './upgraded.pg.ts';
 import { finishRenumbering, startRenumbering } from './renumber.pg.ts';
-import { cannotWrite, isWriteRefused, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
+import { cannotWrite, isOutOfService, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 export interface IdentityOptions {
   readonly node: ClusterNode;
@@ -457,7 +457,7 @@ class IdentityWatch {
       } catch (cause) {
         // A peer that cannot write, such as a standby, gets a token later. It must not prevent the others from getting
         // theirs. Its session is replaced, because that may stay read-only.
-        if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
+        if (!isOutOfService(cause)) throw cause;
         await this.#drop(name);
       }
     }

@@ -14,8 +14,7 @@ import type { NewSlot } from '../../changelog/wal/create-slot.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
-import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
+import { isOutOfService } from '../../postgres/unwritable.pg.ts';
 import { recreateSlot } from '../../replication/resync/recreate-slot.pg.ts';
 
 /** The value of pgquorum.node.pg_upgrade. */
@@ -124,7 +123,7 @@ async function moveReader(
 ): Promise<void> {
   // A peer that is down or cannot write must not keep this node closed.
   const skipPeer = (cause: unknown): null => {
-    if (reader === client || !(isUnreachable(cause) || isWriteRefused(cause))) throw cause;
+    if (reader === client || !isOutOfService(cause)) throw cause;
     logger.warn({ err: cause }, 'a peer cannot store its new position, and needs a resync');
     return null;
   };
