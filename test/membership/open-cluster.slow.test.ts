@@ -50,6 +50,10 @@ test('a node that is lost again and again while a process starts keeps it from n
     ['n2', 2],
   ]);
 
+  // The last attempt fails too.
+  proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum founding');
+  expect(await openCluster(options)).toMatchObject({ nodes: [{ number: 1 }, { number: 2 }], waiting: [] });
+
   proxy.heal();
   proxy.refuse = true;
   expect(await openCluster(options)).toMatchObject({

@@ -18,7 +18,7 @@ import { type Topology, nodeNamed, nodesEverNamed, numbersOf } from '../../clust
 import { type FoundOptions, setUp } from './found.pg.ts';
 import { type FoundNode } from '../../model/node-numbers.ts';
 import { survey, type Survey, type SurveyEntry } from './survey.pg.ts';
-import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
+import { isOutOfService } from '../../postgres/unwritable.pg.ts';
 
 export interface OpenedCluster {
   readonly topology: Topology;
@@ -80,8 +80,8 @@ function openWithout(found: Survey, failure: unknown, options: FoundOptions): Op
     address,
     problem: connectionProblem(problem ?? failure),
   }));
-  // A node that cannot write is used like any other. The probes find that out.
-  if (problems.length === 0 && waiting.length === 0 && !isWriteRefused(failure)) throw failure;
+  // A node that cannot write, or is lost again and again, is used like any other. The probes find that out.
+  if (problems.length === 0 && waiting.length === 0 && !isOutOfService(failure)) throw failure;
   const nodes = entries
     .filter((entry) => !waits(entry))
     .map((entry) => nodeOf(entry, topology, options.cluster));
