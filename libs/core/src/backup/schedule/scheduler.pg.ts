@@ -16,7 +16,7 @@ import {
   backupRunsSql,
   backupScheduleOf,
   backupScheduleSql,
-  nextRunAtMs,
+  beginsAt,
   noBackupRuns,
   regularAtMs,
   type BackupRun,
@@ -146,10 +146,8 @@ class Scheduler {
   /** `reason` says why the archive needs a new backup. */
   async #beginIfDue(schedule: BackupSchedule, reason: string | null): Promise<void> {
     const { running } = this.#runs;
-    if (running?.step === 'backup') return;
     const isNeeded = reason !== null;
-    if ((running !== null && !isNeeded) || Date.now() < nextRunAtMs(schedule, this.#runs, isNeeded)) return;
-    // A verification may take hours, in which no change would be archived.
+    if (!beginsAt(Date.now(), schedule, this.#runs, isNeeded)) return;
     if (running !== null) await this.#abandon(running);
     const run: BackupRun = {
       step: 'backup',

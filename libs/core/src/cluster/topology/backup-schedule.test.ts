@@ -1,5 +1,6 @@
 import { expect, test } from '@jest/globals';
 import {
+  beginsAt,
   nextRunAtMs,
   noBackupRuns,
   overdueAtMs,
@@ -66,4 +67,22 @@ test('setting the schedule again ends the pause after a failure', () => {
 test('a backup is not overdue while it takes about as long as the last one', () => {
   expect(overdueAtMs(daily, made) - nextRunAtMs(daily, made)).toBe(80 * minuteMs);
   expect(overdueAtMs({ ...daily, everyMs: 1000 }, noBackupRuns)).toBe(5 + minuteMs);
+});
+
+test('the archive interrupts a verification, unless health already misses a good backup', () => {
+  const running = {
+    step: 'verify',
+    job: 'j',
+    node: 'n1',
+    target: '/a',
+    startedAt: at(dayMs),
+    isRegular: true,
+  } as const;
+  const overdueMs = overdueAtMs(daily, made);
+  expect(beginsAt(overdueMs, daily, { ...made, running }, true)).toBe(true);
+  expect(beginsAt(overdueMs, daily, { ...made, running }, false)).toBe(false);
+  expect(beginsAt(overdueMs, daily, { ...made, running: { ...running, step: 'backup' } }, true)).toBe(false);
+  expect(beginsAt(overdueMs + 1, daily, { ...made, running }, true)).toBe(false);
+  expect(beginsAt(overdueMs, daily, { ...failed({}), running }, true)).toBe(false);
+  expect(beginsAt(overdueMs + 1, daily, failed({}), true)).toBe(true);
 });

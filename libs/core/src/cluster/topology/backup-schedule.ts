@@ -111,6 +111,26 @@ export function nextRunAtMs(schedule: BackupSchedule, runs: BackupRuns, isNeeded
   return Date.parse(failure.at) + pauseMs;
 }
 
+/**
+ * Whether a new backup is to begin now. `isNeeded`: the archive cannot go on without one.
+ *
+ * That interrupts a verification, which may take hours in which no change would be archived. But once a good backup is
+ * missing, the verification may finish. Otherwise steady migrations would keep every backup from counting, and so
+ * retention from removing any.
+ */
+export function beginsAt(
+  nowMs: number,
+  schedule: BackupSchedule,
+  runs: BackupRuns,
+  isNeeded: boolean,
+): boolean {
+  const { running, failure } = runs;
+  if (nowMs < nextRunAtMs(schedule, runs, isNeeded)) return false;
+  if (running === null) return true;
+  const isAwaited = failure !== null || nowMs > overdueAtMs(schedule, runs);
+  return isNeeded && running.step === 'verify' && !isAwaited;
+}
+
 /** A backup that is due may take twice as long as the last one, and a part of the interval on top. */
 export function overdueAtMs(schedule: BackupSchedule, runs: BackupRuns): number {
   const tookMs = runs.last === null ? 0 : Date.parse(runs.last.finishedAt) - Date.parse(runs.last.startedAt);
