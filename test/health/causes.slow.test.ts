@@ -11,6 +11,7 @@ import { decideOn, newestTopology } from '#core/cluster/control/store.pg.ts';
 import { collectionNamed } from '#core/cluster/topology/topology.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import { hasCondition } from '#core/postgres/sqlstate.ts';
 import { listeningLogger } from '#testing/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
@@ -456,3 +457,30 @@ const fullDevice = existsSync('/dev/full') ? 'available' : 'missing';
     await untilProblem(gateway, { code: 'node_disk_full', node: 'n2', cause: 'disk_full' });
   },
 );
+
+test('an edge that lags because the server has no free connection says so', async () => {
+  const held: pg.Client[] = [];
+  const release = () => Promise.all(held.splice(0).map((client) => client.end()));
+  await using _ = { [Symbol.asyncDispose]: async () => void (await release()) };
+  await using admin = await holding('commit');
+  // The connections that are reserved for superusers are taken too, so that none becomes free for pgquorum.
+  for (let isFull = false; !isFull;) {
+    const client = new pg.Client({ connectionString: servers.nodes[1]!.superUrl });
+    await client.connect().then(
+      () => held.push(client),
+      (cause: unknown) => {
+        if (!hasCondition(cause, 'too_many_connections')) throw cause;
+        isFull = true;
+      },
+    );
+  }
+  await admin.client.query(
+    `select pg_terminate_backend(pid) from pg_stat_activity where application_name ~ '^pgquorum apply'`,
+  );
+  await gateway.sql(0, `insert into docs (id) values ('while full')`);
+  const about = { code: 'edge_lagging', node: 'n2', cause: 'connection' } as const;
+  await followAdvice(gateway, about, async ({ says }) => {
+    says(/close idle sessions/);
+    await release();
+  });
+});

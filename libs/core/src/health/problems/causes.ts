@@ -30,12 +30,22 @@ export const readOnly = (node: string, isStandby = false): Explanation => ({
     : 'check the free disk space, then turn default_transaction_read_only off for the server, database and role',
 });
 
-export const preparedForPgUpgrade = (node: string): Explanation => ({
+export const preparedForPgUpgrade = (node: string, isDone: boolean): Explanation => ({
   cause: 'read_only',
-  why: `node ${node} is prepared for pg_upgrade`,
+  why: isDone
+    ? `node ${node} is prepared for pg_upgrade`
+    : `the preparation of node ${node} for pg_upgrade has not finished`,
   next:
-    'upgrade and start its server, and its replicator opens it again; to go on without an upgrade, run ' +
-    `pgquorum prepare-pg-upgrade ${node} --cancel`,
+    (isDone
+      ? 'upgrade and start its server, and its replicator opens it again'
+      : `do not upgrade yet; if pgquorum prepare-pg-upgrade ${node} no longer runs, repeat it`) +
+    `; to go on without an upgrade, run pgquorum prepare-pg-upgrade ${node} --cancel`,
+});
+
+export const noFreeConnection = (node: string): Explanation => ({
+  cause: 'connection',
+  why: `the server of node ${node} has no free connection`,
+  next: 'close idle sessions, raise max_connections, or lower PGQUORUM_CONNECTIONS_PER_NODE',
 });
 
 export const standbyAbsent = (node: string, slots: readonly string[]): Explanation => ({
@@ -188,14 +198,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
       next: 'end one of the readers in pg_stat_replication there, or raise max_wal_senders and restart the server',
     }),
   ],
-  [
-    sqlStateInText('too_many_connections'),
-    (node) => ({
-      cause: 'connection',
-      why: `the server of node ${node} has no free connection`,
-      next: 'close idle sessions, raise max_connections, or lower PGQUORUM_CONNECTIONS_PER_NODE',
-    }),
-  ],
+  [sqlStateInText('too_many_connections'), noFreeConnection],
   [
     sqlStateInText('admin_shutdown', 'crash_shutdown', 'cannot_connect_now'),
     (node) => ({

@@ -1,7 +1,15 @@
 /** The problems of replication between nodes that can be reached. Pure. */
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { describeEdge, describePause, failingEdges, isSilent, type Edge } from '../status/status.ts';
-import { catchingUp, explain, explainState, noReplicator, otherwise, standbyAbsent } from './causes.ts';
+import {
+  catchingUp,
+  explain,
+  explainState,
+  noFreeConnection,
+  noReplicator,
+  otherwise,
+  standbyAbsent,
+} from './causes.ts';
 import type { Evidence, ExaminedNode, HealthLimits } from './evidence.ts';
 import { whyUnwritable } from './node-problems.ts';
 import type { Explanation, Finding } from './problem.ts';
@@ -38,7 +46,10 @@ function ofItsNodes({ from, to, limits }: Ends): Explanation | undefined {
   const silent = [to, from].find(({ facts }) => isSilent(facts, limits));
   const absent = from.details?.absentStandbys ?? [];
   const heldBack = absent.length === 0 ? undefined : standbyAbsent(from.name, absent);
-  return whyUnwritable(to) ?? whyUnwritable(from) ?? heldBack ?? (silent && noReplicator(silent.name));
+  const full = to.details?.isFull === true ? noFreeConnection(to.name) : undefined;
+  return (
+    whyUnwritable(to) ?? whyUnwritable(from) ?? heldBack ?? full ?? (silent && noReplicator(silent.name))
+  );
 }
 
 function stuck(ends: Ends): OfEdge {

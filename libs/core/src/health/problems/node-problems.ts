@@ -132,7 +132,8 @@ function unfit({ name, unfit: problem }: ExaminedNode): OfNode[] {
 export function whyUnwritable({ name, facts, details, diskFullSinceMs }: ExaminedNode) {
   if (facts?.unwritable === 'commits_hang') return commitsHang(name, details?.awaitsStandby);
   if (facts?.unwritable === 'disk_full') return diskFull(name);
-  if (details?.isPrepared === true && !details.isStandby) return preparedForPgUpgrade(name);
+  if (details?.preparation != null && !details.isStandby)
+    return preparedForPgUpgrade(name, details.preparation === 'done');
   if (facts?.unwritable === 'read_only') return readOnly(name, details?.isStandby);
   return diskFullSinceMs === undefined ? undefined : diskFull(name);
 }
@@ -295,7 +296,7 @@ const tables = ({ name, facts, details }: Reached): OfNode[] => [
     object: broken.index,
     mayWait: broken.state === 'rebuilding' ? 'index' : undefined,
     cause: 'other',
-    why: 'parts of the graph of the index are not connected, which can happen after a vacuum',
+    why: 'parts of the graph of the index are not connected, which can happen after a vacuum, or if many rows have the same vector',
     ...indexAdvice(name, broken),
     actions: [actions.collection(broken.collection)],
   })),

@@ -161,10 +161,18 @@ const schemasSql = `json_build_object('setting', ${settingSql(schemaChangesSetti
   'closedSinceMs', (select ${msSql('min(q.since)')} from pgquorum.quiet q where q.state = 'closed'),
   'hasPermit', exists (select from pgquorum.quiet q where q.expires_at > clock_timestamp()))`;
 
+/** The type of a session is hidden from other roles. WAL senders have a limit of their own. */
+const isFullSql = `(select count(*) from pg_stat_activity a where a.datid is not null and a.usesysid is not null
+    and a.pid not in (select r.pid from pg_stat_replication r))
+  >= current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer
+    - coalesce(current_setting('reserved_connections', true)::integer, 0)`;
+
 const detailsSql = `select pg_is_in_recovery() as "isStandby",
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
   ${absentStandbysSql} as "absentStandbys",
-  exists (select from pgquorum.node n where n.pg_upgrade is not null) as "isPrepared",
+  (select case when n.pg_upgrade ? 'drained' then 'done' else 'begun' end from pgquorum.node n
+    where n.pg_upgrade is not null) as preparation,
+  ${isFullSql} as "isFull",
   ${rowsSql(`select origin, target, state, ${sinceSql('since')} from pgquorum.watched
     where kind = 'edge' and state <> 'active'`)} as watched,
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled

@@ -124,8 +124,10 @@ export interface NodeDetails {
   readonly awaitsStandby?: boolean;
   /** The slots in synchronized_standby_slots that no standby reads. */
   readonly absentStandbys?: readonly string[];
-  /** The node is prepared for pg_upgrade. */
-  readonly isPrepared?: boolean;
+  /** How far the node is prepared for pg_upgrade. */
+  readonly preparation?: 'begun' | 'done' | null;
+  /** The server has no free connection for an ordinary role. */
+  readonly isFull?: boolean;
   /** The edges that were not active in the last event about them. */
   readonly watched: readonly {
     readonly origin: number;

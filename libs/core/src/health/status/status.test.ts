@@ -188,6 +188,7 @@ test('without a node that can be written nothing is ready', () => {
 });
 
 const inResync = { sources: [{ ...wal(2), state: 'resync' }] };
+const prepared = { slots: [], unwritable: 'read_only', identity: unconfirmed.prepared } as const;
 const gap = ['node n1 has missed changes of node n2'];
 
 test.each([
@@ -198,6 +199,7 @@ test.each([
   ['it has a gap, and the other is read-only', inResync, { unwritable: 'read_only' }, gap],
   ['it has a gap, and the other is joining', inResync, { joining: true }, gap],
   ['its slot is gone, and the other is leaving', { sources: [wal(2)] }, { slots: [], leaving: true }, gap],
+  ['the other is prepared for pg_upgrade', { sources: [wal(2)] }, prepared, []],
   ['it was restored, and the other is down', { identity: 'it went back' }, null, ['node n1: it went back']],
 ] as const)('readiness with a node of which is known: %s', (_, one, other, reasons) => {
   expect(notReadyReasons([report(1, one), report(2, other)])).toEqual(reasons);

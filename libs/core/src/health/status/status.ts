@@ -274,12 +274,13 @@ const slotOf = (from: NodeReport, name: string | null) =>
 
 /**
  * Somebody has dropped the slot, so changes that were committed since then do not arrive. The reader of the slot also
- * reports this, if it is running.
+ * reports this, if it is running. A node that is prepared for pg_upgrade has no slots, and no changes for them.
  */
 const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
   source.log === 'wal' &&
   source.state === 'ready' &&
   from.facts !== null &&
+  from.facts.identity !== unconfirmed.prepared &&
   slotOf(from, source.slot) === undefined;
 
 /**
