@@ -168,9 +168,6 @@ class RunningEdge {
         this.reportQueued();
         this.options.onApplied?.(counts, durationMs);
       },
-      onProblem: (problem) => {
-        if (problem !== null) this.options.logger.warn({ lane }, problem);
-      },
     });
   }
 

@@ -6,6 +6,7 @@ import { pause, jittered } from '../../../platform/loops.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
+import { connectionProblem } from '../../../postgres/connect.pg.ts';
 import { transaction } from '../../../postgres/transaction.pg.ts';
 import { isStalePlan } from '../../../postgres/sqlstate.ts';
 import { failureOf } from '../parking/apply-in-parts.pg.ts';
@@ -17,7 +18,6 @@ export interface LaneSessionOptions {
   readonly session: SessionOptions;
   readonly origin: number;
   readonly logger: Logger;
-  readonly onProblem: (problem: string | null) => void;
 }
 
 /** How often the node may refuse to store a change before the change counts as missed. */
@@ -26,6 +26,8 @@ const refusalsMax = 20;
 export class LaneSession {
   readonly #options: LaneSessionOptions;
   #session: ApplySession | null = null;
+  /** What was logged since a session was last opened. */
+  #problem: string | null = null;
   /** Set when the edge is stopping. */
   isDraining = false;
 
@@ -43,7 +45,7 @@ export class LaneSession {
     if (this.#session?.isOld === true) await this.close();
     if (this.#session === null) {
       this.#session = await ApplySession.open(this.#options.session);
-      this.#options.onProblem(null);
+      this.#problem = null;
     }
     return this.#session;
   }
@@ -69,7 +71,11 @@ export class LaneSession {
         'node_unreachable',
         'the connection to the node was lost while the replicator was stopping',
       );
-    if (!isStalePlan(cause)) this.#options.onProblem('the node cannot be reached');
+    const problem = connectionProblem(cause);
+    if (!isStalePlan(cause) && problem !== this.#problem) {
+      this.#problem = problem;
+      this.#options.logger.warn({ problem }, 'the node cannot be reached');
+    }
     await this.#reconnectLater(signal);
   }
 
