@@ -1,4 +1,4 @@
-/** `pgquorum up` with a data folder that another build has made. */
+/** `pgquorum up` with a data folder that another build has made, or that was left in the middle of an upgrade. */
 import { chmodSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
@@ -8,6 +8,7 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { temporaryFolder } from '../backup/target-contract.ts';
+import { runCli } from '../cli/run.ts';
 import { AppProcess } from '../guarantees/convergence/processes.ts';
 
 function startUp(dataDir: string) {
@@ -50,5 +51,26 @@ test('the folder of a development build is refused with a way out, and that way 
   }
   renameSync(dataDir, join(folder.path, 'old'));
   await using again = startUp(dataDir);
+  await again.prints('pgquorum ready');
+});
+
+test('gateways stay ready while a node is prepared for pg_upgrade, and a cancel works after a restart', async () => {
+  using folder = temporaryFolder();
+  chmodSync(folder.path, 0o711);
+  const dataDir = join(folder.path, 'data');
+  const cli = (...args: string[]) => runCli(args, { env: { PGQUORUM_DATA_DIR: dataDir } });
+  {
+    await using first = startUp(dataDir);
+    await first.prints('pgquorum ready');
+    const { http } = readClusterFile(dataFolderPaths(dataDir).clusterFile)!;
+    expect(await cli('prepare-pg-upgrade', 'n3')).toMatchObject({ code: 0 });
+    await eventually('the gateway has noticed', async () =>
+      (await cli('status')).stdout.includes('upgrade and start its server'),
+    );
+    expect((await fetch(`${http}/readyz`)).status).toBe(200);
+  }
+  await using again = startUp(dataDir);
+  await again.prints('not ready yet: n3 to n1: n3: it is prepared for pg_upgrade');
+  expect(await cli('prepare-pg-upgrade', 'n3', '--cancel')).toMatchObject({ code: 0 });
   await again.prints('pgquorum ready');
 });

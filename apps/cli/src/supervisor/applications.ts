@@ -93,11 +93,15 @@ export class Applications {
     await Promise.all(this.#children.map((child) => child.start()));
   }
 
-  /** Waits until the gateway serves and changes move between the nodes that are up, or until the signal aborts. */
-  async waitUntilReady(board: StatusBoard, signal: AbortSignal): Promise<void> {
+  /**
+   * Waits until the gateway serves and changes move between the nodes that are up, or until the signal aborts. Calls
+   * `onStuck` now and then while only the changes are missing.
+   */
+  async waitUntilReady(board: StatusBoard, signal: AbortSignal, onStuck: () => void): Promise<void> {
     let printedAt = performance.now();
     while (!signal.aborted) {
-      const reason = (await this.#probe()) ?? (await whyNotReplicating(board));
+      const ofGateway = await this.#probe();
+      const reason = ofGateway ?? (await whyNotReplicating(board));
       if (reason === undefined) {
         this.#wasReady = true;
         return;
@@ -109,6 +113,7 @@ export class Applications {
           `${failing.name} crashed ${failuresMax} times: ${failing.lastError}`,
         );
       if (performance.now() - printedAt > printEveryMs) {
+        if (ofGateway === undefined) onStuck();
         this.#options.print(`not ready yet: ${reason}`);
         printedAt = performance.now();
       }

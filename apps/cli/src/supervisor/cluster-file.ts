@@ -15,7 +15,7 @@ export function writeClusterFile(path: string, content: ClusterFile): void {
   renameSync(`${path}.new`, path);
 }
 
-/** Undefined if no cluster is running here, or if it is not ready yet. */
+/** Undefined if no cluster is running here, or if it is still starting. */
 export function readClusterFile(path: string): ClusterFile | undefined {
   try {
     return JSON.parse(readFileSync(path, 'utf8')) as ClusterFile;

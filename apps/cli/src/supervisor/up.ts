@@ -160,10 +160,17 @@ async function serve(
   },
 ): Promise<void> {
   const { settings, folder, nodes, topology, stop, isJson } = options;
+  const writeAddresses = (all: readonly { readonly address: NodeAddress }[]): void =>
+    writeClusterFile(folder.clusterFile, {
+      ...applications.addresses,
+      nodes: all.map(({ address: { name, zone, url } }) => ({ name, zone, url })),
+    });
   await applications.start();
   const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
   try {
-    await applications.waitUntilReady(new StatusBoard(starting, settings, 100), stop.signal);
+    // The commands that get replication going again need the addresses.
+    const board = new StatusBoard(starting, settings, 100);
+    await applications.waitUntilReady(board, stop.signal, () => writeAddresses(nodes));
   } finally {
     await starting.close();
   }
@@ -175,20 +182,14 @@ async function serve(
     onlyWatches: true,
     topology,
   });
-  const updateClusterFile = (): void =>
-    writeClusterFile(folder.clusterFile, {
-      http,
-      grpc,
-      nodes: watched.all.map(({ address: { name, zone, url } }) => ({ name, zone, url })),
-    });
   watched.onChange(() => {
-    updateClusterFile();
+    writeAddresses(watched.all);
     applications
       .follow([...watched.all, ...watched.witnesses].map(({ name }) => name))
       .catch((cause: unknown) => print(`a replicator could not be started: ${(cause as Error).message}`));
   });
   try {
-    updateClusterFile();
+    writeAddresses(watched.all);
     const ready = `pgquorum ready: dashboard ${http}/ HTTP ${http} gRPC ${grpc}`;
     process.stdout.write(`${isJson ? JSON.stringify({ ready: true, http, grpc }) : ready}\n`);
     await stop.requested;
