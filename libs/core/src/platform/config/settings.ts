@@ -425,7 +425,8 @@ export const replicationSettings = {
     'PGQUORUM_HEARTBEAT_INTERVAL_MS',
     integer(50, 60_000),
     1000,
-    'How often a node writes its heartbeat row; half as often while nobody writes to the node.',
+    'How often a node writes its heartbeat row; half as often while nobody writes to the node. A replicator probes ' +
+      'the other nodes at this interval too, but every 1 to 4 seconds.',
     { unit: 'ms' },
   ),
   electionTimeoutMinMs: setting(
