@@ -2,6 +2,7 @@
 import { appendFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { testPages } from '#core/changelog/wal/heartbeat.pg.ts';
+import { historyMax } from '#core/cluster/topology/decide.ts';
 import { samplePeriodMs } from '#core/health/traffic/samples.ts';
 import { isTransient, isUnreachable, sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
@@ -37,6 +38,12 @@ type Kind = keyof typeof slacks;
 const tablesSql = `select relname::text as name, pg_total_relation_size(oid)::float8 as bytes from pg_class
   where relnamespace = to_regnamespace('pgquorum') and relkind = 'r'`;
 const isVersions = (name: string): boolean => name.startsWith('version_');
+
+function countSql(table: string): string {
+  if (isVersions(table)) return `select 'tombstones', count(*) from pgquorum.${table} where deleted`;
+  if (table !== 'topology_part') return `select '${table}', count(*) from pgquorum.${table}`;
+  return `select case kind when 'history' then kind else '${table}' end, count(*) from pgquorum.${table} group by 1`;
+}
 
 const serverSql = `select count(*)::int as slots, coalesce(max(pg_current_wal_lsn() - restart_lsn), 0)::float8 as wal,
     (select count(*)::int from pg_stat_activity where application_name ~ '^pgquorum') as connections
@@ -76,6 +83,8 @@ export class Samples {
     const traffic = (minutes * 30_000) / samplePeriodMs(heartbeatMs);
     // The test of the disk fills a table again and again, so its medians depend on the moment.
     const more: Record<string, number> = { 'rows of sample': traffic, 'rows of disk_test': testPages.kept };
+    // The history of decisions is limited by number, not by age, and an hour does not fill it.
+    more['rows of history'] = historyMax;
     // The replicator that leads also runs the backups, with six connections to each node. Faults move that role.
     for (const { name } of this.#scene.replicators)
       more[`sockets of ${name}`] = 6 * this.#scene.servers.length;
@@ -113,11 +122,7 @@ export class Samples {
     if (tables.length === 0) return;
     const bytes = tables.reduce((sum, one) => sum + (isVersions(one.name) ? 0 : (one.bytes ?? 0)), 0);
     this.#add('own tables MB', server.name, bytes / megabyte);
-    const parts = tables.map(({ name }) =>
-      isVersions(name)
-        ? `select 'tombstones', count(*) from pgquorum.${name} where deleted`
-        : `select '${name}', count(*) from pgquorum.${name}`,
-    );
+    const parts = tables.map(({ name }) => countSql(name));
     const counts = await query<{ name: string; count: number }>(
       server,
       `select name, sum(n)::int as count from (${parts.join(' union all ')}) t (name, n) group by name`,
