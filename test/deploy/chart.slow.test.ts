@@ -188,6 +188,8 @@ test('the chart has the version of the package', () => {
 
   test.each([
     ['no image', { image: { repository: '' } }, 'repository'],
+    ['a tag in the repository', { image: { repository: 'registry:5000/pgquorum:0.1.0' } }, 'image.tag'],
+    ['one port for HTTP and gRPC', { gateway: { httpPort: 8080, grpcPort: 8080 } }, 'must differ'],
     ['no keys', { gateway: { accessSecret: '' } }, 'accessSecret'],
     ['a node without a URL', { nodes: [{ name: 'a' }] }, 'urlSecret'],
     ['a node twice', { nodes: [1, 2].map(() => ({ name: 'a', urlSecret })) }, 'a is listed twice'],

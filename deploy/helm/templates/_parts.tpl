@@ -76,6 +76,9 @@ podAntiAffinity:
 {{/* What all containers have. It ends within `env`, so that the caller can add variables. */}}
 {{- define "pgquorum.container" -}}
 {{- $values := .root.Values -}}
+{{- if regexMatch ":[^/]*$" $values.image.repository }}
+{{- fail "image.repository must not have a tag: put that into image.tag" }}
+{{- end -}}
 image: {{ print $values.image.repository ":" ($values.image.tag | default .root.Chart.AppVersion) | quote }}
 imagePullPolicy: {{ $values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError

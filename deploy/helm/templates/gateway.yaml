@@ -1,4 +1,7 @@
 {{- $own := .Values.gateway }}
+{{- if eq (int $own.httpPort) (int $own.grpcPort) }}
+{{- fail "gateway.httpPort and gateway.grpcPort must differ" }}
+{{- end }}
 {{- $name := print (include "pgquorum.name" .) "-gateway" }}
 {{- $part := dict "root" . "component" "gateway" "own" $own "name" $name -}}
 apiVersion: apps/v1
