@@ -296,7 +296,7 @@ const tables = ({ name, facts, details }: Reached): OfNode[] => [
     object: broken.index,
     mayWait: broken.state === 'rebuilding' ? 'index' : undefined,
     cause: 'other',
-    why: 'parts of the graph of the index are not connected, which can happen after a vacuum, or if many rows have the same vector',
+    why: 'parts of the graph of the index are not connected, after a vacuum or because many vectors are equal',
     ...indexAdvice(name, broken),
     actions: [actions.collection(broken.collection)],
   })),
