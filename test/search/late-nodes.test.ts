@@ -80,19 +80,22 @@ test('a search that one node lets wait is answered by another, and ends where it
 
 test('a node that stands still costs a search little', async () => {
   const before = await won();
-  proxy.blackHole();
-  const { nodes, slowestMs } = await searchOften(40);
-  expect(new Set(nodes)).toEqual(new Set(['n2']));
-  expect(slowestMs).toBeLessThan(soonMs);
+  // The gateway may avoid the node before any search has gone to it. Such a round shows nothing.
+  for (let round = 0; round < 10 && (await won()) === before; round += 1) {
+    proxy.blackHole();
+    const { nodes, slowestMs } = await searchOften(40).finally(() => {
+      proxy.heal();
+      // Closes the connections on which data was lost. Otherwise requests would wait for answers to it.
+      proxy.reset();
+    });
+    expect(new Set(nodes)).toEqual(new Set(['n2']));
+    expect(slowestMs).toBeLessThan(soonMs);
+    await eventually('the node is asked again', async () => (await searchOften(2)).nodes.includes('n1'));
+  }
   expect(await won()).toBeGreaterThan(before);
-  proxy.heal();
-  // Closes the connections on which data was lost. Otherwise requests would wait for answers to it.
-  proxy.reset();
-  await eventually('the node is asked again', async () => (await searchOften(2)).nodes.includes('n1'));
 });
 
 test('a vector is read by its id from its primary, however slow, and elsewhere soon if that is stuck', async () => {
-  const primaries = new Map<string, string>();
   const read = async (id: string): Promise<{ ms: number; status: number; embedding: unknown }> => {
     const startedAt = performance.now();
     const { status, body } = await gateway.send('GET', `/v1/collections/docs/vectors/${id}`);
@@ -102,11 +105,12 @@ test('a vector is read by its id from its primary, however slow, and elsewhere s
       embedding: (body as { embedding?: unknown }).embedding,
     };
   };
-  for (let number = 0; !new Set(primaries.values()).has('n1'); number += 1) {
-    const { body } = await gateway.send('GET', `/v1/cluster/shards/docs/of/k${number}`);
-    primaries.set(`k${number}`, (body as { primary: string }).primary);
-  }
-  const id = [...primaries].find(([, primary]) => primary === 'n1')![0];
+  let number = 0;
+  const id = await eventually('a key has n1 as its primary', async () => {
+    const key = `k${(number += 1)}`;
+    const { body } = await gateway.send('GET', `/v1/cluster/shards/docs/of/${key}`);
+    return (body as { primary: string }).primary === 'n1' && key;
+  });
   await gateway.sql(1, `insert into docs values ('${id}', '[1,2]'), ('elsewhere', '[1,2]')`);
   await gateway.sql(0, `insert into docs values ('${id}', '[3,4]')`);
 
