@@ -95,7 +95,7 @@ export class Applications {
 
   /**
    * Waits until the gateway serves and changes move between the nodes that are up, or until the signal aborts. Calls
-   * `onStuck` now and then while only the changes are missing.
+   * `onStuck` every ten seconds while the gateway serves, but an edge does not work.
    */
   async waitUntilReady(board: StatusBoard, signal: AbortSignal, onStuck: () => void): Promise<void> {
     let printedAt = performance.now();

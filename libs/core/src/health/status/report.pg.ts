@@ -161,7 +161,10 @@ const schemasSql = `json_build_object('setting', ${settingSql(schemaChangesSetti
   'closedSinceMs', (select ${msSql('min(q.since)')} from pgquorum.quiet q where q.state = 'closed'),
   'hasPermit', exists (select from pgquorum.quiet q where q.expires_at > clock_timestamp()))`;
 
-/** The type of a session is hidden from other roles. WAL senders have a limit of their own. */
+/**
+ * Counts sessions by their database and user, because Postgres hides backend_type from other roles. WAL senders do not
+ * count against max_connections.
+ */
 const isFullSql = `(select count(*) from pg_stat_activity a where a.datid is not null and a.usesysid is not null
     and a.pid not in (select r.pid from pg_stat_replication r))
   >= current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer

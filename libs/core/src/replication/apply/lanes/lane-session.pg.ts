@@ -26,7 +26,7 @@ const refusalsMax = 20;
 export class LaneSession {
   readonly #options: LaneSessionOptions;
   #session: ApplySession | null = null;
-  /** What was logged since a session was last opened. */
+  /** The reason that `reconnect` has logged last, so that it does not repeat it. `open` clears it on success. */
   #problem: string | null = null;
   /** Set when the edge is stopping. */
   isDraining = false;
