@@ -1,7 +1,8 @@
 #!/usr/bin/env node
 /**
  * Adds the checksums of new migrations and new golden files to test/upgrade/SHA256SUMS. It changes nothing and fails if
- * a file that is listed there has changed or is gone. With `--check`, a new file is an error too.
+ * a file that is listed there has changed or is gone. With `--check`, a new file is an error too. `--unreleased` takes
+ * all files as they are: use it only while no published release has the files that have changed.
  */
 import { createHash } from 'node:crypto';
 import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -9,8 +10,12 @@ import { join, relative } from 'node:path';
 import { parseArgs } from 'node:util';
 import { projectRoot } from './prepare.mjs';
 
-const { check, root } = parseArgs({
-  options: { check: { type: 'boolean' }, root: { type: 'string', default: projectRoot } },
+const { check, unreleased, root } = parseArgs({
+  options: {
+    check: { type: 'boolean' },
+    unreleased: { type: 'boolean' },
+    root: { type: 'string', default: projectRoot },
+  },
 }).values;
 const list = join(root, 'test/upgrade/SHA256SUMS');
 const isFrozen = (path) => /^(migrations\/.*\.sql|test\/upgrade\/v\d+\/.*)$/.test(path);
@@ -29,7 +34,7 @@ const found = new Map(
         .digest('hex'),
     ]),
 );
-const lines = existsSync(list) ? readFileSync(list, 'utf8').trimEnd().split('\n') : [];
+const lines = existsSync(list) && !unreleased ? readFileSync(list, 'utf8').trimEnd().split('\n') : [];
 const listed = new Map(lines.map((line) => line.split('  ').reverse()));
 const added = [...found.keys()].filter((path) => !listed.has(path));
 
@@ -45,5 +50,5 @@ if (problems.length > 0) {
   process.exitCode = 1;
 } else if (added.length > 0) {
   writeFileSync(list, [...found].map(([path, sum]) => `${sum}  ${path}\n`).join(''));
-  for (const path of added) process.stdout.write(`frozen: ${path}\n`);
+  if (!unreleased) for (const path of added) process.stdout.write(`frozen: ${path}\n`);
 }
