@@ -62,28 +62,47 @@ class Closer {
           if (finishedForMs >= forgetAfterMs) forgotten.push(id);
           continue;
         }
-        const awaited = parts.filter((part) => !this.#hasArrived(page, part, positions));
-        if (awaited.length === 0 || ageMs >= laggingMs) finished.push(id);
+        const isSpread = parts.map((part) => {
+          const { lagging, silent } = this.#lacking(page, part, positions);
+          return (
+            (lagging.length === 0 || ageMs >= laggingMs) && isOnHalf(page, part, [...lagging, ...silent])
+          );
+        });
+        if (!isSpread.includes(false)) finished.push(id);
       }
       await round.propose({ kind: 'settle-transactions', finished, forgotten });
     }
     this.#positions = positions;
   }
 
-  /** Whether the replicas that answer have the rows of the part. */
-  #hasArrived(page: Page, part: DecidedPart, positions: Map<string, number>): boolean {
-    if (page.standings.get(part)!.kind !== 'committed') return true;
+  /** The replicas that do not have the rows of the part yet, and those that do not answer. */
+  #lacking(page: Page, part: DecidedPart, positions: Map<string, number>) {
+    const lacking = { lagging: [] as string[], silent: [] as string[] };
+    if (page.standings.get(part)!.kind !== 'committed') return lacking;
     const { number, position: end } = page.holdings.get(part.node)!;
     const key = `${part.id} ${number}`;
     const position = this.#positions.get(key) ?? end;
     positions.set(key, position);
-    return [...sharesOf(page.topology, part)].every(([name, shares]) => {
+    for (const [name, shares] of sharesOf(page.topology, part)) {
       const replica = page.holdings.get(name);
-      if (replica === undefined || replica.traceOf(part) !== 'none') return true;
-      const isParked = shares.some(({ collection }) => replica.parked.includes(collection));
-      return !isParked && (replica.applied[number] ?? 0) >= position;
-    });
+      if (replica === undefined) lacking.silent.push(name);
+      else if (replica.traceOf(part) === 'none') {
+        const isParked = shares.some(({ collection }) => replica.parked.includes(collection));
+        if (isParked || (replica.applied[number] ?? 0) < position) lacking.lagging.push(name);
+      }
+    }
+    return lacking;
   }
+}
+
+/** Then every majority has the part, so the next holder of the shard's lease finds it without the write set. */
+function isOnHalf({ topology }: Page, part: DecidedPart, lacking: readonly string[]): boolean {
+  const lead = new Map<string, number>();
+  for (const [name, shares] of sharesOf(topology, part))
+    for (const { collection, shards } of shares)
+      for (const place of shards.map((shard) => `${collection} ${shard}`))
+        lead.set(place, (lead.get(place) ?? 0) + (lacking.includes(name) ? -1 : 1));
+  return [...lead.values()].every((count) => count >= 0);
 }
 
 function isThere({ standings }: Page, part: DecidedPart): boolean {
