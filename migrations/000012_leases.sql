@@ -177,6 +177,7 @@ create unlogged table pgquorum.shard_writer (
 comment on table pgquorum.shard_writer is
   'The shards of leased collections that are open for writes on this node. A row counts only while the node has the'
   ' lease with this epoch, and until the server stops.';
+comment on column pgquorum.shard_writer.collection is 'A leased collection, or a group of transaction leases.';
 comment on column pgquorum.shard_writer.line is 'The epoch since which the shard was only handed over in order.';
 comment on column pgquorum.shard_writer.version_epoch is 'The epoch that versions get when they are written here.';
 

@@ -120,13 +120,15 @@ create table pgquorum.transaction_gate (
   shard integer not null,
   closed_until timestamptz,
   sealed_epoch bigint,
+  dropped_with text collate "C",
   constraint transaction_gate_pkey primary key (collection, shard),
-  constraint transaction_gate_collection foreign key (collection) references pgquorum.collection (name)
+  constraint transaction_gate_collection foreign key (dropped_with) references pgquorum.collection (name)
     on delete cascade
 );
 comment on table pgquorum.transaction_gate is
   'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the others,'
   ' while plain writes go on.';
+comment on column pgquorum.transaction_gate.collection is 'A collection, or a group of transaction leases.';
 comment on column pgquorum.transaction_gate.sealed_epoch is
   'Other nodes may take over the shard at any moment. The gate is closed until this node has a newer entry.';
 
@@ -184,7 +186,7 @@ begin
 end
 $$;
 comment on function pgquorum.check_settled(text, integer[]) is
-  'For a transaction, before it uses shards of a collection that is leased or held in parts. Raises an error if an'
+  'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an'
   ' earlier transaction is committed, but neither its rows nor its locks may be here.';
 revoke execute on function pgquorum.check_settled(text, integer[]) from public;
 

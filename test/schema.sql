@@ -444,7 +444,7 @@ $$;
 -- Name: FUNCTION check_settled(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) IS 'For a transaction, before it uses shards of a collection that is leased or held in parts. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
+COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) IS 'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
 
 --
 -- Name: check_shards(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6682,6 +6682,12 @@ CREATE UNLOGGED TABLE pgquorum.shard_writer (
 COMMENT ON TABLE pgquorum.shard_writer IS 'The shards of leased collections that are open for writes on this node. A row counts only while the node has the lease with this epoch, and until the server stops.';
 
 --
+-- Name: COLUMN shard_writer.collection; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.shard_writer.collection IS 'A leased collection, or a group of transaction leases.';
+
+--
 -- Name: COLUMN shard_writer.line; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
@@ -6957,7 +6963,8 @@ CREATE TABLE pgquorum.transaction_gate (
     collection text NOT NULL COLLATE pg_catalog."C",
     shard integer NOT NULL,
     closed_until timestamp with time zone,
-    sealed_epoch bigint
+    sealed_epoch bigint,
+    dropped_with text COLLATE pg_catalog."C"
 );
 
 --
@@ -6965,6 +6972,12 @@ CREATE TABLE pgquorum.transaction_gate (
 --
 
 COMMENT ON TABLE pgquorum.transaction_gate IS 'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the others, while plain writes go on.';
+
+--
+-- Name: COLUMN transaction_gate.collection; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_gate.collection IS 'A collection, or a group of transaction leases.';
 
 --
 -- Name: COLUMN transaction_gate.sealed_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8011,7 +8024,7 @@ ALTER TABLE ONLY pgquorum.shard_role
 --
 
 ALTER TABLE ONLY pgquorum.transaction_gate
-    ADD CONSTRAINT transaction_gate_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
+    ADD CONSTRAINT transaction_gate_collection FOREIGN KEY (dropped_with) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
 
 --
 -- Name: verified verified_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

@@ -2,6 +2,7 @@
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';
@@ -178,6 +179,18 @@ describe('on one node', () => {
     expect((await stored('docs', a))[0]).toEqual([{ by: 'sql' }]);
   });
 
+  test('a locking read aborts if another node has changed a row that the transaction has written before', async () => {
+    const [a, b] = [newKey(), newKey()];
+    await coordinator.run([upsert('docs', [a], { n: 1 })], all);
+    const { id } = coordinator.begin(all);
+    await coordinator.execute(id, { op: 'patch', collection: 'docs', id: a, metadata: { m: 1 } }, me);
+    await sql(1, `update docs set metadata = '{"n": 2}' where id = $1`, [a]);
+    await eventually('n3 has the change', async () =>
+      JSON.stringify((await stored('docs', a))[2]).includes('2'),
+    );
+    await expect(coordinator.execute(id, lock('docs', b), me)).rejects.toMatchObject(abortedFor('conflict'));
+  });
+
   test('a delete by filter that has waited also deletes the rows that were added meanwhile', async () => {
     const [doc, a, b] = [newKey(), newKey(), newKey()];
     await coordinator.run([upsert('docs', [a], { doc })], me);
@@ -251,6 +264,35 @@ describe('with two phases', () => {
     const other = await open();
     expect(await other.commit(id, me)).toEqual(answer);
     await expect(other.rollback(id, me)).rejects.toMatchObject({ code: 'transaction_committed' });
+  });
+
+  test('the log keeps the rows of a commit as long as fewer than half of the replicas have them', async () => {
+    const commit = async (...more: object[]) =>
+      (await coordinator.run([...more, upsert('parts', [keyOn(0), keyOn(1)])], { ...me, consistency: 'one' }))
+        .id;
+    const decision = 'pgquorum.transaction_decision d where starts_with($1, d.id::text)';
+    const isFinished = async (id: string) =>
+      (await sql(0, `select from ${decision} and is_finished`, [id])).length === 1;
+    const key = newKey();
+    const users = cluster.superUrls.slice(1).map((connectionString) => new pg.Client({ connectionString }));
+    let id: string;
+    try {
+      for (const user of users) {
+        await user.connect();
+        await user.query(`begin; insert into docs (id, embedding) values ('${key}', '[0,0,1]')`);
+      }
+      id = await commit(upsert('docs', [key]));
+      const age = `update ${decision.replace('where', `set stored_at = now() - interval '1 hour' where`)} returning 1`;
+      for (const place of [0, 1, 2])
+        await eventually('the node has the decision', async () => (await sql(place, age, [id])).length === 1);
+      // A later transaction shows that the replicator has looked at this one.
+      const later = await commit();
+      await eventually('the later transaction is finished', () => isFinished(later));
+      expect(await isFinished(id)).toBe(false);
+    } finally {
+      await Promise.all(users.map((user) => user.end()));
+    }
+    await eventually('the transaction is finished', () => isFinished(id));
   });
 
   test('a node that is only read needs no second phase', async () => {

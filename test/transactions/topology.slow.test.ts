@@ -154,9 +154,9 @@ const isCommitted = (id: string): Promise<boolean> =>
     .then(Boolean);
 
 /** Returns whether it has committed. */
-async function addCent(collection: string, key: string): Promise<boolean> {
+async function addCent(collection: string, key: string, consistency?: 'quorum'): Promise<boolean> {
   const { coordinator } = scene;
-  const { id } = coordinator.begin(me);
+  const { id } = coordinator.begin({ ...me, consistency });
   try {
     const { vectors } = await coordinator.execute(id, lock(collection, key), me);
     const { cents } = vectors![0]!.metadata as { cents: number };
@@ -266,16 +266,18 @@ test('a drop leaves no prepared part, and the rows of the transaction in other c
   expect(await send('DELETE', '/v1/collections/kept')).toMatchObject({ status: 204 });
 });
 
-test('the oldest node is marked as leaving only after its transactions with locks', async () => {
+test('a node that leaves gives up its transaction lease only after its open transactions', async () => {
   const body = { dimension: 3, shards: 1, index: { type: 'none' } };
   expect(await send('PUT', '/v1/collections/docs', { body })).toMatchObject({ status: 201 });
   await scene.coordinator.run([put('docs', 'a', 0)], { ...me, consistency: 'all' });
-  const id = await scene.open(lock('docs', 'a'), put('docs', 'a', 1));
+  const { id } = scene.coordinator.begin({ ...me, consistency: 'quorum' });
+  await scene.coordinator.execute(id, lock('docs', 'a'), me);
   expect(await send('DELETE', '/v1/replication/replicas/n1')).toMatchObject({ status: 202 });
   const markedSql = `select from pgquorum.member where name = 'n1' and change is not null`;
-  await Promise.race([scene.isAwaited(0), scene.finds('the node is marked', 1, markedSql)]);
-  expect(await scene.sql(1, markedSql)).toEqual([]);
-  const second = eventually('the second transaction commits', () => addCent('docs', 'a'));
+  await scene.finds('the node is marked', 1, markedSql);
+  await scene.isAwaited(0);
+  const second = eventually('the second transaction commits', () => addCent('docs', 'a', 'quorum'));
+  await scene.coordinator.execute(id, put('docs', 'a', 1), me);
   await scene.coordinator.commit(id, me);
   await second;
   await scene.finds('the node is removed', 1, `select from pgquorum.member where name = 'n1' and retired`);

@@ -95,10 +95,12 @@ const shared = [
   ),
   provide(
     Coordinator,
-    [settingsToken, ReplicaRouter, QuorumReplicator, ReplicaStates, GatewayMetrics],
-    (settings, router, replicator, states, metrics) => {
+    [settingsToken, ReplicaRouter, QuorumReplicator, ReplicaStates, RenewedLeases, GatewayMetrics],
+    (settings, router, replicator, states, { reader: leases }, metrics) => {
       const onEnd = (end: TransactionEnd): void => metrics.countTransaction(end);
-      return metrics.watchTransactions(new Coordinator({ settings, router, replicator, states, onEnd }));
+      return metrics.watchTransactions(
+        new Coordinator({ settings, router, replicator, states, leases, onEnd }),
+      );
     },
   ),
   provide(Relay, [Coordinator, Nodes, loggerToken], (coordinator, nodes, logger) => {

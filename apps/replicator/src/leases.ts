@@ -52,9 +52,9 @@ export const writeShards =
             placed = { nodes: r.nodes, placement: new ShardPlacement(r.nodes, settings) };
           return placed.placement;
         },
-        canServe: (name, collection) => {
+        canServe: (name, collections) => {
           const peer = r.view.nodes.byName(name);
-          return peer?.takesWrites === true && !r.view.nodes.lacks(peer, collection);
+          return peer?.takesWrites === true && !collections.some((one) => r.view.nodes.lacks(peer, one));
         },
         ttlMs: ttlMsOf(settings),
         logger: r.logger.child({ node: node.name }),

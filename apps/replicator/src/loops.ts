@@ -126,7 +126,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     name: 'writer',
     alone: true,
     everyMs: 500,
-    does: 'holds the leases of the shards that it writes, in leased collections',
+    does: 'holds the leases of leased collections, and of transactions with locks',
     run: writeShards,
   },
   {

@@ -33,7 +33,7 @@ export type Layout = keyof typeof layouts;
 const cluster = 'transactions';
 const settings = {
   PGQUORUM_CLUSTER: cluster,
-  // With several replicas, locks hold only while transactions stay on their node. A busy machine must not move them.
+  // At ONE, locks hold only while transactions stay on their node. A busy machine must not move them.
   PGQUORUM_FAILURE_TIMEOUT_MS: '120000',
   PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '300',
   PGQUORUM_REBALANCE: 'off',

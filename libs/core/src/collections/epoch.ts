@@ -5,8 +5,9 @@
  * enter the next collection with that name. So each drop gives the name a higher epoch, and every version has the epoch
  * of the collection in which it was written.
  *
- * The low bits of a version's epoch are for leased collections. They count the times that a writer was replaced without
- * a hand-over (cluster/topology/lease-state.ts). So of two concurrent writes, that of the later writer wins.
+ * The low bits of a version's epoch are for the holders of shard leases (writers.ts). They count the times that a
+ * holder was replaced without a hand-over (cluster/topology/lease-state.ts). So of two concurrent writes, that of the
+ * later holder wins.
  */
 import type { Version } from '../model/versioning/version.ts';
 import { PgquorumError } from '../platform/errors/error.ts';

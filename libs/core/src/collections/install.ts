@@ -88,8 +88,8 @@ export const adoptStatements = (
   `insert into pgquorum.shard_role (collection, shard, role)
     select ${quoteText(table.collection)}, s, '${definition.replicationFactor === undefined ? 'replica' : 'none'}'
     from generate_series(0, ${table.shards - 1}) s`,
-  `insert into pgquorum.transaction_gate (collection, shard)
-    select ${quoteText(table.collection)}, s from generate_series(0, ${table.shards - 1}) s`,
+  `insert into pgquorum.transaction_gate (collection, shard, dropped_with)
+    select c, s, c from cast(${quoteText(table.collection)} as text) c, generate_series(0, ${table.shards - 1}) s`,
   recordPublished(table),
   reconcileDumpRights,
 ];

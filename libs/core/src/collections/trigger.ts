@@ -108,7 +108,7 @@ const identityStatements = (
   end if;
 `;
 
-/** The default of the column `epoch` is that of the collection. Only the writer of a leased one has a higher epoch. */
+/** The default of the column `epoch` is that of the collection. The trigger of a leased one sets a higher epoch. */
 const versionColumns = ({ isLeased }: CollectionTable): string =>
   `${isLeased ? 'epoch, ' : ''}rank, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt`;
 const writerEpoch = (shard: string): string => `(__epochs ->> (${shard})::text)::bigint`;
@@ -305,12 +305,9 @@ function redrawCounters(table: CollectionTable, event: TriggerEvent, { strategy 
 }
 
 /** This `when` is never true. Its call records the lost writes, which data/writes/lost-writes.pg.ts reads. */
-const recordLostWrites = (table: CollectionTable): string =>
-  table.isLeased
-    ? `
+const recordLostWrites = (table: CollectionTable): string => `
       when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(table, 'v.')}, v.clock, v.seen)
-      then null`
-    : '';
+      then null`;
 
 /** Writes the versions of any number of keys in any state. */
 function bulkStatements(

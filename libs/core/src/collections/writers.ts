@@ -1,4 +1,9 @@
-/** The writers of a leased collection: each shard has a lease, and the node that holds it writes the shard. Pure. */
+/**
+ * The leases of shards. Pure.
+ *
+ * In a leased collection, the node that holds the lease of a shard takes all its writes. Other collections have
+ * transaction leases: the node that holds one runs the transactions with locking reads, and other writes go anywhere.
+ */
 
 export const shardLeasePrefix = 'pgquorum:shard:';
 
@@ -12,6 +17,32 @@ interface Named {
 export const shardLeasesOf = ({ name, epoch }: Named): string => `${shardLeasePrefix}${name}:${epoch}:`;
 export const shardLease = (collection: Named, shard: number): string =>
   `${shardLeasesOf(collection)}${shard}`;
+
+/** The collections that every node holds share one transaction lease. So a transaction on them stays on one node. */
+export const sharedTransactions: Named = { name: 'transactions.shared', epoch: 0 };
+export const transactionsPrefix = 'transactions/';
+
+type Placed = Named & { readonly definition: { readonly replicationFactor?: number } };
+
+/** The name and epoch under which a collection that is not leased has its transaction leases. */
+export const transactionGroup = ({ name, epoch, definition }: Placed): Named =>
+  definition.replicationFactor === undefined
+    ? sharedTransactions
+    : { name: transactionsPrefix + name, epoch };
+
+/** The number of the lease of a shard in its `transactionGroup`. */
+export const transactionShard = (collection: Placed, shard: number): number =>
+  transactionGroup(collection) === sharedTransactions ? 0 : shard;
+
+export const transactionLease = (collection: Placed, shard: number): string =>
+  shardLease(transactionGroup(collection), transactionShard(collection, shard));
+
+/**
+ * A setting of the topology: the list of the groups that transactions have needed, each as its `groupText`. Nodes hold
+ * only these transaction leases, so a cluster without locking reads pays nothing.
+ */
+export const neededGroupsSetting = 'transaction leases';
+export const groupText = ({ name, epoch }: Named): string => `${name} ${epoch}`;
 
 export interface ShardWriter {
   readonly node: string;

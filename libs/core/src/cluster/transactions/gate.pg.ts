@@ -1,6 +1,6 @@
 /**
  * Keeps transactions off some shards while another node takes them over (pgquorum.transaction_gate). Plain writes go
- * on meanwhile. The mover, the hand-over of a leased shard and the removal of a node use this.
+ * on meanwhile. The mover and the hand-over of a shard's lease use this.
  *
  * Invariant: while `whileClosed` runs its work, no transaction that has passed these gates is open or prepared. A gate
  * opens by itself after a time, so a process that dies leaves nothing closed. Only a sealed gate needs a newer entry of
@@ -28,11 +28,10 @@ export interface Gates {
 export interface ClosedGates {
   /**
    * Resolves when the targets have applied the transactions that the nodes have committed. Throws `not_ready` if that
-   * takes too long, or if a gate has opened meanwhile. With `epoch`, the gates then stay closed until their node has a
-   * newer entry of the shard map. Without it, they stay closed for some seconds after work that succeeds, so that all
-   * gateways hear of the change.
+   * takes too long, or if a gate has opened meanwhile. The gates then stay closed until their node has an entry of the
+   * shard map that is newer than `epoch`.
    */
-  seal(targets: readonly Reached[], epoch?: number): Promise<void>;
+  seal(targets: readonly Reached[], epoch: number): Promise<void>;
 }
 
 /**
@@ -175,7 +174,7 @@ class NodeGates {
     return rows.length;
   }
 
-  async seal(epoch: number | undefined): Promise<void> {
+  async seal(epoch: number): Promise<void> {
     const [client, closed] = [this.#client, this.#closed];
     if (closed === null) return;
     const which = [...this.#which];
@@ -185,21 +184,17 @@ class NodeGates {
         `select g.epoch::float8 from pgquorum.shard_role g where ${ofGates} for share`,
         which,
       );
-      if (roles.rows.some((role) => role.epoch > (epoch ?? Infinity)))
+      if (roles.rows.some((role) => role.epoch > epoch))
         throw new PgquorumError('stale_shard_map', 'another process changed the shard at the same time');
       await client.query(`select from pgquorum.transaction_gate g where ${ofGates} for update`, which);
-      const { rows } = await client.query<{ until: string }>(sealSql, [
-        ...which,
-        closed.until,
-        epoch ?? null,
-      ]);
+      const { rows } = await client.query<{ until: string }>(sealSql, [...which, closed.until, epoch]);
       if (rows.length !== closed.count)
         throw new PgquorumError('not_ready', `node ${this.#name} has admitted transactions again`);
       return { ...closed, until: rows[0]!.until };
     });
   }
 
-  /** A seal with an epoch stays, because its change may still be decided. */
+  /** A seal stays, because its change may still be decided. */
   async open(): Promise<void> {
     if (this.#closed !== null) await this.#client.query(openSql, [...this.#which, this.#closed.until]);
     this.#closed = null;

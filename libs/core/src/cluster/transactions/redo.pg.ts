@@ -120,13 +120,14 @@ const lackingSql = `select p.id, p.node, min(p.origin) as origin, bool_and(p.is_
   from pgquorum.transaction_part p, pgquorum.node own
   where case when p.node = own.name then p.origin < own.number else not p.is_finished end
     and not exists (select from pgquorum.transaction_marker m where m.id = p.id and m.node = p.node and m.is_committed)
-  group by p.id, p.node having bool_or(p.collection = $1 and p.shards && $2::integer[])`;
+  group by p.id, p.node having bool_or(p.collection = any ($1) and p.shards && coalesce($2, p.shards))`;
 
 export interface TakenShards {
   readonly node: ClusterNode;
   readonly topology: Topology;
-  readonly collection: string;
-  readonly shards: readonly number[];
+  readonly collections: readonly string[];
+  /** Null: all shards. */
+  readonly shards: readonly number[] | null;
   readonly signal: AbortSignal;
 }
 
@@ -135,8 +136,8 @@ export interface TakenShards {
  * asks no other node. A finished part has reached the replicas that were up, so the caller can get it from them.
  */
 export async function redoLacking(client: pg.ClientBase, taken: TakenShards): Promise<void> {
-  const { node, topology, collection, shards, signal } = taken;
-  const { rows } = await client.query<DecidedPart>(lackingSql, [collection, shards]);
+  const { node, topology, collections, shards, signal } = taken;
+  const { rows } = await client.query<DecidedPart>(lackingSql, [collections, shards]);
   const target: RedoTarget = {
     address: node.address,
     whenLost: (cut) => {

@@ -37,7 +37,7 @@ export class CatchUp {
   async bring(context: LevelContext, node: Node, all: readonly KeyItem[]): Promise<void> {
     const items = all.filter(({ shard }) => this.isNeeded(context, shard));
     if (items.length === 0) return;
-    const behind = await this.#behind(context, node, items);
+    const behind = await this.behind(context, node, items);
     if (behind.length > 0) await this.#replicator.catchUpAll(context, node, behind);
   }
 
@@ -61,8 +61,8 @@ export class CatchUp {
     return ids;
   }
 
-  /** Also returns the keys about which too few replicas have answered. */
-  async #behind(
+  /** The keys of which the node lacks a write, and those about which too few replicas have answered. */
+  async behind(
     { collection, deadline }: LevelContext,
     node: Node,
     items: readonly KeyItem[],

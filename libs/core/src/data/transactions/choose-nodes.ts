@@ -1,6 +1,7 @@
 /**
- * Chooses the node on which a transaction uses a shard. Locks exist on one node only, so all gateways must choose the
- * same: the writer of a leased shard, and otherwise the oldest replica that the leader of the cluster counts as up.
+ * Chooses the node on which a transaction uses a shard, unless it needs the holder of a transaction lease
+ * (lease-holders.pg.ts): the writer of a leased shard, and otherwise the oldest replica that the leader counts as up.
+ * That is usually the holder too, so these transactions meet the others at their locks. Nothing guarantees it.
  *
  * The order is the same for all collections and shards. So transactions on collections that every node holds run on one
  * node. A gateway does not pass over a node just because it cannot use it for a moment: other gateways may still do so.

@@ -25,12 +25,13 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { settled } from '../../postgres/settled.ts';
-import { isConnectionError } from '../../postgres/sqlstate.ts';
+import { hasCondition, isConnectionError } from '../../postgres/sqlstate.ts';
 import { committingAtOnce, type CommitProgress } from '../../postgres/transaction.pg.ts';
 import { assertTopology } from '../routing/expected-topology.pg.ts';
 import { keyOf } from '../writes/item.ts';
 import { run } from '../writes/transaction.pg.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
+import { requireLeases, type ShardLease } from './fenced.pg.ts';
 import type { OperationResult } from './operations.ts';
 import { findCommitted, type Committed, type CommittedRows } from './outcome.pg.ts';
 import type { Participant, Use } from './participant.pg.ts';
@@ -81,10 +82,12 @@ class Commit {
   readonly #plan: CommitPlan;
   readonly #writers: readonly Participant[];
   readonly #readers: readonly Participant[];
+  readonly #isFenced: boolean;
   #committed: Committed;
 
-  constructor(parts: TransactionParts, { participants }: Transaction, plan: CommitPlan) {
+  constructor(parts: TransactionParts, { participants, isFenced }: Transaction, plan: CommitPlan) {
     this.#parts = parts;
+    this.#isFenced = isFenced;
     this.#plan = plan;
     const writers = participants.filter(({ hasWritten }) => hasWritten);
     // An idempotency key needs a marker even if no row was written: a repeated delete must not find new rows.
@@ -97,24 +100,29 @@ class Commit {
   async run(): Promise<Committed> {
     // A node that has lost its connection has also lost its locks.
     await settled(this.#readers.map(({ client }) => run(client, pingStatement, [])));
-    if (this.#writers.length === 0) return this.#committed;
-    if (this.#writers.length > 1 || (await this.#mustSurvive(this.#writers[0]!))) return this.#inTwoPhases();
-    await this.#inOnePhase(this.#writers[0]!);
-    return { ...this.#committed, visibleOn: [this.#writers[0]!.node.name] };
+    const [writer, ...others] = this.#writers;
+    if (others.length > 0 || (writer !== undefined && (await this.#mustSurvive(writer))))
+      return this.#inTwoPhases();
+    const leases = this.#isFenced ? this.#shardLeases() : [];
+    await requireLeases(this.#parts, leases);
+    if (writer === undefined) return this.#committed;
+    if (leases.length > 0) this.#committed = { ...this.#committed, leases };
+    await this.#inOnePhase(writer);
+    return { ...this.#committed, visibleOn: [writer.node.name] };
   }
 
   /**
-   * If the writer of a leased shard fails, the next one lacks its last commits, and replaces some of their rows. That
-   * would leave a half of the transaction. After two phases the next writer gets the rows from the log.
+   * If the holder of a shard's lease fails, the next one lacks its last commits, and replaces some of their rows. That
+   * would leave a half of the transaction. After two phases the next holder gets the rows from the log.
    */
   async #mustSurvive(writer: Participant): Promise<boolean> {
-    const { settings, router } = this.#parts;
-    const isAtRisk = ({ collection, written }: Use): boolean =>
-      written.size > 0 &&
-      collection.writers !== undefined &&
+    const { settings, router, unpreparable } = this.#parts;
+    const uses = writtenUses(writer);
+    const isAtRisk = ({ collection, holders }: Use): boolean =>
+      (collection.writers !== undefined || holders.size > 0) &&
       (collection.definition.replicationFactor ?? router.nodes.all.length) > 1 &&
       levelOf(collection, this.#plan.level, settings) !== 'one';
-    return [...writer.uses.values()].some(isAtRisk) && (await writer.allowsPrepared());
+    return uses.some(isAtRisk) && !unpreparable.has(namesOf(uses)) && (await writer.allowsPrepared());
   }
 
   async #inOnePhase(writer: Participant): Promise<void> {
@@ -144,7 +152,8 @@ class Commit {
   }
 
   /** Checks the caller's lease, and writes the marker. Returns the index of the decisions that the node has. */
-  async #mark({ client, uses }: Participant, answer: string): Promise<number> {
+  async #mark(writer: Participant, answer: string): Promise<number> {
+    const { client, uses } = writer;
     const { uuid, key, fence, level } = this.#plan;
     const { settings } = this.#parts;
     const written = [...uses.values()].filter((use) => use.written.size > 0);
@@ -153,7 +162,8 @@ class Commit {
       this.#writers.length > 1 ||
       written.some(({ collection }) => levelOf(collection, level, settings) !== 'one');
     const [first] = written[0]?.written.values() ?? [];
-    const [, { rows }] = await settled([
+    const [, , { rows }] = await settled([
+      writer.raiseEpochs(),
       fence && assertTopology(client, { kind: 'lease', ...fence }),
       run<{ index: number }>(client, markStatement, [
         uuid,
@@ -249,24 +259,32 @@ class Commit {
       );
     } catch (cause) {
       await this.#endAll('rollback');
-      throw cause;
+      if (this.#writers.length > 1 || !hasCondition(cause, 'feature_not_supported')) throw cause;
+      this.#parts.unpreparable.add(namesOf(writtenUses(this.#writers[0]!)));
+      throw aborted('node', `${(cause as Error).message}, so a retry commits in one phase`, cause);
     }
   }
 
   #leases(): NeededLease[] {
     const { fence } = this.#plan;
-    const ofShards = this.#writers.flatMap(({ node, uses }) =>
-      [...uses.values()].flatMap(({ collection, shards }) =>
+    return fence === undefined ? this.#shardLeases() : [fence, ...this.#shardLeases()];
+  }
+
+  /** The locks of a fenced transaction count on the nodes that have only read too. */
+  #shardLeases(): ShardLease[] {
+    const using = this.#isFenced ? [...this.#writers, ...this.#readers] : this.#writers;
+    const all = using.flatMap(({ node: { name: holder }, uses }) =>
+      [...uses.values()].flatMap(({ collection, shards, holders }) =>
         collection.writers === undefined
-          ? []
+          ? [...holders.values()].map(({ resource, line }) => ({ resource, holder, line: line.epoch }))
           : [...shards].map((shard) => ({
               resource: shardLease(collection, shard),
-              holder: node.name,
+              holder,
               line: lineOf(collection, { shard })!,
             })),
       ),
     );
-    return fence === undefined ? ofShards : [fence, ...ofShards];
+    return [...new Map(all.map((one) => [JSON.stringify(one), one])).values()];
   }
 
   async #abort(reason: string): Promise<Committed> {
@@ -304,6 +322,15 @@ class Commit {
   }
 }
 
+const writtenUses = ({ uses }: Participant): Use[] =>
+  [...uses.values()].filter(({ written }) => written.size > 0);
+
+const namesOf = (uses: readonly Use[]): string =>
+  uses
+    .map(({ collection }) => collection.name)
+    .toSorted()
+    .join();
+
 const rowsOf = ({ node, uses }: Participant): CommittedRows[] =>
   [...uses.values()].flatMap(({ collection, written }) => {
     if (written.size === 0) return [];
@@ -311,7 +338,11 @@ const rowsOf = ({ node, uses }: Participant): CommittedRows[] =>
     return {
       node: node.name,
       collection: collection.name,
-      keys: [...written].map(([id, { dot }]) => [id, dot.origin, dot.counter] as const),
+      keys: [...written].map(([id, { dot, row }]) =>
+        row?.counter === dot.counter
+          ? ([id, dot.origin, dot.counter] as const)
+          : ([id, dot.origin, dot.counter, row?.counter ?? null] as const),
+      ),
       ...(collection.writers && { lines: Object.fromEntries(lines) }),
     };
   });

@@ -26,6 +26,7 @@ import { CatchUp } from './catch-up.pg.ts';
 import { NodeChooser } from './choose-nodes.ts';
 import { commit, type CommitPlan } from './commit.pg.ts';
 import { aborted, abortReasonOf, outcomeUnknown, type AbortReason } from './errors.ts';
+import { LeaseHolders } from './lease-holders.pg.ts';
 import { headOf, isRead, parseOperation, type Operation, type OperationResult } from './operations.ts';
 import {
   acknowledge,
@@ -97,7 +98,7 @@ export type TransactionEnd =
 
 export interface CoordinatorOptions extends Pick<
   TransactionParts,
-  'settings' | 'router' | 'replicator' | 'states'
+  'settings' | 'router' | 'replicator' | 'states' | 'leases'
 > {
   readonly onEnd?: (end: TransactionEnd) => void;
 }
@@ -180,6 +181,8 @@ export class Coordinator {
     this.#parts = {
       ...given,
       chooser: new NodeChooser(router, settings.failureTimeoutMs),
+      holders: new LeaseHolders(router.nodes),
+      unpreparable: new Set(),
       catchUp: new CatchUp(router, replicator),
       sessions: new TransactionSessions(router.nodes, transactionsAtOnce(settings)),
     };
@@ -324,7 +327,7 @@ export class Coordinator {
   async close(): Promise<void> {
     this.#isClosed = true;
     await this.drain(0);
-    await this.#parts.sessions.close();
+    await Promise.all([this.#parts.sessions.close(), this.#parts.holders.close()]);
   }
 
   #newId(principal: string): string {

@@ -31,6 +31,7 @@ import { run, type RecordedKey } from '../writes/transaction.pg.ts';
 import { tokenOfWrites } from '../writes/write-token.pg.ts';
 import { idWithBody } from '../writes/writer.pg.ts';
 import { outcomeUnknown } from './errors.ts';
+import { confirmCommit, type ShardLease } from './fenced.pg.ts';
 import type { Operation, OperationResult } from './operations.ts';
 import { levelOf, type TransactionParts } from './transaction.pg.ts';
 
@@ -38,7 +39,8 @@ import { levelOf, type TransactionParts } from './transaction.pg.ts';
 export interface CommittedRows {
   readonly node: string;
   readonly collection: string;
-  readonly keys: readonly (readonly [id: string, origin: number, counter: number])[];
+  /** `row` is set if the last write was an operation on CRDT fields: the counter of the write of the row, if any. */
+  readonly keys: readonly (readonly [id: string, origin: number, counter: number, row?: number | null])[];
   /** In a leased collection, by shard. */
   readonly lines?: Readonly<Record<number, number>>;
 }
@@ -50,6 +52,8 @@ export interface Committed {
   readonly rows: readonly CommittedRows[];
   readonly results?: readonly OperationResult[];
   readonly hasTwoPhases?: true;
+  /** The leases under which a fenced transaction has committed in one phase. */
+  readonly leases?: readonly ShardLease[];
   /** The nodes on which this very request has committed a part. */
   readonly visibleOn?: readonly string[];
 }
@@ -277,6 +281,7 @@ export async function acknowledge(
       });
     }),
   );
+  if (reached.some((one) => one.level !== 'one')) await confirmCommit(parts, committed, options.deadline);
   return {
     id,
     consistency: weakest(reached.map((one) => one.level)) ?? level ?? 'one',

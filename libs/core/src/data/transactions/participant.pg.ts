@@ -5,9 +5,12 @@
 import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { sentAs, tableNameOf } from '../../collections/definition.ts';
-import { hasIdSql } from '../../collections/row-address.ts';
+import { sentAs, tableNameOf, type CollectionTable } from '../../collections/definition.ts';
+import { versionEpoch } from '../../collections/epoch.ts';
+import { hasAnyIdSql, hasIdSql } from '../../collections/row-address.ts';
+import { versionTable } from '../../collections/trigger.ts';
 import { lockRowsStatement, statement } from '../../collections/write-statements.ts';
+import { transactionGroup, transactionShard } from '../../collections/writers.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
@@ -27,7 +30,7 @@ import type { Filter } from '../search/filter.ts';
 import { rowFilterSql } from '../search/filter-sql.ts';
 import { checkIfMatch } from '../writes/if-match.ts';
 import type { KeyItem, WriteItem } from '../writes/item.ts';
-import type { PatchItem } from '../writes/patch-item.ts';
+import { patchesRow, type PatchItem } from '../writes/patch-item.ts';
 import { patchOne } from '../writes/patch-transaction.pg.ts';
 import {
   beginWrite,
@@ -41,6 +44,7 @@ import {
   type WrittenKey,
 } from '../writes/transaction.pg.ts';
 import { aborted } from './errors.ts';
+import type { Holder } from './lease-holders.pg.ts';
 import type { Condition } from './operations.ts';
 import type { HeldSession } from './session.pg.ts';
 
@@ -57,10 +61,19 @@ export interface Use {
   readonly collection: CollectionRow;
   /** The node has agreed to serve these. */
   readonly shards: Set<ShardNumber>;
+  /** The shards that the transaction uses under a transaction lease. */
+  readonly holders: Map<ShardNumber, Holder>;
   /** Keys that were read under lock, and whether they had a row. */
   readonly locked: Map<string, boolean>;
   /** The last write of each key. It covers the earlier ones. */
-  readonly written: Map<string, { readonly shard: ShardNumber; readonly dot: Dot }>;
+  readonly written: Map<string, Written>;
+}
+
+export interface Written {
+  readonly shard: ShardNumber;
+  readonly dot: Dot;
+  /** The last write of the row. Null if there were only operations on CRDT fields. */
+  readonly row: Dot | null;
 }
 
 export type Versioned = VersionColumns & { readonly id: string };
@@ -72,6 +85,14 @@ const idleLimitStatement = statement(`select set_config('idle_in_transaction_ses
 /** The server ends an idle transaction at most twice this long after its time is over. */
 const idleSlackMs = 1000;
 
+/** The trigger of a collection that has become leased meanwhile has set the epoch itself. */
+const epochStatement = (table: CollectionTable) =>
+  statement(
+    `update ${versionTable(table)} v set epoch = $2 where ${hasAnyIdSql(table, 'v')} and v.epoch < $2
+      and v.xmin = pg_current_xact_id()::xid
+      and not exists (select from pgquorum.collection c where c.name = $3 and c.definition ->> 'writes' = 'leased')`,
+  );
+
 /** The setting needs a restart of the server, so it is read once for each connection. */
 const mayPrepare = new WeakMap<pg.PoolClient, boolean>();
 
@@ -81,6 +102,8 @@ export class Participant {
   readonly uses = new Map<string, Use>();
   readonly #session: HeldSession;
   readonly #limits: ParticipantLimits;
+  /** The resources of the transaction leases that the node has confirmed. */
+  readonly #leases = new Set<string>();
   #state: 'new' | 'open' | 'closed' = 'new';
   readonly #joinedMs = performance.now();
   /** How old the transaction was when the server last got its idle limit. */
@@ -135,7 +158,13 @@ export class Participant {
         : this.#shortenIdleLimit();
     this.#state = 'open';
     if (!this.uses.has(name))
-      this.uses.set(name, { collection, shards: new Set(), locked: new Map(), written: new Map() });
+      this.uses.set(name, {
+        collection,
+        shards: new Set(),
+        holders: new Map(),
+        locked: new Map(),
+        written: new Map(),
+      });
     const known = this.uses.get(name)!.shards;
     const added = shards.filter((shard) => !known.has(shard));
     if (added.length === 0) return Promise.resolve(begun);
@@ -148,11 +177,48 @@ export class Participant {
   }
 
   /**
-   * Call it after `enter`, which does this for the other collections. A whole transaction without locks need not call
-   * it: that is short, and may run on any node.
+   * Checks that the node still holds the transaction leases of these shards. A hand-over then waits for the end of the
+   * transaction. Call it after `enter`. The caller need not wait for this either.
    */
-  async passGates({ name, map, writers }: CollectionRow, shards: readonly ShardNumber[]): Promise<void> {
-    if (map === undefined && writers === undefined) await run(this.client, gatesStatement, [name, shards]);
+  useLeases(collection: CollectionRow, holders: ReadonlyMap<ShardNumber, Holder>): Promise<unknown> {
+    const { client } = this;
+    const known = this.#useOf(collection).holders;
+    const added = [...holders].filter(([shard]) => !known.has(shard));
+    if (added.length === 0) return Promise.resolve();
+    // A closed gate must not stop a transaction that the hand-over is waiting for.
+    const unchecked = added.filter(([, { resource }]) => !this.#leases.has(resource));
+    for (const [shard, holder] of added) {
+      known.set(shard, holder);
+      this.#leases.add(holder.resource);
+    }
+    const { name } = transactionGroup(collection);
+    const shards = unchecked.map(([shard]) => transactionShard(collection, shard));
+    const epochs = unchecked.map(([, { line }]) => line.epoch);
+    return settled([
+      shards.length > 0 && run(client, gatesStatement, [name, shards]),
+      shards.length > 0 && assertTopology(client, { kind: 'writer', collection: name, shards, epochs }),
+      run(client, settledStatement, [collection.name, added.map(([shard]) => shard)]),
+    ]);
+  }
+
+  /**
+   * Gives the written rows the line of their transaction lease. So they win against a commit of an earlier holder that
+   * arrives late, whatever the clocks say.
+   */
+  raiseEpochs(): Promise<unknown> {
+    return settled(
+      [...this.uses.values()].flatMap(({ collection, holders, written }) => {
+        const rows = [...written].filter(([, { shard, row }]) => row !== null && holders.has(shard));
+        return [...Map.groupBy(rows, ([, { shard }]) => holders.get(shard)!.line.number)].map(
+          ([line, some]) =>
+            run(this.client, epochStatement(collection.table), [
+              textArray(some.map(([id]) => id)),
+              String(versionEpoch(collection.epoch, line)),
+              collection.name,
+            ]),
+        );
+      }),
+    );
   }
 
   async upsert(collection: CollectionRow, items: readonly WriteItem[]): Promise<Versioned[]> {
@@ -188,7 +254,9 @@ export class Participant {
     const { version, operation } = await patchOne(options, { request, item });
     await this.#forgetModel([item]);
     // Operations on CRDT fields come after the row, and keep its version.
-    this.#useOf(collection).written.set(item.id, { shard: item.shard, dot: dotOf(operation ?? version) });
+    const { written } = this.#useOf(collection);
+    const row = patchesRow(item) ? dotOf(version) : (written.get(item.id)?.row ?? null);
+    written.set(item.id, { shard: item.shard, dot: dotOf(operation ?? version), row });
     return [{ ...version, id: item.id }];
   }
 
@@ -327,8 +395,12 @@ export class Participant {
   #record(collection: CollectionRow, rows: readonly WrittenKey[]): Versioned[] {
     const { written } = this.#useOf(collection);
     // A trigger of the table may have skipped a write without effect.
-    for (const row of rows)
-      if (row.own) written.set(row.id, { shard: shardOf(row.id, collection.definition), dot: dotOf(row) });
+    for (const row of rows.filter(({ own }) => own))
+      written.set(row.id, {
+        shard: shardOf(row.id, collection.definition),
+        dot: dotOf(row),
+        row: dotOf(row),
+      });
     return [...rows];
   }
 }

@@ -1,9 +1,13 @@
 /**
  * One open transaction: it sends each operation to the nodes of its shards (choose-nodes.ts), and collects the results.
  * commit.pg.ts ends it. Only one call may run at a time.
+ *
+ * From its first locking read beyond ONE, a transaction is **fenced**: it uses each shard with several replicas only on
+ * the node that holds its lease, and commits only while that node does.
  */
 import { createHash } from 'node:crypto';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { LeaseReader } from '../../cluster/leases/reader.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
@@ -30,8 +34,9 @@ import type { QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
 import type { ReplicaStates } from '../writes/replica-states.pg.ts';
 import type { RequestIdentity } from '../writes/transaction.pg.ts';
 import type { CatchUp } from './catch-up.pg.ts';
-import type { NodeChooser } from './choose-nodes.ts';
+import type { NodeChooser, ShardOf } from './choose-nodes.ts';
 import { aborted, abortReasonOf, failureOf } from './errors.ts';
+import type { Holder, LeaseHolders } from './lease-holders.pg.ts';
 import {
   headOf,
   inOperation,
@@ -64,7 +69,11 @@ export interface TransactionParts {
   readonly router: ReplicaRouter;
   readonly replicator: QuorumReplicator;
   readonly states: ReplicaStates;
+  readonly leases: LeaseReader;
   readonly chooser: NodeChooser;
+  readonly holders: LeaseHolders;
+  /** The collections whose transactions Postgres has refused to prepare, because a trigger used NOTIFY. */
+  readonly unpreparable: Set<string>;
   readonly catchUp: CatchUp;
   readonly sessions: TransactionSessions;
 }
@@ -89,6 +98,8 @@ interface Step {
 /** As replication counts the size of a transaction. */
 const rowBytes = 200;
 
+const placeOf = ({ collection, shard }: ShardOf): string => `${collection.name} ${shard}`;
+
 export const levelOf = (
   { definition }: CollectionRow,
   level: Consistency | undefined,
@@ -101,18 +112,24 @@ export class Transaction {
   readonly #participants = new Map<Node, Participant>();
   /** The transaction keeps the shard maps that it has seen first. A node refuses them if they are out of date. */
   readonly #collections = new Map<string, CollectionRow>();
-  /** By collection and shard. */
+  /** The keys of both maps come from `placeOf`. */
   readonly #places = new Map<string, Node>();
+  readonly #holders = new Map<string, Holder>();
   readonly #cut = new AbortController();
   /** Two transactions in a deadlock between nodes should not both give up. */
   readonly #lockTimeoutMs: number;
   #bytes = 0;
+  #isFenced = false;
 
   constructor(parts: TransactionParts, plan: TransactionPlan) {
     this.#parts = parts;
     this.#plan = plan;
     const { transactionLockTimeoutMs: ms } = parts.settings;
     this.#lockTimeoutMs = Math.ceil(ms + jittered(ms / 4));
+  }
+
+  get isFenced(): boolean {
+    return this.#isFenced;
   }
 
   get participants(): Participant[] {
@@ -210,9 +227,10 @@ export class Transaction {
     return reasons;
   }
 
-  /** So that a retry has the newest shard maps. */
+  /** So that a retry has the newest shard maps and leases. */
   async #refresh(deadline: Deadline): Promise<void> {
     const { directory } = this.#parts.router;
+    if (this.#isFenced) this.#parts.holders.doubt();
     await Promise.all(
       [...this.#collections.values()].map((row) =>
         directory.newerThan(row, deadline).catch(() => directory.forget(row.name)),
@@ -258,11 +276,19 @@ export class Transaction {
       this.#plan.whole === undefined || operations.some(needsLock)
         ? undefined
         : chooser.holdingAll(wanted.flat());
+    if (
+      !this.#isFenced &&
+      operations.some((one) => needsLock(one) && this.#levelOf(one.collection) !== 'one')
+    )
+      await this.#fence(deadline);
+    await this.#findHolders(wanted.flat(), deadline);
     const steps = new Map<Node, Step[]>();
     for (const [at, operation] of operations.entries()) {
       const byNode = Map.groupBy(wanted[at]!, (of) => {
-        const place = `${of.collection.name} ${of.shard}`;
-        if (!this.#places.has(place)) this.#places.set(place, single ?? chooser.nodeOf(of));
+        const place = placeOf(of);
+        // The transaction may lock rows later. It can do so only if it has written on the holder.
+        if (!this.#places.has(place))
+          this.#places.set(place, single ?? this.#parts.holders.recent(of) ?? chooser.nodeOf(of));
         return this.#places.get(place)!;
       });
       for (const [node, some] of byNode) {
@@ -278,6 +304,59 @@ export class Transaction {
     await settled([...steps.keys()].map((node) => this.#join(node)));
     await this.#requirePrepared(steps);
     return steps;
+  }
+
+  #needsLease({ collection, shard }: ShardOf, deadline: Deadline): boolean {
+    return (
+      this.#isFenced &&
+      collection.definition.replicationFactor !== 1 &&
+      this.#parts.catchUp.isNeeded(this.#context(collection, deadline), shard)
+    );
+  }
+
+  /** Places the shards that need a transaction lease on their holders. */
+  async #findHolders(all: readonly ShardOf[], deadline: Deadline): Promise<void> {
+    for (const of of all) {
+      if (this.#holders.has(placeOf(of)) || !this.#needsLease(of, deadline)) continue;
+      const holder = await this.#parts.holders.of(of, deadline);
+      this.#holders.set(placeOf(of), holder);
+      this.#places.set(placeOf(of), holder.node);
+    }
+  }
+
+  #holdersOf(collection: CollectionRow, shards: readonly ShardNumber[]): Map<ShardNumber, Holder> {
+    return new Map(
+      shards.flatMap((shard) => {
+        const holder = this.#holders.get(placeOf({ collection, shard }));
+        return holder === undefined ? [] : [[shard, holder]];
+      }),
+    );
+  }
+
+  /** Rows that were written before need the same protection. They have it if no other holder has written them since. */
+  async #fence(deadline: Deadline): Promise<void> {
+    this.#isFenced = true;
+    for (const participant of this.participants)
+      for (const { collection, written } of participant.uses.values()) {
+        const items = [...written]
+          .map(([id, { shard }]) => ({ id, shard, collection }))
+          .filter((item) => this.#needsLease(item, deadline));
+        if (items.length === 0) continue;
+        const { node } = participant;
+        await this.#findHolders(items, deadline);
+        const shards = items.map(({ shard }) => shard);
+        const holders = this.#holdersOf(collection, shards);
+        const other = [...holders.values()].find((holder) => holder.node !== node)?.node;
+        if (other !== undefined)
+          throw aborted(
+            'node',
+            `node ${other.name} runs the locking reads of ${collection.name}, but the transaction has written on ` +
+              `node ${node.name}`,
+          );
+        await participant.useLeases(collection, holders);
+        if ((await this.#parts.catchUp.behind(this.#context(collection, deadline), node, items)).length > 0)
+          throw aborted('conflict', `another node may have changed a written row of ${collection.name}`);
+      }
   }
 
   async #join(node: Node): Promise<void> {
@@ -306,9 +385,12 @@ export class Transaction {
       );
   }
 
+  #levelOf(collection: CollectionRow): Consistency {
+    return levelOf(collection, this.#plan.level, this.#parts.settings);
+  }
+
   #context(collection: CollectionRow, deadline: Deadline): LevelContext {
-    const level = levelOf(collection, this.#plan.level, this.#parts.settings);
-    return { collection, deadline, level, onTimeout: 'fail' };
+    return { collection, deadline, level: this.#levelOf(collection), onTimeout: 'fail' };
   }
 
   async #run(node: Node, step: Step, deadline: Deadline): Promise<OperationResult> {
@@ -317,7 +399,7 @@ export class Transaction {
     const { collection } = operation;
     const context = this.#context(collection, deadline);
     const here = <T extends KeyItem>(items: readonly T[]): T[] =>
-      items.filter(({ shard }) => this.#places.get(`${collection.name} ${shard}`) === node);
+      items.filter(({ shard }) => this.#places.get(placeOf({ collection, shard })) === node);
     if (operation.kind !== 'upsert')
       await this.#catchUp(participant, context, here<KeyItem>(operation.items));
     const { nodes } = this.#parts.router;
@@ -349,8 +431,8 @@ export class Transaction {
           return unreachable(operation);
       }
     };
-    const isGated = this.#plan.whole === undefined || needsLock(operation);
-    return (await settled([entered, isGated && participant.passGates(collection, shards), work()]))[2];
+    const leased = participant.useLeases(collection, this.#holdersOf(collection, shards));
+    return (await settled([entered, leased, work()]))[2];
   }
 
   /** The copy may wait for a lock of another transaction, so it has the same time limit as such a wait. */

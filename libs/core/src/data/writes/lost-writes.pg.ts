@@ -46,6 +46,18 @@ export interface EarlierWrite {
  */
 export type EarlierOutcome = 'won' | 'lost' | PgquorumError;
 
+/** The leases that keep other nodes from writing the shards. */
+export interface Guard {
+  readonly resourceOf: (shard: ShardNumber) => string;
+  readonly holderOf: (shard: ShardNumber) => string | undefined;
+}
+
+const writersOf = ({ collection }: LevelContext): Guard | undefined =>
+  collection.writers && {
+    resourceOf: (shard) => shardLease(collection, shard),
+    holderOf: (shard) => collection.writers!.byShard[shard]?.node,
+  };
+
 /** The facts that one node has about one write. */
 interface Evidence {
   /** The current version of the key. */
@@ -87,6 +99,7 @@ export async function earlierOutcomes(
   nodes: Nodes,
   context: LevelContext,
   writes: readonly EarlierWrite[],
+  guard = writersOf(context),
 ): Promise<EarlierOutcome[]> {
   const { collection } = context;
   const replicasOf = ({ shard }: EarlierWrite): string[] =>
@@ -94,7 +107,7 @@ export async function earlierOutcomes(
   const asked = [...new Set(writes.flatMap(replicasOf))].flatMap((name) => nodes.byName(name) ?? []);
   let answers: Map<string, readonly Evidence[] | null>;
   try {
-    const asking = asked.map(async (node) => [node.name, await ask(node, context, writes)] as const);
+    const asking = asked.map(async (node) => [node.name, await ask(node, context, writes, guard)] as const);
     answers = new Map(await Promise.all(asking));
   } catch (cause) {
     const error = requestError(cause, collection.name);
@@ -106,6 +119,7 @@ export async function earlierOutcomes(
       evidence: replicasOf(write).flatMap((name) => answers.get(name)?.[at] ?? []),
       silent: replicasOf(write).filter((name) => answers.get(name) == null),
       nodes,
+      guard,
     }),
   );
 }
@@ -115,6 +129,7 @@ async function ask(
   node: Node,
   { collection, deadline }: LevelContext,
   writes: readonly EarlierWrite[],
+  guard: Guard | undefined,
 ): Promise<readonly Evidence[] | null> {
   if (!node.isUp) return null;
   const values = [
@@ -122,7 +137,7 @@ async function ask(
     textArray(writes.map(({ id }) => id)),
     int2Array(writes.map(({ dot }) => dot.origin)),
     int8Array(writes.map(({ dot }) => dot.counter)),
-    textArray(writes.map(({ shard }) => shardLease(collection, shard))),
+    textArray(writes.map(({ shard }) => guard?.resourceOf(shard) ?? '')),
   ];
   try {
     const found = await node.run(deadline, (client) =>
@@ -142,14 +157,15 @@ function outcomeOf(
     readonly evidence: readonly Evidence[];
     readonly silent: readonly string[];
     readonly nodes: Nodes;
+    readonly guard: Guard | undefined;
   },
 ): EarlierOutcome {
-  const { evidence, silent, nodes } = found;
+  const { evidence, silent, nodes, guard } = found;
   const newest = evidence.flatMap(versionOf).toSorted(compareVersions).at(-1);
   const isNewest = newest !== undefined && sameDot(newest.dot, dot);
   const isBeaten = evidence.some(({ hasSeen }) => hasSeen) && !covers(newest!.clock, dot);
   if (isBeaten || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
-  if (collection.writers === undefined || level === 'one') return 'won';
+  if (guard === undefined || level === 'one') return 'won';
   const line = Math.max(0, ...evidence.map((one) => one.line ?? 0));
   // A node that was the writer in between may have a write of the row that will win when it arrives.
   const mayBeBeatenOn = (name: string): boolean =>
@@ -157,9 +173,7 @@ function outcomeOf(
     newest.epoch < versionEpoch(collection.epoch, line) &&
     name !== nodes.nameOf(newest.dot.origin);
   const mayHaveNote = !isNewest && evidence.some(({ mayBeLost }) => mayBeLost);
-  const needed = silent.find(
-    (name) => mayHaveNote || mayBeBeatenOn(name) || name === collection.writers!.byShard[shard]?.node,
-  );
+  const needed = silent.find((name) => mayHaveNote || mayBeBeatenOn(name) || name === guard.holderOf(shard));
   if (needed === undefined) return 'won';
   return new PgquorumError(
     'write_outcome_unknown',

@@ -5,8 +5,8 @@
  * A node leaves. Invariant: its numbers are retired only when every other node has applied everything that was ever
  * written there, and the replicas of each shard have all that the node had of it. The steps are:
  * - Its shards move to other nodes.
- * - The transactions that run there end, and the others apply them (cluster/transactions/gate.pg.ts).
  * - Its removal is decided. Gateways stop using it, and it gives up its vote.
+ * - It hands over the leases of its shards, when their transactions have ended (shards/writers).
  * - The others apply its log while it still accepts writes.
  * - It is closed to writes, and every other node applies its log to the end.
  * - What it still has of shards that other nodes hold is deleted there. A key is deleted only when all replicas have
@@ -36,6 +36,8 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/loops.ts';
+import { shardLeasePrefix } from '../../collections/writers.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
@@ -77,10 +79,7 @@ import {
   type RemoveReplicaJob,
 } from '../../cluster/topology/replica-request.ts';
 import { copyAnew, forgetNode } from '../../cluster/control/retire.pg.ts';
-import { catchUpWith, whileClosed } from '../../cluster/transactions/gate.pg.ts';
 import { settleIfInDoubt, settleTransactions } from '../../cluster/transactions/settle.pg.ts';
-import { listCollections } from '../../collections/catalog.pg.ts';
-import { Sessions } from '../../postgres/sessions.pg.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
 
 export interface RemoveWorkOptions extends MoverSettings {
@@ -114,6 +113,10 @@ export const removeReplicaWork =
 
 const progressAt = (step: RemovalStep) =>
   ({ done: removalSteps.indexOf(step), total: removalSteps.length - 1, unit: 'steps' }) as const;
+
+const shardLeasesSql = `select from pgquorum.lease l
+  where l.holder = $1 and starts_with(l.resource, '${shardLeasePrefix}') limit 1`;
+const handOverPatience = { everyMs: 100, withinMs: 30_000 };
 
 class Removal implements AsyncDisposable {
   readonly #options: RemoveWorkOptions;
@@ -246,8 +249,7 @@ class Removal implements AsyncDisposable {
       // A node may have finished joining a moment ago.
       for (const one of survivors)
         await on(one, async (client) => proposeOwnState(store, client, await store.read()));
-      const decide = () => store.decide(command, this.#given.by);
-      await (lost ? decide() : this.#withoutTransactions(leaver, survivors, decide));
+      await store.decide(command, this.#given.by);
     } catch (cause) {
       if (!lost || !isUndecided(cause)) throw cause;
       await decideOrRegroup(addressesOf(survivors), command, {
@@ -258,28 +260,6 @@ class Removal implements AsyncDisposable {
     }
     failpoint('removal-marked');
     await this.#mover.release();
-  }
-
-  /** In collections that every node holds, another node runs the transactions as soon as this one is marked. */
-  async #withoutTransactions(
-    leaver: ClusterNode,
-    survivors: readonly ClusterNode[],
-    mark: () => Promise<unknown>,
-  ): Promise<unknown> {
-    await using sessions = new Sessions([leaver, ...survivors], connection);
-    const [own, ...others] = await sessions.onAll();
-    const collections = (await listCollections(own!.client))
-      .filter(({ map, definition }) => map === undefined && definition.writes !== 'leased')
-      .map(({ name }) => name);
-    const gates = { nodes: [own!], collections, signal: this.#job.signal };
-    const joining = (await this.#staying()).flatMap(({ node, joins }) => (joins ? node.name : []));
-    const targets = others.filter(({ name }) => !joining.includes(name));
-    await settleIfInDoubt([own!, ...targets], { signal: gates.signal });
-    await catchUpWith(gates, targets);
-    return await whileClosed(gates, async (closed) => {
-      await closed.seal(targets);
-      return mark();
-    });
   }
 
   /** The node may not be marked yet, neither by this job nor by another one. */
@@ -303,8 +283,17 @@ class Removal implements AsyncDisposable {
 
   async #handOver(): Promise<void> {
     const leaver = this.#known();
+    const survivors = await this.#survivors();
+    const { signal } = this.#job;
+    // If this takes too long, another node takes the leases over later, as after a failure.
+    await on(survivors[0]!, (client) =>
+      until(async () => (await client.query(shardLeasesSql, [leaver.name])).rows.length === 0, {
+        ...handOverPatience,
+        signal,
+      }),
+    );
     // The others apply its log while it still accepts writes, so that it is closed only for a short time.
-    await hasApplied(leaver, await this.#survivors(), this.#job.signal);
+    await hasApplied(leaver, survivors, signal);
     await this.#close(leaver);
   }
 

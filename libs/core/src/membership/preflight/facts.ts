@@ -54,8 +54,8 @@ export interface CollectionFact {
   readonly metadata: string | null;
   readonly isAttached: boolean;
   readonly isMetadataIndexed: boolean;
-  /** The collection is leased or held in parts, so one transaction may write it on several nodes. */
-  readonly isDivided: boolean;
+  /** The collection is leased or held in parts, or transactions with locking reads may have used it. */
+  readonly hasTwoPhases: boolean;
 }
 
 /** A row of pgquorum.transaction_in_doubt. */

@@ -2,6 +2,8 @@
  * Reads the facts that preflight.ts judges from each database, as the role of pgquorum. Changes nothing: what it tries
  * is rolled back. The database may already be a node or not.
  */
+import { settingSql } from '../../cluster/topology/backup-schedule.ts';
+import { groupText, neededGroupsSetting, sharedTransactions } from '../../collections/writers.ts';
 import { statfs } from 'node:fs/promises';
 import { performance } from 'node:perf_hooks';
 import type pg from 'pg';
@@ -188,7 +190,8 @@ const collectionsSql = `
         and o.opcname in ('jsonb_ops', 'jsonb_path_ops')
     ) as "isMetadataIndexed",
     s.definition ->> 'writes' is not distinct from 'leased'
-      or exists (select from pgquorum.shard_map p where p.collection = s.name) as "isDivided"
+      or exists (select from pgquorum.shard_map p where p.collection = s.name)
+      or ${settingSql(neededGroupsSetting)} @> '"${groupText(sharedTransactions)}"' is true as "hasTwoPhases"
   from pgquorum.collection s join pg_namespace n on n.nspname = s.table_schema
     join pg_class t on t.relnamespace = n.oid and t.relname = s.table_name
     cross join lateral (

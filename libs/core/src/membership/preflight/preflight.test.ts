@@ -195,7 +195,7 @@ test('a large table that is read as a whole again and again gets advice to index
     metadata: 'metadata',
     isAttached: false,
     isMetadataIndexed: false,
-    isDivided: false,
+    hasTwoPhases: false,
   };
   const findings = (changed: Partial<typeof docs>) =>
     report([node(1, { collections: [{ ...docs, ...changed }] })]).findings;

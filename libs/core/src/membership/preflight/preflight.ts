@@ -733,18 +733,19 @@ const prepared: Rule = (inspection, needs) => {
   const name = 'max_prepared_transactions';
   const [max, want] = [numberOf(inspection, name), transactionsAtOnce(needs)];
   if (valueOf(inspection, name) === undefined || max >= want) return [];
-  const divided = inspection.facts.collections.find(({ isDivided }) => isDivided);
-  if (max > 0 && divided === undefined) return [];
+  const used = inspection.facts.collections.find(({ hasTwoPhases }) => hasTwoPhases);
+  if (max > 0 && used === undefined) return [];
   const effect =
     max === 0
-      ? 'a transaction that writes on several nodes is refused'
+      ? 'a transaction that writes on several nodes is refused, and one with locking reads may stand only in part ' +
+        'if its node fails before the commit is acknowledged'
       : `each gateway may prepare ${want} transactions at once, and those that find no room must be retried`;
   const when =
-    divided === undefined
-      ? 'This matters only with collections that are leased or held in parts'
-      : `This matters because collection ${divided.name} is leased or held in parts`;
+    used === undefined
+      ? 'This matters only with locking reads, or with collections that are leased or held in parts'
+      : `This matters because transactions on collection ${used.name} may need two phases`;
   return [
-    finding(inspection, name, max === 0 && divided !== undefined ? 'warning' : 'advice', {
+    finding(inspection, name, max === 0 && used !== undefined ? 'warning' : 'advice', {
       seen: `${name} is ${max}`,
       why: `${effect}. ${when}. Set the same value on the standbys of this server first, or they stop replaying`,
       fix: afterRestart(`alter system set ${name} = '${Math.max(preparedTransactionsAdvised, want)}'`),

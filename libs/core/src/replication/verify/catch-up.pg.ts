@@ -62,9 +62,9 @@ const behindSql = `select where not exists
   (select from pgquorum.source s where s.origin = $1 and ${hasReachedSql('s', '$2::bigint')})`;
 /** A placeholder for the origin, used if the target has parked or missed changes. */
 export const parkedPair = 'parked';
-const parkedSql = `select where exists (select from pgquorum.parked where collection = $1
+const parkedSql = `select where exists (select from pgquorum.parked where collection = any($1)
   and ($2::text[] is null or key = any($2)))
-    or exists (select from pgquorum.pause where collection = $1 and missed and origin <> all($3::int[]))`;
+    or exists (select from pgquorum.pause where collection = any($1) and missed and origin <> all($3::int[]))`;
 
 /** Returns the pairs [origin, target] that have not reached the marks. */
 async function behind(marks: readonly Mark[], targets: readonly Reached[]): Promise<[string, string][]> {
@@ -87,7 +87,7 @@ export async function waitForCatchUp(
   marks: readonly Mark[],
   targets: readonly Reached[],
   options: {
-    readonly collection: string;
+    readonly collection: string | readonly string[];
     /** Texts of keys. If omitted, all keys of the collection count. */
     readonly keys?: readonly string[];
     /** Numbers of unreachable origins. Changes that a target has missed from them cannot be copied now. */
@@ -96,7 +96,7 @@ export async function waitForCatchUp(
     readonly signal: AbortSignal;
   },
 ): Promise<[string, string][]> {
-  const parked = [options.collection, options.keys ?? null, options.away ?? []];
+  const parked = [[options.collection].flat(), options.keys ?? null, options.away ?? []];
   const deadline = performance.now() + options.withinMs;
   for (let pauses = 0; ; pauses++) {
     options.signal.throwIfAborted();

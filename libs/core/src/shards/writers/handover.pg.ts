@@ -1,5 +1,5 @@
 /**
- * How the shards of a leased collection get their writer.
+ * How a shard gets the node that holds its lease: its writer, or the node of its transactions.
  *
  * Invariant: a node opens a shard only when it has every write that was acknowledged at QUORUM.
  * - After a hand-over it has them from the writer before it. That one has closed the shard first, and has waited until
@@ -8,6 +8,9 @@
  *   nodes knows the new lease by then. So a write of the old line that arrives later is not acknowledged any more
  *   (data/writes/fencing.ts). The node also redoes the old writer's parts of committed transactions. It has all their
  *   decisions, because the log has them before the new lease.
+ *
+ * A transaction lease needs no merge of whole shards. Plain writes go to other replicas too, so a transaction always
+ * compares its keys with a majority (data/transactions/catch-up.pg.ts).
  */
 import type pg from 'pg';
 import { versionEpoch } from '../../collections/epoch.ts';
@@ -29,7 +32,7 @@ import type { Lease } from '../../cluster/topology/lease-state.ts';
 import type { WriterLease } from '../../cluster/leases/store.ts';
 import { whileClosed } from '../../cluster/transactions/gate.pg.ts';
 import { redoLacking } from '../../cluster/transactions/redo.pg.ts';
-import { replicasOf, type LeasedCollection } from './wishes.ts';
+import { replicasOf, type LeaseGroup } from './wishes.ts';
 
 export interface HeldShard {
   readonly shard: number;
@@ -43,7 +46,7 @@ export interface WriterContext {
   readonly node: ClusterNode;
   readonly nodes: readonly ClusterNode[];
   readonly topology: Topology;
-  readonly collection: LeasedCollection;
+  readonly group: LeaseGroup;
   readonly logger: Logger;
   readonly signal: AbortSignal;
   /** Also aborts when other shards wait to be opened. A hand-over then stops waiting for transactions. */
@@ -67,32 +70,42 @@ export async function openShards(
   held: readonly HeldShard[],
   sources: readonly ClusterNode[],
 ): Promise<void> {
-  const { node, collection, topology } = context;
+  const { node, group } = context;
   const taken = held.flatMap(({ shard, lease }) => (lease.line!.epoch === lease.epoch ? shard : []));
   if (taken.length > 0) {
     // This comes first: a part that is finished meanwhile is then on the other replicas.
+    const shards = group.collection === null ? null : taken;
     await onNode(context, node, (client) =>
-      redoLacking(client, { ...context, collection: collection.name, shards: taken }),
+      redoLacking(client, { ...context, collections: group.collections, shards }),
     );
-    const holders = await gather(context, { target: node, sources, shards: taken });
-    for (const shard of taken) {
-      const replicas = replicasOf(topology, collection, shard);
-      const merged = replicas.filter((name) => holders(shard).includes(name));
-      // Half of the replicas overlap with every majority.
-      if (merged.length * 2 < replicas.length)
-        throw new PgquorumError(
-          'replicas_unavailable',
-          `the new writer of shard ${shard} of ${collection.name} needs half of its replicas, but only ` +
-            `${merged.length} of ${replicas.length} can be reached`,
-        );
-    }
+    if (group.kind === 'writes') await gatherHalf(context, taken, sources);
   }
-  await onNode(context, node, (client) => putOpen(client, collection, held));
+  await onNode(context, node, (client) => putOpen(client, group, held));
+}
+
+/** Half of the replicas overlap with every majority. */
+async function gatherHalf(
+  context: WriterContext,
+  shards: readonly number[],
+  sources: readonly ClusterNode[],
+): Promise<void> {
+  const { node, group, topology } = context;
+  const holders = await gather(context, { target: node, sources, shards });
+  for (const shard of shards) {
+    const replicas = replicasOf(topology, group.collection!, shard);
+    const merged = replicas.filter((name) => holders(shard).includes(name));
+    if (merged.length * 2 < replicas.length)
+      throw new PgquorumError(
+        'replicas_unavailable',
+        `the new writer of shard ${shard} of ${group.name} needs half of its replicas, but only ` +
+          `${merged.length} of ${replicas.length} can be reached`,
+      );
+  }
 }
 
 /** Merges the rows of the sources into the target. Returns a function that names the compared nodes of a shard. */
 async function gather(
-  { cluster, collection, logger, signal }: WriterContext,
+  { cluster, group, logger, signal }: WriterContext,
   {
     target,
     sources,
@@ -102,7 +115,7 @@ async function gather(
   if (sources.length === 0) return () => [target.name];
   const nodes = [target, ...sources];
   await using pass = await CollectionPass.open(
-    { cluster, collection: collection.name, deep: false, repair: { kind: 'merge' }, nodes, logger, signal },
+    { cluster, collection: group.name, deep: false, repair: { kind: 'merge' }, nodes, logger, signal },
     emptyReport(),
   );
   await pass.gather(target.name, shards);
@@ -111,9 +124,15 @@ async function gather(
 
 async function putOpen(
   client: pg.Client,
-  { name, epoch }: LeasedCollection,
+  { kind, name, epoch, shards, collection }: LeaseGroup,
   held: readonly HeldShard[],
 ): Promise<void> {
+  if (kind === 'transactions')
+    await client.query(
+      `insert into pgquorum.transaction_gate (collection, shard, dropped_with)
+       select $1, s, $3 from generate_series(0, $2 - 1) s on conflict do nothing`,
+      [name, shards, collection?.name],
+    );
   const rows = held.map(({ shard, lease }) => ({
     shard,
     resource: lease.resource,
@@ -140,17 +159,17 @@ export async function handOver(
   held: readonly HeldShard[],
   target: ClusterNode,
 ): Promise<void> {
-  const { node, collection } = context;
+  const { node, group } = context;
   const shards = held.map(({ shard }) => shard);
   // The change log of this node does not have what it has merged from nodes that are down now.
-  await gather(context, { target, sources: [node], shards });
+  if (group.kind === 'writes') await gather(context, { target, sources: [node], shards });
   await onNode(context, node, (own) =>
     onNode(context, target, async (there) => {
       const edge = { from: { node, client: own }, to: { node: target, client: there } };
       await catchUp(context, edge, catchUpMs.open);
       // The turn of the writers is that of the whole collection, so transactions on all shards are in the way.
-      const gates = { nodes: [edge.from], collections: [collection.name], signal: context.yields };
-      await whileClosed(gates, () => closeShards(own, collection.name, shards));
+      const gates = { nodes: [edge.from], collections: [group.name], signal: context.yields };
+      await whileClosed(gates, () => closeShards(own, group.name, shards));
       await catchUp(context, edge, catchUpMs.closed);
     }),
   );
@@ -166,14 +185,14 @@ export async function handOver(
 }
 
 async function catchUp(
-  { collection, nodes, signal }: WriterContext,
+  { group, nodes, signal }: WriterContext,
   { from, to }: { readonly from: Reached; readonly to: Reached },
   withinMs: number,
 ): Promise<void> {
   const away = nodes.flatMap(({ number }) => (number === from.node.number ? [] : number));
   const [marks] = await settled([markNow([from]), expediteProgress(to.client, from.node)]);
   const behind = await waitForCatchUp(marks, [to], {
-    collection: collection.name,
+    collection: group.collections,
     away,
     withinMs: spreadTimeoutMs([from.node.address, to.node.address], 'catchUp', withinMs),
     signal,

@@ -4,7 +4,15 @@
  * The replicas of a shard have an order: the one that an operator has wished for, then the order of placement. Any of
  * them takes a shard that has no writer. One that comes before the writer waits in line for the lease, and the writer
  * hands it over. So a shard returns to its node when that node is back.
+ *
+ * Transaction leases (collections/writers.ts) follow the same rules. Their order is the oldest replica first.
  */
+import {
+  groupText,
+  neededGroupsSetting,
+  sharedTransactions,
+  transactionGroup,
+} from '../../collections/writers.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import {
   presentNodes,
@@ -19,6 +27,46 @@ export type LeasedCollection = DecidedCollection & { readonly live: LiveCollecti
 
 export const isLeased = (collection: DecidedCollection): collection is LeasedCollection =>
   collection.live?.definition.writes === 'leased';
+
+/** Leases that nodes claim, open and hand over together: one for each shard. */
+export interface LeaseGroup {
+  /** What only the holder may do. */
+  readonly kind: 'writes' | 'transactions';
+  /** With the epoch, it names the leases. For writes it is the name of the collection. */
+  readonly name: string;
+  readonly epoch: number;
+  readonly shards: number;
+  /** Null for the one lease that the collections on all nodes share. */
+  readonly collection: LeasedCollection | null;
+  /** The names of the collections that the leases protect. */
+  readonly collections: readonly string[];
+}
+
+/** The groups that the collections can have. */
+export function possibleGroups({ collections }: Topology): LeaseGroup[] {
+  const shared: string[] = [];
+  const groups = [...collections.values()].flatMap(({ live, ...decided }): LeaseGroup[] => {
+    if (live === null) return [];
+    const { name, epoch } = decided;
+    const { definition } = live;
+    const own = { shards: definition.shards, collection: { ...decided, live }, collections: [name] };
+    if (definition.writes === 'leased') return [{ kind: 'writes', name, epoch, ...own }];
+    const group = transactionGroup({ name, epoch, definition });
+    if (group !== sharedTransactions) return [{ kind: 'transactions', ...group, ...own }];
+    shared.push(name);
+    return [];
+  });
+  return [
+    ...groups,
+    { kind: 'transactions', ...sharedTransactions, shards: 1, collection: null, collections: shared },
+  ];
+}
+
+/** The groups whose leases the nodes should hold. */
+export function leaseGroups(topology: Topology): LeaseGroup[] {
+  const needed = (topology.settings.get(neededGroupsSetting)?.value ?? []) as readonly string[];
+  return possibleGroups(topology).filter((one) => one.kind === 'writes' || needed.includes(groupText(one)));
+}
 
 /** The value of a setting of the topology. */
 export interface Wishes {
@@ -50,6 +98,25 @@ export const replicasOf = (
     role === 'witness' || joining !== null || change === 'lost' ? [] : name,
   );
 
+const fitNodes = (topology: Topology): string[] =>
+  presentNodes(topology)
+    .toSorted((a, b) => a.member - b.member)
+    .flatMap(({ name, role, joining, change }) =>
+      role !== 'witness' && joining === null && change === null ? name : [],
+    );
+
+/** Returns a function that gives the nodes that may hold a lease of the group, the best one first. */
+export function holderOrder(
+  topology: Topology,
+  { kind, collection }: LeaseGroup,
+  placement: Pick<ShardPlacement, 'replicasOf'>,
+): (shard: number) => readonly string[] {
+  if (kind === 'writes') return writerOrder(topology, collection!, placement);
+  const fit = fitNodes(topology);
+  if (collection === null) return () => fit;
+  return (shard) => fit.filter((name) => replicasOf(topology, collection, shard).includes(name));
+}
+
 /** Returns a function that gives the nodes that may write a shard, the best one first. */
 export function writerOrder(
   topology: Topology,
@@ -57,9 +124,7 @@ export function writerOrder(
   placement: Pick<ShardPlacement, 'replicasOf'>,
 ): (shard: number) => readonly string[] {
   const wishes = wishesOf(topology, collection);
-  const fit = presentNodes(topology).flatMap(({ name, joining, change }) =>
-    joining === null && change === null ? name : [],
-  );
+  const fit = fitNodes(topology);
   const placed = { name: collection.name, ...collection.live };
   return (shard) => {
     const wish = wishFor(wishes, shard);

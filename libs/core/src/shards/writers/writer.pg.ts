@@ -1,13 +1,22 @@
 /**
- * The loop `writer` of a replicator. It holds the leases of the shards that its node writes (wishes.ts says which), and
- * opens and hands over these shards (handover.pg.ts).
+ * The loop `writer` of a replicator. It holds the leases of the shards that its node writes, or whose transactions it
+ * runs (wishes.ts says which). It opens and hands over these shards (handover.pg.ts).
  *
  * The leases last as long as the connection to the node. If that fails, or the node cannot write, the loop ends with an
  * error, and other nodes take over at once.
  */
 import type pg from 'pg';
 import { commitStatement } from '../../postgres/transaction.pg.ts';
-import { shardLease, shardLeasePrefix, shardLeasesOf } from '../../collections/writers.ts';
+import {
+  groupText,
+  neededGroupsSetting,
+  shardLease,
+  shardLeasePrefix,
+  shardLeasesOf,
+  sharedTransactions,
+  transactionsPrefix,
+} from '../../collections/writers.ts';
+import { settingSql } from '../../cluster/topology/backup-schedule.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { every, pause, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -22,7 +31,7 @@ import type { Lease } from '../../cluster/topology/lease-state.ts';
 import type { LeaseStore, WriterLease } from '../../cluster/leases/store.ts';
 import { leaseJsonSql } from '../../cluster/control/lease-tables.pg.ts';
 import { handOver, openShards, type WriterContext, type HeldShard } from './handover.pg.ts';
-import { isLeased, successorOf, wantOf, writerOrder, type LeasedCollection } from './wishes.ts';
+import { holderOrder, leaseGroups, successorOf, wantOf, type LeaseGroup } from './wishes.ts';
 import {
   cannotWrite,
   requireWritable,
@@ -36,8 +45,8 @@ export interface WriterOptions {
   readonly node: ClusterNode;
   readonly nodes: readonly ClusterNode[];
   readonly placement: ShardPlacement;
-  /** Whether another node can write, and has applied the last change of the collection. */
-  readonly canServe: (node: string, collection: string) => boolean;
+  /** Whether another node can write, and has applied the last changes of the collections. */
+  readonly canServe: (node: string, collections: readonly string[]) => boolean;
   /** If the process or its node is frozen for this long, other nodes take over. */
   readonly ttlMs: number;
   readonly logger: Logger;
@@ -50,14 +59,20 @@ const pollMs = { idle: 250, busy: 20, perShard: 0.1 };
 /** A hand-over makes writers wait, so one that has failed is not repeated soon. */
 const retryPauseMs = { opening: 300, handing: 5000 };
 
-const anyLeasedSql = `exists (select from pgquorum.collection c where c.definition ->> 'writes' = 'leased')`;
+/** The `leaseGroups` that this node has reconciled: the `text` of each, and its `collection` unless it is shared. */
+const groupsSql = `select g.text, g.collection from (
+    select case when c.definition ->> 'writes' = 'leased' then '' else '${transactionsPrefix}' end
+      || c.name || ' ' || o.epoch, c.name, c.definition ->> 'writes' = 'leased'
+    from pgquorum.collection c join pgquorum.reconciled o on o.collection = c.name
+    union all select '${groupText(sharedTransactions)}', null, false
+  ) g(text, collection, is_leased) where g.is_leased or ${settingSql(neededGroupsSetting)} ? g.text`;
 
 /** Runs until the signal aborts or an error occurs. */
 export async function runWriter(options: WriterOptions, schedule: Schedule): Promise<void> {
   const { address } = options.node;
   await using checks = WorkChecks.on(address);
   await every(schedule, async () => {
-    if (!(await checks.isAny(anyLeasedSql))) return;
+    if (!(await checks.isAny(`exists (${groupsSql})`))) return;
     const connection = { application: 'pgquorum writer', answerWithinMs: options.ttlMs, byKey: true };
     await withConnection(address, connection, async (client) => {
       await requireWritable(client, options.node.name);
@@ -79,11 +94,10 @@ export async function runWriter(options: WriterOptions, schedule: Schedule): Pro
 const pollSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", ${unwritableSql} as unwritable,
     case when t.lease_index <> $1 then array(select ${leaseJsonSql} from pgquorum.lease l
       where l.resource > '${shardLeasePrefix}' and l.resource < '${shardLeasePrefix}~') end as leases,
-    (select json_object_agg(c.name || ' ' || o.epoch, array(
-        select r.shard from pgquorum.shard_role r where r.collection = c.name and r.role = 'replica'
-          and t.current_since = pg_postmaster_start_time()))
-      from pgquorum.collection c join pgquorum.reconciled o on o.collection = c.name
-      where c.definition ->> 'writes' = 'leased') as held
+    (select json_object_agg(g.text, case when t.current_since = pg_postmaster_start_time() then array(
+        select r.shard from pgquorum.shard_role r where r.collection = g.collection and r.role = 'replica'
+        union all select 0 where g.collection is null) else '{}' end)
+      from (${groupsSql}) g) as held
   from pgquorum.topology t`;
 
 interface PollRow {
@@ -91,7 +105,7 @@ interface PollRow {
   readonly leaseIndex: number;
   readonly unwritable: Unwritable | null;
   readonly leases: readonly Lease[] | null;
-  /** The name and epoch of each leased collection -> the shards that the node could write. */
+  /** The text of each group -> the shards whose leases the node could hold. */
   readonly held: Readonly<Record<string, readonly number[]>> | null;
 }
 
@@ -102,7 +116,7 @@ interface Claim {
   isOpen?: boolean;
 }
 
-/** The opening or handing over of shards. A collection has one task at a time. */
+/** The opening or handing over of shards. A group has one task at a time. */
 interface Task {
   readonly stop: AbortController;
   readonly yields: AbortController;
@@ -119,7 +133,7 @@ class NodeWriter implements AsyncDisposable {
   #leases = new Map<string, Lease>();
   #freeSinceMs = new Map<string, number>();
   readonly #tasks = new Map<string, Task>();
-  /** A kind of task and its collection -> its last failure. The same reason is logged only once. */
+  /** A kind of task and its group -> its last failure. The same reason is logged only once. */
   readonly #failures = new Map<string, { readonly reason: string; readonly retryAtMs: number }>();
   #topology = noTopology;
   #leaseIndex = -1;
@@ -136,7 +150,7 @@ class NodeWriter implements AsyncDisposable {
     client.once('end', () => this.#wake.abort());
   }
 
-  /** Returns false when the node has no leased collection any more. */
+  /** Returns false when there is no group any more. */
   async poll(): Promise<boolean> {
     if (this.#failure !== undefined) throw this.#failure;
     this.#wake = new AbortController();
@@ -151,18 +165,18 @@ class NodeWriter implements AsyncDisposable {
     if (leases !== null) this.#leases = new Map(leases.map((lease) => [lease.resource, lease]));
     this.#leaseIndex = leaseIndex;
     await this.#forgetEnded();
-    const collections = [...this.#topology.collections.values()].filter(isLeased);
-    const prefixes = collections.map(shardLeasesOf);
+    const groups = leaseGroups(this.#topology);
+    const prefixes = groups.map(shardLeasesOf);
     for (const [resource, { giveUp }] of this.#claims)
       if (!prefixes.some((prefix) => resource.startsWith(prefix))) giveUp.abort();
     const freeSinceMs = this.#freeSinceMs;
     this.#freeSinceMs = new Map();
-    for (const collection of collections) {
-      const able = new Set(held?.[`${collection.name} ${collection.epoch}`]);
-      this.#claimShards(collection, able, freeSinceMs);
-      this.#workOn(collection, able);
+    for (const group of groups) {
+      const able = new Set(held?.[groupText(group)]);
+      this.#claimShards(group, able, freeSinceMs);
+      this.#workOn(group, able);
     }
-    this.#shards = collections.reduce((sum, { live }) => sum + live.definition.shards, 0);
+    this.#shards = groups.reduce((sum, { shards }) => sum + shards, 0);
     return held !== null;
   }
 
@@ -206,18 +220,14 @@ class NodeWriter implements AsyncDisposable {
     await this.#client.query('delete from pgquorum.shard_writer o where o.resource <> all ($1)', [kept]);
   }
 
-  #claimShards(
-    collection: LeasedCollection,
-    able: ReadonlySet<number>,
-    before: ReadonlyMap<string, number>,
-  ): void {
+  #claimShards(group: LeaseGroup, able: ReadonlySet<number>, before: ReadonlyMap<string, number>): void {
     const { node, placement } = this.#options;
-    const orderOf = writerOrder(this.#topology, collection, placement);
+    const orderOf = holderOrder(this.#topology, group, placement);
     const self = nodeNamed(this.#topology, node.name);
     const isUp = self !== undefined && livenessOf(this.#topology, self) === 'up';
     const nowMs = performance.now();
-    for (let shard = 0; shard < collection.live.definition.shards; shard += 1) {
-      const resource = shardLease(collection, shard);
+    for (let shard = 0; shard < group.shards; shard += 1) {
+      const resource = shardLease(group, shard);
       const lease = this.#leases.get(resource);
       const claim = this.#claims.get(resource);
       if (claim?.own !== undefined) continue;
@@ -229,7 +239,7 @@ class NodeWriter implements AsyncDisposable {
             lease,
             freeMs,
             isUp,
-            shards: collection.live.definition.shards,
+            shards: group.shards,
           })
         : null;
       if (want !== null && claim === undefined) void this.#claim(resource, want === 'take' ? 0 : Infinity);
@@ -261,26 +271,28 @@ class NodeWriter implements AsyncDisposable {
   }
 
   /** Opens the shards that this node has got. If there are none, hands over those that belong to one other node. */
-  #workOn(collection: LeasedCollection, able: ReadonlySet<number>): void {
-    const { node, nodes, placement, canServe } = this.#options;
-    const { name } = collection;
-    const task = this.#tasks.get(name);
-    const held = this.#heldShards(collection);
+  #workOn(group: LeaseGroup, able: ReadonlySet<number>): void {
+    const { node, nodes, placement } = this.#options;
+    const canServe = (peer: string): boolean => this.#options.canServe(peer, group.collections);
+    const task = this.#tasks.get(group.name);
+    const held = this.#heldShards(group);
     if (held.some(({ claim }) => claim.isOpen === undefined)) task?.yields.abort();
     // A statement on a node that has fallen silent would wait for long.
-    if (task !== undefined)
-      return void (task.needs.every((peer) => canServe(peer, name)) || task.stop.abort());
+    if (task !== undefined) return void (task.needs.every(canServe) || task.stop.abort());
     // Only a node that has the shard can gather its writes.
     for (const { shard, claim } of held) if (claim.isOpen !== true && !able.has(shard)) claim.giveUp.abort();
-    const peers = nodes.filter((peer) => peer.name !== node.name && canServe(peer.name, name));
+    const peers = nodes.filter((peer) => peer.name !== node.name && canServe(peer.name));
     const closed = held.filter(({ shard, claim }) => claim.isOpen !== true && able.has(shard));
     if (closed.length > 0)
-      return this.#start(collection, { kind: 'opening', peers }, async (context) => {
+      return this.#start(group, { kind: 'opening', peers }, async (context) => {
         await openShards(context, closed, peers);
         for (const { claim } of closed) claim.isOpen = true;
-        context.logger.info({ shards: closed.map(({ shard }) => shard) }, 'this node now writes shards');
+        context.logger.info(
+          { shards: closed.map(({ shard }) => shard) },
+          group.kind === 'writes' ? 'this node now writes shards' : 'this node now runs transactions',
+        );
       });
-    const orderOf = writerOrder(this.#topology, collection, placement);
+    const orderOf = holderOrder(this.#topology, group, placement);
     const open = held.filter(({ claim }) => claim.isOpen === true);
     const bySuccessor = Map.groupBy(open, ({ shard, lease }) =>
       successorOf(node.name, orderOf(shard), lease),
@@ -288,7 +300,7 @@ class NodeWriter implements AsyncDisposable {
     const target = peers.find((peer) => bySuccessor.has(peer.name));
     if (target === undefined) return;
     const handed = bySuccessor.get(target.name)!;
-    this.#start(collection, { kind: 'handing', peers: [target] }, async (context) => {
+    this.#start(group, { kind: 'handing', peers: [target] }, async (context) => {
       for (const { claim } of handed) claim.isOpen = false;
       await handOver(context, handed, target);
       context.logger.info(
@@ -299,9 +311,9 @@ class NodeWriter implements AsyncDisposable {
   }
 
   /** The shards whose leases this process holds, once its node has them too. */
-  #heldShards(collection: LeasedCollection): (HeldShard & { readonly claim: Claim })[] {
-    return Array.from({ length: collection.live.definition.shards }, (_, shard) => shard).flatMap((shard) => {
-      const resource = shardLease(collection, shard);
+  #heldShards(group: LeaseGroup): (HeldShard & { readonly claim: Claim })[] {
+    return Array.from({ length: group.shards }, (_, shard) => shard).flatMap((shard) => {
+      const resource = shardLease(group, shard);
       const [claim, lease] = [this.#claims.get(resource), this.#leases.get(resource)];
       const own = claim?.own;
       return own?.isHeld === true && own.epoch === String(lease?.epoch)
@@ -311,18 +323,18 @@ class NodeWriter implements AsyncDisposable {
   }
 
   #start(
-    collection: LeasedCollection,
+    group: LeaseGroup,
     { kind, peers }: { readonly kind: keyof typeof retryPauseMs; readonly peers: readonly ClusterNode[] },
     work: (context: WriterContext) => Promise<void>,
   ): void {
-    const { name } = collection;
+    const { name } = group;
     const key = `${kind} ${name}`;
     if (performance.now() < (this.#failures.get(key)?.retryAtMs ?? 0)) return;
     const [stop, yields] = [new AbortController(), new AbortController()];
     const signals = { signal: stop.signal, yields: AbortSignal.any([stop.signal, yields.signal]) };
     const logger = this.#options.logger.child({ collection: name });
     const topology = this.#topology;
-    const done = work({ ...this.#options, topology, collection, logger, ...signals })
+    const done = work({ ...this.#options, topology, group, logger, ...signals })
       .then(
         () => void this.#failures.delete(key),
         (cause: unknown) => {

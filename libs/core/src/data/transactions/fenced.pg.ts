@@ -1,0 +1,108 @@
+/**
+ * Checks the leases of a fenced transaction that commits in one phase. With two phases, the Raft log checks them.
+ *
+ * Invariant: such a commit is acknowledged only if no later holder can replace its rows without having seen them. That
+ * is so if a majority confirms the leases after a majority has the rows. After a takeover the replicas must show it.
+ */
+import type { LeasesRead } from '../../cluster/leases/reader.ts';
+import { askEach } from '../../cluster/nodes/node.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { shardLease, transactionLease } from '../../collections/writers.ts';
+import { covers } from '../../model/clocks/clock.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { everyReplica } from '../../model/consistency.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { remainingMs } from '../../postgres/session.pg.ts';
+import { readDigests } from '../reads/read-rows.pg.ts';
+import { replicaSets } from '../routing/expected-topology.pg.ts';
+import { earlierOutcomes, type EarlierOutcome, type EarlierWrite } from '../writes/lost-writes.pg.ts';
+import { aborted, outcomeUnknown } from './errors.ts';
+import type { Committed } from './outcome.pg.ts';
+import type { TransactionParts } from './transaction.pg.ts';
+
+/** The lease of a shard's writer, or a transaction lease. */
+export interface ShardLease {
+  readonly resource: string;
+  readonly holder: string;
+  /** The epoch of its line. */
+  readonly line: number;
+}
+
+const askMs = 2000;
+
+async function readLeases(
+  { leases }: TransactionParts,
+  needed: readonly ShardLease[],
+  failure: (why: string) => PgquorumError,
+): Promise<{ now: LeasesRead; ended: ShardLease | undefined }> {
+  const now = await leases.read(needed.map(({ resource }) => resource)).catch((cause: unknown) => {
+    throw isPgquorumError(cause) ? failure(`its leases could not be confirmed: ${cause.detail}`) : cause;
+  });
+  return { now, ended: needed.find(({ resource, line }) => now.get(resource)?.line?.epoch !== line) };
+}
+
+/** Before the commit. A node that is cut off must not commit what could never be acknowledged. */
+export async function requireLeases(parts: TransactionParts, needed: readonly ShardLease[]): Promise<void> {
+  if (needed.length === 0) return;
+  const { ended } = await readLeases(parts, needed, (why) => aborted('node', why));
+  if (ended !== undefined) throw aborted('node', `node ${ended.holder} no longer holds ${ended.resource}`);
+}
+
+/** Call it when a majority has the rows. Throws `write_outcome_unknown` or `transaction_superseded`. */
+export async function confirmCommit(
+  parts: TransactionParts,
+  { id, rows, leases = [] }: Committed,
+  deadline: Deadline,
+): Promise<void> {
+  if (leases.length === 0) return;
+  const { now, ended } = await readLeases(parts, leases, (why) => outcomeUnknown(id, why));
+  if (ended === undefined) return;
+  const outcomes: EarlierOutcome[] = [];
+  for (const { collection: name, keys } of rows) {
+    const collection = await parts.router.directory.get(name, deadline);
+    const writes = keys.flatMap(([key, origin, last, counter = last]): EarlierWrite[] => {
+      const shard = shardOf(key, collection.definition);
+      return counter === null ? [] : [{ id: key, shard, dot: { origin: origin as NodeNumber, counter } }];
+    });
+    outcomes.push(...(await outcomesOf(parts, { collection, deadline, now }, writes)));
+  }
+  const lost = outcomes.filter((one) => one === 'lost').length;
+  if (lost > 0)
+    throw new PgquorumError(
+      'transaction_superseded',
+      `node ${ended.holder} has committed transaction ${id}, but failed before the commit was confirmed; later ` +
+        `writes have replaced ${lost} of its ${outcomes.length} rows without having seen them`,
+      { extra: { transaction: id } },
+    );
+  const unknown = outcomes.find(isPgquorumError);
+  if (unknown !== undefined) throw outcomeUnknown(id, unknown.detail);
+}
+
+async function outcomesOf(
+  { router: { nodes } }: TransactionParts,
+  { collection, deadline, now }: { collection: CollectionRow; deadline: Deadline; now: LeasesRead },
+  writes: readonly EarlierWrite[],
+): Promise<EarlierOutcome[]> {
+  if (writes.length === 0) return [];
+  // A replica that lacks a write may still run a transaction that replaces it.
+  const ids = writes.map(({ id }) => id);
+  const answers = await askEach(
+    nodes.all.filter(({ isUp }) => isUp),
+    Math.min(askMs, remainingMs(deadline)),
+    (client) => readDigests(client, collection, ids),
+  );
+  for (const one of answers) {
+    const lacks = ({ id, shard, dot }: EarlierWrite): boolean =>
+      everyReplica(replicaSets(collection, shard, nodes)).includes(one.node.name) &&
+      !('answer' in one && covers(one.answer.get(id)?.seen ?? {}, dot));
+    if (writes.some(lacks))
+      return writes.map(() => new PgquorumError('not_ready', `node ${one.node.name} lacks its rows so far`));
+  }
+  const leaseOf = collection.writers === undefined ? transactionLease : shardLease;
+  return earlierOutcomes(nodes, { collection, deadline, level: 'quorum', onTimeout: 'fail' }, writes, {
+    resourceOf: (shard) => leaseOf(collection, shard),
+    holderOf: (shard) => now.get(leaseOf(collection, shard))?.holder,
+  });
+}

@@ -1,0 +1,172 @@
+/**
+ * Finds the nodes that hold transaction leases (collections/writers.ts). If no transaction has needed these leases
+ * before, it asks the cluster for them.
+ *
+ * Invariant: a holder is returned only after its node had opened the shard. A majority knew the lease by then, so no
+ * earlier holder gets a commit acknowledged that a later read of a majority would miss.
+ *
+ * A holder may be out of date. Then its node refuses the transaction, or the commit fails, and `doubt` is called.
+ */
+import { leaseJsonSql } from '../../cluster/control/lease-tables.pg.ts';
+import { TopologyStore } from '../../cluster/control/store.pg.ts';
+import { askEach, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { settingSql } from '../../cluster/topology/backup-schedule.ts';
+import type { Lease, Line } from '../../cluster/topology/lease-state.ts';
+import type { Topology } from '../../cluster/topology/topology.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { statement } from '../../collections/write-statements.ts';
+import {
+  groupText,
+  neededGroupsSetting,
+  shardLeasesOf,
+  transactionGroup,
+  transactionLease,
+} from '../../collections/writers.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/loops.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { remainingMs, within } from '../../postgres/session.pg.ts';
+import { leaseGroups } from '../../shards/writers/wishes.ts';
+import { run } from '../writes/transaction.pg.ts';
+import type { ShardOf } from './choose-nodes.ts';
+import { aborted } from './errors.ts';
+
+export interface Holder {
+  readonly node: Node;
+  readonly resource: string;
+  readonly line: Line;
+}
+
+interface Known {
+  /** By resource. Only shards that are open have a holder. */
+  readonly holders: ReadonlyMap<string, Holder>;
+  isInDoubt: boolean;
+  usedAtMs: number;
+}
+
+interface Report {
+  readonly index: number;
+  readonly isNeeded: boolean | null;
+  readonly leases: readonly (Lease & { readonly isOpen: boolean })[];
+}
+
+const reportStatement = statement(
+  `select t.lease_index::float8 as index, ${settingSql(neededGroupsSetting)} ? $2 as "isNeeded", array(
+      select ${leaseJsonSql} || jsonb_build_object('isOpen', o.epoch is not null)
+      from pgquorum.lease l left join pgquorum.shard_writer o on o.collection = $3 and o.resource = l.resource
+        and o.epoch = l.epoch and o.started = pg_postmaster_start_time()
+      where l.resource > $1 and l.resource < $1 || '~') as leases
+    from pgquorum.topology t`,
+);
+
+const askMs = 1000;
+const pollMs = 50;
+/** Longer than a takeover. The wait ends before the deadline of the request, so that the error can name the cause. */
+const waitMs = { max: 10_000, beforeDeadline: 200 };
+const recentMs = 5000;
+
+export class LeaseHolders {
+  readonly #nodes: Nodes;
+  /** The keys of both maps are the names of the groups. */
+  readonly #known = new Map<string, Known>();
+  readonly #reading = new Map<string, Promise<void>>();
+
+  constructor(nodes: Nodes) {
+    this.#nodes = nodes;
+  }
+
+  /** Waits while the shard changes its holder. Throws `transaction_aborted` if that takes too long. */
+  async of({ collection, shard }: ShardOf, deadline: Deadline): Promise<Holder> {
+    const find = (): Holder | undefined => {
+      const known = this.#known.get(transactionGroup(collection).name);
+      const holder = known?.holders.get(transactionLease(collection, shard));
+      if (holder === undefined || known!.isInDoubt || !this.#canServe(holder.node, collection)) return;
+      known!.usedAtMs = performance.now();
+      return holder;
+    };
+    let holder = find();
+    const withinMs = Math.min(waitMs.max, remainingMs(deadline) - waitMs.beforeDeadline);
+    const isFound = async (): Promise<boolean> => {
+      await within(deadline, this.#read(collection));
+      return (holder = find()) !== undefined;
+    };
+    if (
+      holder !== undefined ||
+      (await until(isFound, { everyMs: pollMs, withinMs, signal: deadline.signal }))
+    )
+      return holder!;
+    throw aborted(
+      'node',
+      `no available node holds the transaction lease of shard ${shard} of ${collection.name}; locking reads beyond ` +
+        'consistency=one need a majority of the nodes with their replicators',
+    );
+  }
+
+  /** The holder that transactions of this process have used a moment ago. Asks no node. */
+  recent({ collection, shard }: ShardOf): Node | undefined {
+    const known = this.#known.get(transactionGroup(collection).name);
+    if (known === undefined || performance.now() > known.usedAtMs + recentMs) return undefined;
+    const node = known.holders.get(transactionLease(collection, shard))?.node;
+    return node !== undefined && this.#canServe(node, collection) ? node : undefined;
+  }
+
+  /** The next transactions ask the nodes again. */
+  doubt(): void {
+    for (const known of this.#known.values()) known.isInDoubt = true;
+  }
+
+  async close(): Promise<void> {
+    await Promise.allSettled(this.#reading.values());
+  }
+
+  #canServe(node: Node, { name }: CollectionRow): boolean {
+    return this.#nodes.all.includes(node) && node.takesWrites && !this.#nodes.lacks(node, name);
+  }
+
+  /** Transactions that wait at the same time share a read. */
+  #read(collection: CollectionRow): Promise<void> {
+    const { name } = transactionGroup(collection);
+    if (!this.#reading.has(name))
+      this.#reading.set(
+        name,
+        this.#askNodes(collection).finally(() => this.#reading.delete(name)),
+      );
+    return this.#reading.get(name)!;
+  }
+
+  async #askNodes(collection: CollectionRow): Promise<void> {
+    const group = transactionGroup(collection);
+    const asked = await askEach(
+      this.#nodes.all.filter(({ isUp }) => isUp),
+      askMs,
+      (client) => run<Report>(client, reportStatement, [shardLeasesOf(group), groupText(group), group.name]),
+    );
+    const reports = asked.flatMap((one) =>
+      'answer' in one ? { ...one.answer.rows[0]!, node: one.node } : [],
+    );
+    // A node that is cut off, or has no replicator, still shows the leases that it has lost.
+    const [newest] = reports.toSorted((a, b) => b.index - a.index);
+    const epochs = new Map(newest?.leases.map(({ resource, epoch }) => [resource, epoch]));
+    const holders = new Map<string, Holder>();
+    for (const { node, leases } of reports)
+      for (const { resource, epoch, line, isOpen } of leases)
+        if (isOpen && epochs.get(resource) === epoch) holders.set(resource, { node, resource, line: line! });
+    this.#known.set(group.name, { holders, isInDoubt: false, usedAtMs: -Infinity });
+    if (newest !== undefined && !reports.some(({ isNeeded }) => isNeeded))
+      await this.#request(groupText(group));
+  }
+
+  /** Also removes the groups of dropped collections from the setting. */
+  async #request(text: string): Promise<void> {
+    await using store = new TopologyStore(this.#nodes.all);
+    const valueFor = (before: Topology): string[] => {
+      const needed = leaseGroups(before).filter(({ kind }) => kind === 'transactions');
+      return [...new Set([...needed.map(groupText), text])];
+    };
+    await store.set(neededGroupsSetting, valueFor, 'pgquorum').catch((cause: unknown) => {
+      if (!isPgquorumError(cause) || !cause.entry.retry) throw cause;
+      throw aborted('node', `the first locking read needs a decision of the cluster: ${cause.detail}`, cause);
+    });
+  }
+}

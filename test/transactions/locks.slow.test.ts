@@ -1,0 +1,250 @@
+/** Transactions with locking reads at QUORUM lose no update, whichever node runs them. Default settings. */
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { PgquorumClient, type Transaction } from '../../libs/client/index.ts';
+import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { withClient } from '../guarantees/convergence/states.ts';
+import { clusterName, FaultyCluster, partition, stopLog } from '../leases/holders/cluster.ts';
+import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { Bank } from './proof/bank.ts';
+import type { Stage } from './proof/load.ts';
+
+let cluster: FaultyCluster;
+/** This gateway stays with n1 when that is cut off. */
+let beside: TestGateway;
+let clients: PgquorumClient[];
+let client: PgquorumClient;
+beforeAll(async () => {
+  cluster = await FaultyCluster.start({ proxied: true });
+  const nodes = await cluster.through('beside');
+  beside = await eventually('the gateway starts', () => startGateway({ nodes, cluster: clusterName }));
+  clients = [cluster.gateway, beside].map(
+    ({ gateway }) => new PgquorumClient({ url: `http://127.0.0.1:${gateway.httpPort}`, deadlineMs: 120_000 }),
+  );
+  client = clients[0]!;
+});
+afterAll(async () => {
+  await beside?.[Symbol.asyncDispose]();
+  await cluster?.[Symbol.asyncDispose]();
+});
+
+const patient = { consistency: 'quorum', timeoutMs: 120_000, retryForMs: 120_000 } as const;
+const n1 = () => cluster.nodes[0]!;
+
+async function create(name: string, more: object = {}): Promise<string> {
+  await cluster.create(name, { dimension: 3, shards: 2, conflicts: { strategy: 'lww' }, ...more });
+  return name;
+}
+
+const account = (id: string, balance: number) => ({ id, embedding: [1, 2, 3], metadata: { balance } });
+const openAccounts = (name: string, ...ids: string[]) =>
+  client.vectors.upsert(
+    name,
+    ids.map((id) => account(id, 0)),
+    { consistency: 'all' },
+  );
+
+async function add(transaction: Transaction, name: string, id: string, amount: number): Promise<void> {
+  const { metadata } = (await transaction.getForUpdate(name, id))!;
+  await transaction.patch(name, id, {
+    metadata: { balance: (metadata as { balance: number }).balance + amount },
+  });
+}
+const deposit = (name: string, id: string, amount: number) =>
+  client.transaction((transaction) => add(transaction, name, id, amount), patient);
+
+async function balances(name: string): Promise<unknown[]> {
+  await convergedServers(cluster.nodes, name);
+  const rows = await query(n1(), `select metadata -> 'balance' as one from ${name} order by id`);
+  return rows.map((row) => row['one']);
+}
+
+/** Waits until one of these nodes runs the transactions on the collections that every node holds. */
+const isRunBy = (...places: number[]) =>
+  eventually(`the lease is open on one of ${places.join()}`, async () => {
+    const sql = `select from pgquorum.shard_writer o join pgquorum.lease l using (resource, epoch)
+      where o.collection = 'transactions.shared' and o.started = pg_postmaster_start_time()`;
+    return (await Promise.all(places.map((at) => query(cluster.nodes[at]!, sql)))).flat().length > 0;
+  });
+
+/** Stops n1, and starts it again when another node has the lease and `meanwhile` is done. */
+async function withoutN1(how: 'stop' | 'kill9', meanwhile?: () => Promise<unknown>): Promise<void> {
+  await n1()[how]();
+  try {
+    await isRunBy(1, 2);
+    await meanwhile?.();
+  } finally {
+    await n1().start();
+  }
+  await cluster.isWhole();
+}
+
+test('transactions that only write need no lease, and the first locking read may follow a write', async () => {
+  const name = await create('first');
+  await client.transaction((transaction) => transaction.upsert(name, [account('a', 1)]), patient);
+  expect(await query(n1(), 'select resource from pgquorum.lease')).toEqual([]);
+  let runs = 0;
+  await client.transaction(async (transaction) => {
+    runs += 1;
+    await transaction.upsert(name, [account('b', 5)]);
+    await add(transaction, name, 'a', 1);
+  }, patient);
+  expect([runs, await balances(name)]).toEqual([1, [2, 5]]);
+});
+
+test('a node that returns runs no locking read before those on the other node have ended', async () => {
+  const name = await create('failback');
+  await openAccounts(name, 'a', 'b');
+  await deposit(name, 'a', 1);
+  const [locked, mayEnd] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  let first!: Promise<void>;
+  await withoutN1('stop', () => {
+    first = client.transaction(async (transaction) => {
+      await add(transaction, name, 'a', 100);
+      locked.resolve();
+      await mayEnd.promise;
+    }, patient);
+    return Promise.race([first, locked.promise]);
+  });
+  try {
+    // These go back to n1 at once, and the hand-over that waits does not stop them.
+    await eventually('n1 runs a transaction that only writes', async () => {
+      let nodes: readonly string[] = [];
+      await clients[1]!.transaction((transaction) => transaction.upsert(name, [account('b', 7)]), {
+        ...patient,
+        onCommit: (answer) => void (nodes = answer.nodes),
+      });
+      return nodes[0] === 'n1';
+    });
+    const second = clients[1]!.transaction((transaction) => add(transaction, name, 'a', 10), {
+      ...patient,
+      retryForMs: 0,
+    });
+    await expect(second).rejects.toMatchObject({
+      code: 'transaction_aborted',
+      body: { reason: 'lock_timeout' },
+    });
+  } finally {
+    mayEnd.resolve();
+  }
+  await first;
+  await isRunBy(0);
+  await deposit(name, 'a', 10);
+  expect(await balances(name)).toEqual([111, 7]);
+});
+
+describe('transfers keep the money constant, and the ledger has exactly the acknowledged ones', () => {
+  const stage = (more: object, suffix: string): Stage => ({
+    client: (at = 0) => clients[at]!,
+    create: (prefix) => create(`${prefix}_${suffix}`, more),
+  });
+  const commits = (bank: Bank) => {
+    const wanted = bank.counts.committed + 5;
+    return eventually('transfers commit', () => bank.counts.committed >= wanted);
+  };
+
+  test('while their node restarts, is killed, and is cut off with a gateway', async () => {
+    const bank = await Bank.open(stage({}, 'all'), 'all nodes', 'quorum');
+    const isBeside = (name: string): boolean => name === 'n1' || name === 'beside';
+    await bank.survives(async () => {
+      for (const how of ['stop', 'kill9'] as const) {
+        await commits(bank);
+        await withoutN1(how, () => commits(bank));
+        await isRunBy(0);
+      }
+      await commits(bank);
+      const heal = partition(cluster.proxies((from, to) => isBeside(from) !== isBeside(to)));
+      await isRunBy(1, 2)
+        .then(() => commits(bank))
+        .finally(heal);
+      await cluster.isWhole();
+    });
+    await convergedServers(cluster.nodes, bank.accounts);
+    const lost = 'select key from pgquorum.conflict where collection = $1';
+    expect(await query(n1(), lost, [bank.accounts])).toEqual([]);
+  });
+
+  test('while their shard moves away from its node and back', async () => {
+    const bank = await Bank.open(stage({ shards: 1, replicationFactor: 2 }, 'parts'), 'all nodes', 'quorum');
+    const mapSql = 'select replicas from pgquorum.shard_map where collection = $1';
+    const { replicas } = (await query<{ replicas: string[] }>(n1(), mapSql, [bank.accounts]))[0]!;
+    const oldest = replicas.toSorted()[0]!;
+    const other = cluster.nodes.find(({ name }) => !replicas.includes(name))!.name;
+    await bank.survives(async () => {
+      for (const move of [
+        { from: oldest, to: other },
+        { from: other, to: oldest },
+      ]) {
+        await commits(bank);
+        await client.jobs.wait(await client.cluster.moveShard(bank.accounts, 0, move), {
+          deadlineMs: 300_000,
+        });
+      }
+    });
+  });
+});
+
+describe('if the node fails with a commit that no other node has', () => {
+  /** Commits on n1 alone, with a time that is later than that of all other writes. Returns the id. */
+  async function commitUnseen(name: string, ...ids: string[]): Promise<string> {
+    await isRunBy(0);
+    await deposit(name, 'a', 1);
+    await balances(name);
+    for (const node of cluster.nodes.slice(1)) await stopLog(cluster, n1(), node);
+    await withClient(n1(), (session) =>
+      session.query(`set pgquorum.least_hlc = ${BigInt(Date.now() + 30_000) << 16n};
+        update ${name} set metadata = metadata where id = 'a'`),
+    );
+    let id = '';
+    const committing = client.transaction(async (transaction) => {
+      id = transaction.id;
+      for (const one of ids) await add(transaction, name, one, 100);
+    }, patient);
+    void committing.catch(() => undefined); // the test repeats the commit
+    const sql = `select from ${name} where id = 'b' and metadata -> 'balance' = '100'`;
+    await eventually('n1 has committed', async () => (await query(n1(), sql)).length === 1);
+    return id;
+  }
+  const repeatCommit = (id: string) =>
+    eventually('the outcome is known', () =>
+      client.transactions.commit(id, patient).then(
+        ({ consistency }) => consistency,
+        (error: { code: string }) => error.code === 'transaction_superseded' && error.code,
+      ),
+    );
+
+  test('the next node gets it whole from the Raft log', async () => {
+    const name = await create('decided');
+    await openAccounts(name, 'a', 'b');
+    const id = await commitUnseen(name, 'a', 'b');
+    await withoutN1('kill9', () => deposit(name, 'a', 10));
+    expect([await repeatCommit(id), await balances(name)]).toEqual(['quorum', [111, 100]]);
+  });
+
+  test('and could not prepare it, the commit loses against later ones, and is never acknowledged', async () => {
+    const name = await create('notifying');
+    await openAccounts(name, 'a', 'b', 'c');
+    for (const node of cluster.nodes)
+      await query(
+        node,
+        `create function notify() returns trigger language plpgsql as $$ begin notify changed; return null; end $$;
+         create trigger notify after update on ${name} execute function notify()`,
+      );
+    await isRunBy(0);
+    let earlier = '';
+    await client.transaction(async (transaction) => {
+      earlier = transaction.id;
+      await add(transaction, name, 'a', 1000);
+    }, patient);
+    const id = await commitUnseen(name, 'a', 'b');
+    await withoutN1('kill9', () => deposit(name, 'a', 10));
+    expect(await balances(name)).toEqual([1011, 100, 0]);
+    // This write has seen the winner and the loser alike.
+    await deposit(name, 'a', 1);
+    expect([await repeatCommit(earlier), await repeatCommit(id)]).toEqual([
+      'quorum',
+      'transaction_superseded',
+    ]);
+  });
+});
