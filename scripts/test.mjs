@@ -134,6 +134,7 @@ function missingTools() {
     ['s3', isDaily ? undefined : programProblem(['weed', 'version'], 'SeaweedFS', 'conda-forge: seaweedfs')],
     ['age', programProblem(['age', '--version'], 'age', 'Debian: apt-get install age')],
     ['adya', isDaily ? undefined : programProblem(['adya', '--version'], 'adya', adyaSource)],
+    ['grpcurl', programProblem(['grpcurl', '-version'], 'grpcurl', 'conda-forge: grpcurl')],
     ['helm', programProblem(['helm', 'version'], 'Helm', 'conda-forge: kubernetes-helm')],
     [
       'prometheus',

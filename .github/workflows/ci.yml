@@ -23,5 +23,9 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 20
+      # The script takes what Ubuntu does not have from conda-forge: grpcurl, Helm and SeaweedFS.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # As root, the script installs what the tests need, and leaves none of them out.
       - run: sudo env "PATH=$PATH" bash .ci/run

@@ -1,9 +1,12 @@
 /** The same operations as over HTTP, with a plain gRPC client that has only the .proto files. */
+import { spawnSync } from 'node:child_process';
 import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
-import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import { run } from '#embedded/process.ts';
 import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { failure } from '../support/grpc-client.ts';
 
@@ -317,5 +320,67 @@ test('reflection names the services to those who have a key', async () => {
   expect(await failure(listServices(null))).toMatchObject({
     status: 'UNAUTHENTICATED',
     reason: 'unauthenticated',
+  });
+});
+
+/** scripts/test.mjs reports that these tests are left out. */
+const hasGrpcurl =
+  !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('grpcurl') &&
+  spawnSync('grpcurl', ['-version']).status === 0;
+
+(hasGrpcurl ? describe : describe.skip)('grpcurl, by reflection alone,', () => {
+  const names = ['grpc.health.v1.Health', ...services.map((name) => `${protoPackage}.${name}`)].toSorted();
+  const attempt = (options: readonly string[], ...words: string[]) =>
+    run('grpcurl', ['-plaintext', '-H', 'x-api-key: the-key', ...options, address(), ...words]);
+
+  async function grpcurl(options: readonly string[], ...words: string[]): Promise<string> {
+    const { code, stdout, stderr } = await attempt(options, ...words);
+    expect({ code, stderr }).toEqual({ code: 0, stderr: '' });
+    return stdout.trim();
+  }
+
+  const send = async (method: string, request: object): Promise<unknown> =>
+    JSON.parse(await grpcurl(['-d', JSON.stringify(request)], method));
+
+  test('lists every service', async () => {
+    expect((await grpcurl([], 'list')).split('\n')).toEqual(names);
+  });
+
+  test('describes services and messages as the .proto files do', async () => {
+    const files = [
+      ...['libs/core/proto', 'node_modules/grpc-health-check/proto'].flatMap((folder) => [
+        '-import-path',
+        join(projectRoot, folder),
+      ]),
+      ...['health/v1/health.proto', ...services.map(protoFileOf)].flatMap((file) => ['-proto', file]),
+    ];
+    // These have maps, optional fields, a oneof and comments.
+    const messages = ['PatchRequest', 'SearchRequest', 'Embedding'].map((name) => `${protoPackage}.${name}`);
+    for (const symbol of [...names, ...messages])
+      expect(await grpcurl([], 'describe', symbol)).toBe(await grpcurl(files, 'describe', symbol));
+  });
+
+  test('calls every service', async () => {
+    const collection = 'reflected';
+    await send('pgquorum.v1.Collections/Put', { name: collection, definition: { dimension: 2 } });
+    const vectors = [{ id: 'a', embedding: { values: [1, 0] }, metadata_json: '{"n":1}' }];
+    const operations = [{ op: 'upsert', collection, vectors }];
+    const calls: [string, object, object][] = [
+      ['grpc.health.v1.Health/Check', {}, { status: 'SERVING' }],
+      ['pgquorum.v1.Collections/Get', { name: collection }, { name: collection }],
+      ['pgquorum.v1.Transactions/Run', { operations }, { tokens: { [collection]: expect.any(String) } }],
+      ['pgquorum.v1.Vectors/Get', { collection, ids: ['a'] }, { results: [{ id: 'a' }] }],
+      ['pgquorum.v1.Replication/ListReplicas', {}, { items: expect.any(Array) }],
+      ['pgquorum.v1.Cluster/ListNodes', {}, { items: expect.any(Array) }],
+      ['pgquorum.v1.Leases/List', {}, {}],
+      ['pgquorum.v1.Backups/GetBackupSchedule', {}, {}],
+    ];
+    expect(calls.map(([method]) => method.split('/')[0]!).toSorted()).toEqual(names);
+    for (const [method, request, answer] of calls) expect(await send(method, request)).toMatchObject(answer);
+  });
+
+  test('shows the code of an error', async () => {
+    const { stderr } = await attempt(['-d', '{"name": "missing"}'], 'pgquorum.v1.Collections/Get');
+    expect(stderr).toContain('"reason": "collection_not_found"');
   });
 });

@@ -2,10 +2,12 @@
  * Compares documents with the code. Some files are generated from tables and schemas in the code (`npm run generate`
  * writes them again). Some reference pages are written by hand and must be complete.
  */
+import { execFileSync } from 'node:child_process';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { format, resolveConfig } from 'prettier';
+import descriptor from 'protobufjs/ext/descriptor.js';
 import { settingsDocument } from '#core/platform/config/document.ts';
 import { causes, problemCodes } from '#core/health/problems/problem.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
@@ -55,6 +57,34 @@ test.each<[string, () => string]>([
   const text = file.endsWith('.ts') ? await format(make(), options) : make();
   if (process.env['PGQUORUM_TEST_WRITE'] === '1') writeFileSync(path, text);
   expect(readFileSync(path, 'utf8')).toBe(text);
+});
+
+interface Descriptors {
+  readonly file: readonly { readonly sourceCodeInfo: { location: { leadingComments: string }[] } | null }[];
+}
+
+// It follows the .proto files, which may just have been written.
+test('the descriptors for reflection are those of the .proto files, of health and of errors', () => {
+  const buf = join(projectRoot, 'node_modules/@bufbuild/buf/bin/buf');
+  const compiled = (folder: string): Buffer =>
+    execFileSync(process.execPath, [
+      buf,
+      'build',
+      join(projectRoot, folder),
+      '--as-file-descriptor-set',
+      '-o',
+      '-',
+    ]);
+  const folders = [protoFolder, 'node_modules/grpc-health-check/proto', 'libs/api/generate'];
+  const { FileDescriptorSet } = descriptor;
+  const decoded = FileDescriptorSet.decode(Buffer.concat(folders.map(compiled)));
+  // Only comments are kept. The gateway would start later if it had to read all other locations.
+  for (const { sourceCodeInfo: info } of (decoded as unknown as Descriptors).file)
+    if (info !== null) info.location = info.location.filter(({ leadingComments }) => leadingComments !== '');
+  const set = FileDescriptorSet.encode(decoded).finish();
+  const path = join(projectRoot, protoFolder, 'reflection.binpb');
+  if (process.env['PGQUORUM_TEST_WRITE'] === '1') writeFileSync(path, set);
+  expect(readFileSync(path).equals(set)).toBe(true);
 });
 
 test('the Python client has every route that is meant for clients', () => {

@@ -2,11 +2,14 @@
  * Nest's gRPC transport, with what its options cannot say: health and reflection on the same port, wide windows, the
  * port that was bound, and a limited time for closing.
  */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import * as grpc from '@grpc/grpc-js';
 import * as loader from '@grpc/proto-loader';
 import { ReflectionService } from '@grpc/reflection';
 import { ServerGrpc, type GrpcMethodStreamingType } from '@nestjs/microservices';
 import { HealthImplementation } from 'grpc-health-check';
+import protobuf from 'protobufjs';
 import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Access } from '../access/access.ts';
@@ -27,20 +30,17 @@ export class GrpcServer extends ServerGrpc {
   /** The bound port. 0 before the server listens. */
   port = 0;
   readonly #parts: GrpcServerOptions & CallParts;
-  readonly #definition: loader.PackageDefinition;
   readonly #health = new HealthImplementation(
     Object.fromEntries(healthNames.map((name) => [name, 'SERVING'])),
   );
 
   constructor(options: GrpcServerOptions) {
     const { host, grpcPort } = options.settings;
-    const packageDefinition = loadDefinition();
     super({
       url: `${host.includes(':') ? `[${host}]` : host}:${grpcPort}`,
       package: protoPackage,
-      packageDefinition,
+      packageDefinition: loadDefinition(),
     });
-    this.#definition = packageDefinition;
     const admission = new Admission(options.access, (path, cause) => refusalOf(path, cause, options));
     this.#parts = { ...options, admission };
   }
@@ -60,7 +60,7 @@ export class GrpcServer extends ServerGrpc {
     });
     widenWindows(server);
     this.#health.addToServer(server);
-    new ReflectionService(anyType(this.#definition)).addToServer(server);
+    reflection().addToServer(server);
     this.port = await new Promise((resolve, reject) =>
       server.bindAsync(this.url, credentialsOf(access), (error, port) =>
         error === null ? resolve(port) : reject(error),
@@ -106,12 +106,16 @@ function loadDefinition(): loader.PackageDefinition {
 }
 
 /**
- * Returns only one message type, for reflection. Each type contains the descriptors of all files, and reflection reads
- * them for every type, which took 0.2 s of a start.
+ * Reflection serves the descriptors that buf has compiled (`npm run generate`). Those of proto-loader are not valid:
+ * their map entries have wrong names, so clients such as grpcurl refuse them.
  */
-function anyType(definition: loader.PackageDefinition): loader.PackageDefinition {
-  const found = Object.entries(definition).find(([, type]) => 'fileDescriptorProtos' in type);
-  return Object.fromEntries([found!]);
+function reflection(): ReflectionService {
+  const set = protobuf.Reader.create(readFileSync(join(protoFolder, 'reflection.binpb')));
+  const fileDescriptorProtos: Uint8Array[] = [];
+  // A FileDescriptorSet has only one field, which is repeated.
+  while (set.pos < set.len) fileDescriptorProtos.push(set.skip().bytes());
+  // The library reads nothing else of a definition.
+  return new ReflectionService({ files: { fileDescriptorProtos } as loader.EnumTypeDefinition });
 }
 
 /** If client certificates are required, a client without one cannot connect. */
