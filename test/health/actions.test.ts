@@ -3,11 +3,10 @@ import { execFileSync } from 'node:child_process';
 import { expect, test } from '@jest/globals';
 import { allOperations } from '#api/catalog.ts';
 import { parseInput } from '#api/input.ts';
-import { projectRoot } from '#core/platform/config/project-root.ts';
 import { actions } from '#core/platform/errors/actions.ts';
+import { errorCodes } from '#core/platform/errors/codes.ts';
 import { catalog } from '../../apps/cli/src/catalog.ts';
 import { parse } from '../../apps/cli/src/program.ts';
-import { projectFiles } from '../tidy/tree.ts';
 
 const names: Partial<Record<string, string[]>> = {
   attach: ['docs', `"my schema"."it's"`],
@@ -46,7 +45,9 @@ test.each(all.filter(({ operation }) => operation))('$operation accepts the inpu
 });
 
 test('the command line accepts the commands in the hints of errors', () => {
-  const { text } = projectFiles(projectRoot).find(({ path }) => path.endsWith('errors/codes.ts'))!;
+  const text = Object.values(errorCodes)
+    .map(({ hint }) => hint)
+    .join('\n');
   const lines = [...text.matchAll(/`(pgquorum [^`]+)`/g)].map(([, line]) =>
     line!.replaceAll(/<\w+>/g, 'docs'),
   );

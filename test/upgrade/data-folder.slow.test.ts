@@ -1,9 +1,12 @@
-/** `pgquorum up` with a data folder that another build has made, or that was left in the middle of an upgrade. */
+/** `pgquorum up` with a data folder of another build or of other settings, or in the middle of an upgrade. */
+import { randomUUID } from 'node:crypto';
 import { chmodSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { dataFolderPaths } from '#embedded/data-folder.ts';
 import { Guard } from '#embedded/guard.ts';
+import { sharedKafka } from '#testing/broker.kafka.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
@@ -11,10 +14,10 @@ import { temporaryFolder } from '../backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
 import { AppProcess } from '../guarantees/convergence/processes.ts';
 
-function startUp(dataDir: string) {
+function startUp(dataDir: string, more: Readonly<Record<string, string>> = {}) {
   const logFile = `${dataDir}.log`;
   writeFileSync(logFile, '');
-  const env = { PGQUORUM_DATA_DIR: dataDir, PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0' };
+  const env = { PGQUORUM_DATA_DIR: dataDir, PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0', ...more };
   const process = new AppProcess('cli', env, logFile);
   const guard = new Guard();
   process.start();
@@ -53,6 +56,37 @@ test('the folder of a development build is refused with a way out, and that way 
   await using again = startUp(dataDir);
   await again.prints('pgquorum ready');
 });
+
+const hasKafka = (await kafkaAvailable()).kind === 'available';
+
+(hasKafka ? test : test.skip)(
+  'a folder with another change log is refused with ways out that work',
+  async () => {
+    using folder = temporaryFolder();
+    chmodSync(folder.path, 0o711);
+    const [first, second] = [join(folder.path, 'first'), join(folder.path, 'second')];
+    const wal = { PGQUORUM_CLUSTER: `c${randomUUID().slice(0, 8)}` };
+    const kafka = { ...wal, PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') };
+    const starts = async (dataDir: string, env: Record<string, string>): Promise<void> => {
+      await using up = startUp(dataDir, env);
+      await up.prints('pgquorum ready');
+    };
+    const refuses = async (dataDir: string, env: Record<string, string>, step: string): Promise<void> => {
+      await using up = startUp(dataDir, env);
+      await up.process.endedBy();
+      const printed = readFileSync(`${dataDir}.log`, 'utf8');
+      expect(printed).toContain(step);
+      expect(printed).toContain('set PGQUORUM_DATA_DIR to another folder');
+    };
+    await starts(first, wal);
+    await refuses(first, kafka, 'unset PGQUORUM_KAFKA_BROKERS');
+    await starts(second, kafka);
+    await refuses(second, wal, 'set PGQUORUM_KAFKA_BROKERS to its brokers');
+    await refuses(first, { ...wal, PGQUORUM_CLUSTER: 'other' }, 'or PGQUORUM_CLUSTER');
+    await starts(first, wal);
+    await starts(second, kafka);
+  },
+);
 
 test('gateways stay ready while a node is prepared for pg_upgrade, and a cancel works after a restart', async () => {
   using folder = temporaryFolder();

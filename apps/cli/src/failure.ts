@@ -41,9 +41,8 @@ export function failureOf(cause: unknown): Failure {
     return { code, detail: sentenceOf(cause), hint, exitCode: exitCodeOf(code), more: body };
   }
   if (isPgquorumError(cause)) {
-    const { code, detail, extra } = cause;
-    const hint = detail.includes('unknown setting') ? 'pgquorum settings lists all settings.' : '';
-    return { code, detail, hint, exitCode: exitCodeOf(code), more: extra };
+    const { code, detail, entry, extra } = cause;
+    return { code, detail, hint: entry.hint, exitCode: exitCodeOf(code), more: extra };
   }
   const detail = cause instanceof Error ? cause.message || cause.name : String(cause);
   // A missing file has the same code as a missing socket. Only the error of a file has a path.
@@ -77,11 +76,11 @@ export async function explained(cause: unknown, cli: Cli, words: readonly string
     return { ...failure, detail, hint: hasJob ? goesOn : hint };
   }
   if (hasJob && failure.exitCode === exitCodes.notInTime) return { ...failure, hint: goesOn };
+  if (code === 'invalid_request' && !(cause instanceof CommandError)) return { ...failure, hint: '' };
   if (!(cause instanceof ClientError)) return failure;
   if (code === 'unexpected_answer')
     return { ...failure, hint: `${cli.url} does not answer like a gateway. Check --url or PGQUORUM_URL.` };
   if (cause.status === 401) return { ...failure, hint: 'Set PGQUORUM_API_KEY, or give --api-key @file.' };
-  if (code === 'invalid_request') return { ...failure, hint: '' };
   const [, kind] = /^(collection|node)_not_found$/.exec(code) ?? [];
   if (kind !== 'collection' && kind !== 'node') return failure;
   const names = await namesOf(kind, cli);

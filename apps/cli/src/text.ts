@@ -158,23 +158,27 @@ export function fieldsText(fields: Readonly<Record<string, Cell>>): string {
     .join('\n');
 }
 
-/** The number of letters to add, remove or replace. */
+/** The number of letters to add, remove or replace. Two swapped neighbors count as one. */
 function distance(a: string, b: string): number {
-  let above = Array.from({ length: b.length + 1 }, (_, at) => at);
+  const rows = [Array.from({ length: b.length + 1 }, (_, at) => at)];
   for (let i = 0; i < a.length; i++) {
-    const row = [i + 1];
-    for (let j = 0; j < b.length; j++)
-      row.push(Math.min(row[j]! + 1, above[j + 1]! + 1, above[j]! + (a[i] === b[j] ? 0 : 1)));
-    above = row;
+    const [above, row] = [rows[i]!, [i + 1]];
+    for (let j = 0; j < b.length; j++) {
+      const swapped = a[i] === b[j - 1] && a[i - 1] === b[j] ? rows[i - 1]![j - 1]! + 1 : Infinity;
+      row.push(Math.min(row[j]! + 1, above[j + 1]! + 1, above[j]! + (a[i] === b[j] ? 0 : 1), swapped));
+    }
+    rows.push(row);
   }
-  return above[b.length]!;
+  return rows[a.length]![b.length]!;
 }
 
-/** The name that a misspelled word probably means. */
-export const closest = (word: string, names: readonly string[]): string | undefined =>
-  names
+/** The name that a misspelled word probably means. Of equally near names, it prefers one of the same length. */
+export function closest(word: string, names: readonly string[]): string | undefined {
+  const cost = (name: string): number => distance(word, name) + (name.length === word.length ? 0 : 0.5);
+  return names
     .filter((name) => distance(word, name) <= Math.min(2, name.length - 1))
-    .toSorted((a, b) => distance(word, a) - distance(word, b))[0];
+    .toSorted((a, b) => cost(a) - cost(b))[0];
+}
 
 export const upgradeText = ({ clusterVersion, newestVersion, olderProcesses }: Upgrade): string =>
   `upgrade from version ${clusterVersion} to ${newestVersion}: ` +

@@ -19,6 +19,7 @@ import { witnessesOf, type Topology } from '#core/cluster/topology/topology.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
 import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { CommandError } from '../exit.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
 import { readClusterFile, removeClusterFile, writeClusterFile } from './cluster-file.ts';
@@ -248,6 +249,12 @@ function stopSignal(): StopSignal {
 /** This command starts all processes of embedded nodes. So no older one runs, and it ends an upgrade by itself. */
 async function openEmbedded(opening: FoundOptions, { root }: DataFolder): Promise<OpenedCluster> {
   const opened = await openOrFoundAgain(opening).catch((cause: unknown) => {
+    if (isPgquorumError(cause) && cause.code === 'node_misfit')
+      throw new CommandError(cause.code, cause.detail, {
+        hint:
+          `The data folder ${root} has that cluster. To begin an empty cluster with the new settings, set ` +
+          'PGQUORUM_DATA_DIR to another folder.',
+      });
     if (!isPgquorumError(cause) || cause.code !== 'migration_changed') throw cause;
     throw new PgquorumError(
       'migration_changed',

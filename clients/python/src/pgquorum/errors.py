@@ -21,7 +21,9 @@ class UnsupportedMediaType(PgquorumError):
 
 
 class InvalidRequest(PgquorumError):
-    """The request is not valid. The detail names the field and what is wrong with it."""
+    """The request is not valid. Correct the field that the detail names. docs/reference/operations.md describes all
+    fields.
+    """
 
     code = "invalid_request"
 
@@ -33,7 +35,9 @@ class UnknownField(PgquorumError):
 
 
 class InvalidName(PgquorumError):
-    """The name is not allowed. Names of collections match ^[a-z][a-z0-9_]{0,47}$."""
+    """The name is not allowed. Choose a name of at most 48 lower-case letters, digits and underscores that begins
+    with a letter.
+    """
 
     code = "invalid_name"
 
@@ -59,14 +63,17 @@ class BatchTooLarge(PgquorumError):
 
 
 class RouteNotFound(PgquorumError):
-    """There is no such route. See docs/reference/api.md, or GET /openapi.json."""
+    """There is no such route. Check the method and the path. GET /openapi.json and docs/reference/operations.md
+    list all routes.
+    """
 
     code = "route_not_found"
 
 
 class HostNotAllowed(PgquorumError):
     """The host name or the origin of the request is not allowed. Without API keys, a gateway answers only requests
-    that are sent to the loopback host and that come from its own pages.
+    that are sent to the loopback host and that come from its own pages. Use the address 127.0.0.1, or set
+    PGQUORUM_API_KEYS and send a key.
     """
 
     code = "host_not_allowed"
@@ -81,8 +88,8 @@ class Unauthenticated(PgquorumError):
 
 
 class PermissionDenied(PgquorumError):
-    """The caller lacks a capability. The detail names the capability. An administrator grants capabilities together
-    with the key; see docs/operating/security.md.
+    """The caller lacks a capability. Ask an administrator for a key with the capability that the detail names. See
+    docs/operating/security.md.
     """
 
     code = "permission_denied"
@@ -153,8 +160,8 @@ class CollectionHasAlias(PgquorumError):
 
 
 class RestoreRefused(PgquorumError):
-    """The backup cannot be restored into this cluster as it was asked. The detail says what stands in the way. A
-    restore under another name, with `as`, changes no existing row.
+    """The backup cannot be restored into this cluster as it was asked. Restore under another name, with `as`: that
+    changes no existing row. Or remove the cause and repeat the restore. See docs/operating/restore.md.
     """
 
     code = "restore_refused"
@@ -182,7 +189,7 @@ class NotAttached(PgquorumError):
 
 class TableChanged(PgquorumError):
     """The table of the collection, or a column of it, was dropped, renamed, replaced or retyped on a node. Nothing
-    was written. The detail names the node, what happened, and what to do.
+    was written. Undo that change on the node, or detach the collection. `pgquorum status` shows the steps.
     """
 
     code = "table_changed"
@@ -205,8 +212,8 @@ class ConflictsOpen(PgquorumError):
 
 
 class AttachRefused(PgquorumError):
-    """The table cannot be attached as it is. Nothing was changed. Each entry of "refusals" gives a reason and says
-    what to do.
+    """The table cannot be attached as it is. Nothing was changed. Change the table as each entry of "refusals"
+    advises, then repeat the request.
     """
 
     code = "attach_refused"
@@ -221,33 +228,34 @@ class AttachIncomplete(PgquorumError):
 
 
 class DetachRefused(PgquorumError):
-    """The table cannot be detached, because some nodes may lack rows of it. Nothing was changed. The detail says
-    what is in the way, and what to do. With "force" the table is detached anyway, and each node keeps the rows that
-    it has.
+    """The table cannot be detached, because some nodes may lack rows of it. Nothing was changed. Wait until
+    `pgquorum status` shows that all nodes are up and have caught up, then repeat the request. With "force" the
+    table is detached anyway, and each node keeps the rows that it has.
     """
 
     code = "detach_refused"
 
 
 class SchemaChangeRefused(PgquorumError):
-    """The nodes are not ready for replicated schema changes, or for this migration. The detail says what is in the
-    way, and what to do.
+    """The nodes are not ready for replicated schema changes, or for this migration. Check the schema node with
+    `pgquorum schema-changes`, and that all nodes are up with `pgquorum nodes`. Then repeat the command. See
+    docs/operating/schema-changes.md.
     """
 
     code = "schema_change_refused"
 
 
 class PgUpgradeRefused(PgquorumError):
-    """The node cannot be prepared for pg_upgrade now. The detail says what is in the way, and what to do. See
-    docs/operating/postgres-upgrades.md.
+    """The node cannot be prepared for pg_upgrade now. Upgrade one node at a time, while the replicators run and
+    have caught up: `pgquorum status` shows that. Then repeat the command. See docs/operating/postgres-upgrades.md.
     """
 
     code = "pg_upgrade_refused"
 
 
 class UninstallRefused(PgquorumError):
-    """Uninstalling is not possible now. The detail says what is in the way, and what to do. See
-    docs/operating/leaving.md.
+    """Uninstalling is not possible now. Stop the applications that write, and wait until all nodes are up and all
+    jobs have ended. Then repeat the command. See docs/operating/leaving.md.
     """
 
     code = "uninstall_refused"
@@ -296,7 +304,10 @@ class DimensionNotIndexable(PgquorumError):
 
 
 class NotSupported(PgquorumError):
-    """This version does not support the request. The detail says what is supported."""
+    """This version does not support the request. Remove the field or option that the detail names, or change the
+    collection so that it allows it. If the error is in the log of a replicator, check with `pgquorum versions` that
+    no process is older than the others.
+    """
 
     code = "not_supported"
 
@@ -333,8 +344,8 @@ class NodeAnswers(PgquorumError):
 
 
 class NodeRemoved(PgquorumError):
-    """The node was removed from the cluster. If the database was declared lost and is back, see
-    docs/operating/nodes.md.
+    """The node was removed from the cluster. Remove the node from the settings of this process. If the database was
+    declared lost and is back, see docs/operating/nodes.md.
     """
 
     code = "node_removed"
@@ -371,35 +382,37 @@ class MembershipBusy(PgquorumError):
 
 
 class VectorNotFound(PgquorumError):
-    """There is no such vector. The vector was never written, or it was deleted."""
+    """There is no such vector. Check the id: the vector was never written, or it was deleted. To read a write that
+    was made just now, send its token.
+    """
 
     code = "vector_not_found"
 
 
 class InvalidVector(PgquorumError):
-    """The vector is not valid. A vector is an array of finite numbers, or {"base64": little-endian float32}. A
-    sparse vector is {"indices", "values"}. A bit vector is a string of 0 and 1.
+    """The vector is not valid. Send an array of finite numbers, or {"base64": little-endian float32}. A sparse
+    vector is {"indices", "values"}. A bit vector is a string of 0 and 1.
     """
 
     code = "invalid_vector"
 
 
 class DimensionMismatch(PgquorumError):
-    """The vector has the wrong dimension. All vectors of a collection must have the dimension of its definition."""
+    """The vector has the wrong dimension. Embed with the model that the collection was made for. `pgquorum
+    collections show <name>` shows its dimension.
+    """
 
     code = "dimension_mismatch"
 
 
 class InvalidKey(PgquorumError):
-    """The id is not valid. An id is a string of 1 to 512 bytes without the character NUL."""
+    """The id is not valid. Use a string of 1 to 512 bytes without the character NUL as the id."""
 
     code = "invalid_key"
 
 
 class InvalidMetadata(PgquorumError):
-    """The metadata is not valid. Metadata is a JSON object without the character NUL, of at most 1 MiB and 64
-    levels.
-    """
+    """The metadata is not valid. Send a JSON object without the character NUL, of at most 1 MiB and 64 levels."""
 
     code = "invalid_metadata"
 
@@ -436,8 +449,8 @@ class NotYetVisible(PgquorumError):
 
 
 class ConstraintViolated(PgquorumError):
-    """A constraint or trigger of the table refuses the row. The detail names the constraint. Nothing of the batch
-    was written on that node.
+    """A constraint or trigger of the table refuses the row. Nothing of the batch was written on that node. Correct
+    the row so that it meets the constraint, and send the batch again.
     """
 
     code = "constraint_violated"
@@ -482,42 +495,48 @@ class ModelOutdated(PgquorumError):
 
 
 class CrdtUnknownField(PgquorumError):
-    """The collection declares no such CRDT field. See conflicts.crdt of the collection for its fields."""
+    """The collection declares no such CRDT field. Use a field from conflicts.crdt of the collection, or add the
+    field there.
+    """
 
     code = "crdt_unknown_field"
 
 
 class CrdtWrongOperation(PgquorumError):
-    """The type of the CRDT field has no such operation. A g-counter has the operation increment, a pn-counter
-    increment and decrement, an lww-register set, an or-set add and remove.
+    """The type of the CRDT field has no such operation. Use increment for a g-counter, increment or decrement for a
+    pn-counter, set for an lww-register, and add or remove for an or-set.
     """
 
     code = "crdt_wrong_operation"
 
 
 class CrdtBadValue(PgquorumError):
-    """The value cannot be used in this operation. The detail names the field and the values that it accepts."""
+    """The value cannot be used in this operation. For a counter, send a whole number from 1. For other fields, keep
+    to the limits in docs/concepts/crdt.md.
+    """
 
     code = "crdt_bad_value"
 
 
 class CrdtOverflow(PgquorumError):
     """The CRDT field is full. The largest value of a counter is 9007199254740991, and a set has at most 10000
-    elements. Nothing was changed.
+    elements. Nothing was changed. Remove elements from the set, or use another field.
     """
 
     code = "crdt_overflow"
 
 
 class ShardElsewhere(PgquorumError):
-    """This node does not hold the shard. Write on one of the replicas that the hint names, or through the gateway."""
+    """This node does not hold the shard. Write through the gateway, or on a node that holds the shard. `pgquorum
+    shards <collection>` lists those nodes.
+    """
 
     code = "shard_elsewhere"
 
 
 class VersionMissing(PgquorumError):
-    """The row has no version. The row was written while the triggers of its table were disabled. Any update of the
-    row gives it a version.
+    """The row has no version. The row was written while the triggers of its table were disabled. Update the row:
+    any update gives it a version.
     """
 
     code = "version_missing"
@@ -576,15 +595,17 @@ class ConflictNotResolvable(PgquorumError):
 
 
 class ConflictNotRestorable(PgquorumError):
-    """The losing row cannot be restored. The table no longer has one of the columns of the losing row."""
+    """The losing row cannot be restored. If the table lacks a column of the losing row, add it again. Or read the
+    row with `pgquorum conflicts show <id>`, and write the values that you need.
+    """
 
     code = "conflict_not_restorable"
 
 
 class DdlRefused(PgquorumError):
-    """The statement cannot be run on all nodes. The detail says why. docs/operating/tables.md lists the statements
-    that can be run on all nodes. Run other schema changes on each node yourself. Run a statement that writes rows
-    on one node only, because its rows are replicated (docs/guides/migrations.md).
+    """The statement cannot be run on all nodes. See docs/operating/tables.md for the statements that can run on all
+    nodes. Run other schema changes on each node yourself. Run a statement that writes rows on one node only,
+    because its rows are replicated (docs/guides/migrations.md).
     """
 
     code = "ddl_refused"
@@ -619,15 +640,15 @@ class PgDumpMissing(PgquorumError):
 
 
 class PgDumpFailed(PgquorumError):
-    """A client program of Postgres has failed. The detail has its message. It connects to the node as the
-    replicator does, with the same role and TLS settings.
+    """A client program of Postgres has failed. Check that the program can connect to the node and read its tables,
+    with the role and the TLS settings of the replicator. Then start the work again.
     """
 
     code = "pg_dump_failed"
 
 
 class JobFinished(PgquorumError):
-    """The job has ended. There is nothing left to cancel."""
+    """The job has ended. There is nothing left to cancel. Read its result with `pgquorum jobs show <id>`."""
 
     code = "job_finished"
 
@@ -639,8 +660,8 @@ class JobCancelled(PgquorumError):
 
 
 class JobIrrevocable(PgquorumError):
-    """The job can no longer be cancelled. The job has begun a step that cannot be undone. It continues until it is
-    done.
+    """The job can no longer be cancelled. The job has begun a step that cannot be undone. Wait for its end with
+    `pgquorum jobs wait <id>`.
     """
 
     code = "job_irrevocable"
@@ -687,15 +708,15 @@ class LeaseHolderUnknown(PgquorumError):
 
 class LeaseTtlTooShort(PgquorumError):
     """The TTL is too short for the distance to the nodes. A holder must reach a majority of the nodes several times
-    within each TTL. The detail names the measured round trip, and the shortest TTL that fits it.
+    within each TTL. Ask for at least the TTL that the detail names.
     """
 
     code = "lease_ttl_too_short"
 
 
 class LeaseUnsupported(PgquorumError):
-    """Leases cannot work in this cluster. The detail says why. Leases need direct connections to the servers, and
-    not exactly two voters.
+    """Leases cannot work in this cluster. Use the addresses of the servers themselves, not those of a connection
+    pooler. If the cluster has two voters, add a witness or a third node.
     """
 
     code = "lease_unsupported"
@@ -807,7 +828,7 @@ class Overloaded(PgquorumError):
 
 
 class NotReady(PgquorumError):
-    """The service is not ready. The detail says what it is waiting for."""
+    """The service is not ready. Try again in a few seconds. If the error stays, run `pgquorum status`."""
 
     code = "not_ready"
 
@@ -819,7 +840,9 @@ class ShuttingDown(PgquorumError):
 
 
 class SettingsInvalid(PgquorumError):
-    """The settings are not valid. The detail lists all mistakes; see docs/reference/settings.md."""
+    """The settings are not valid. Correct these settings in the environment or in pgquorum.yaml. `pgquorum
+    settings` lists all settings.
+    """
 
     code = "settings_invalid"
 
@@ -839,15 +862,18 @@ class UpgradeUnfinished(PgquorumError):
 
 
 class MigrationChanged(PgquorumError):
-    """The database was set up by a build with other migrations. A development build has set it up, or this
-    installation is damaged. docs/operating/upgrades.md says how to keep the rows.
+    """The database was set up by a build with other migrations. If a development build has set it up, export its
+    rows with that build: see docs/operating/upgrades.md. Otherwise this installation is damaged: install pgquorum
+    again.
     """
 
     code = "migration_changed"
 
 
 class MigrationFailed(PgquorumError):
-    """A migration failed. The migration was rolled back. The detail contains the error of the statement."""
+    """A migration failed. The migration was rolled back. End long transactions on the node, check it with `pgquorum
+    doctor`, and start again.
+    """
 
     code = "migration_failed"
 
@@ -867,36 +893,40 @@ class NodeUnreachable(PgquorumError):
 
 
 class NodeMisfit(PgquorumError):
-    """A database does not match the settings of this cluster. The detail says what differs."""
+    """A database does not match the settings of this cluster. Use the settings with which the cluster was
+    initialized. `pgquorum doctor` compares them with each database.
+    """
 
     code = "node_misfit"
 
 
 class PreflightFailed(PgquorumError):
-    """A database lacks something that replication needs. The detail contains the statement that adds it."""
+    """A database lacks something that replication needs. Run `pgquorum doctor`, and then the statements that it
+    prints.
+    """
 
     code = "preflight_failed"
 
 
 class PositionLost(PgquorumError):
     """A position in a change log is no longer available. The node copies the changes that it missed from the other
-    nodes automatically. `pgquorum replicas` shows `resync` until the copy is complete.
+    nodes automatically. Wait until `pgquorum replicas` no longer shows `resync`.
     """
 
     code = "position_lost"
 
 
 class SlotInUse(PgquorumError):
-    """Another replicator reads this slot. You need not do anything: this replicator takes over when the other one
-    ends.
+    """Another replicator reads this slot. This replicator takes over when the other one ends. If you did not want a
+    standby, stop one of them.
     """
 
     code = "slot_in_use"
 
 
 class LockLost(PgquorumError):
-    """Another process has taken over this work. This process was suspended or disconnected for a while, and another
-    process does the work now. This process is on standby.
+    """Another process has taken over this work. This process was suspended or disconnected for a while, and is on
+    standby now. If that happens often, check its network and the load of its machine.
     """
 
     code = "lock_lost"
@@ -961,15 +991,17 @@ class BackupKeyMissing(PgquorumError):
 
 
 class PostgresMissing(PgquorumError):
-    """No Postgres with pgvector was found. The detail lists the places that were searched, and says what to
-    install.
+    """No Postgres with pgvector was found. Install Postgres with pgvector, or Python with pip, or Docker. Or set
+    PGQUORUM_PG_BIN to the folder of its programs.
     """
 
     code = "postgres_missing"
 
 
 class EmbeddedFailed(PgquorumError):
-    """An embedded node cannot run. The detail contains the error of Postgres and the path of its log."""
+    """An embedded node cannot run. Check that the data folder can be written and that its disk has room. The logs
+    of the nodes are in that folder.
+    """
 
     code = "embedded_failed"
 
@@ -997,14 +1029,14 @@ class AlreadyRunning(PgquorumError):
 
 
 class InvariantBroken(PgquorumError):
-    """An invariant of replication does not hold. The process stops so that the nodes do not diverge. Please report
-    this error, with the log.
+    """An invariant of replication does not hold. The process stops so that the nodes do not diverge. Report this
+    error, with the log.
     """
 
     code = "invariant_broken"
 
 
 class Internal(PgquorumError):
-    """An unexpected error occurred. The log has the details. Search the log for the requestId."""
+    """An unexpected error occurred. Search the log for the requestId, and report the error with those lines."""
 
     code = "internal"

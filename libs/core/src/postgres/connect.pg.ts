@@ -186,7 +186,7 @@ export function describeOther(
   if (found === null)
     return 'its database is new, but the other nodes know this node: restore its database, or declare the node lost';
   if (found.cluster !== cluster)
-    return `the database at its address belongs to cluster ${found.cluster}: correct the address`;
+    return `the database at its address belongs to cluster ${found.cluster}: correct the address or PGQUORUM_CLUSTER`;
   if (found.name !== name)
     return `the database at its address belongs to node ${found.name}: correct the address`;
   return 'the database at its address belongs to a removed node that had the same name';

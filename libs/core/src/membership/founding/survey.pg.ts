@@ -146,7 +146,8 @@ export function judged(entry: SurveyEntry, topology: Topology, { cluster, log }:
   if (identity !== null && identity.log !== log)
     throw new PgquorumError(
       'node_misfit',
-      `node ${name} was set up with change log ${identity.log}, but the settings say ${log}`,
+      `node ${name} was set up with change log ${identity.log}, but the settings say ${log}. A cluster keeps ` +
+        `its change log: ${log === 'kafka' ? 'unset PGQUORUM_KAFKA_BROKERS' : 'set PGQUORUM_KAFKA_BROKERS to its brokers'}`,
     );
   // Nobody would send the changes that only the old database had. Without collections there never were any.
   const isReplaced =

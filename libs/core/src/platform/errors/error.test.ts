@@ -20,12 +20,31 @@ const httpOf: Readonly<Record<CodeEntry['grpc'], readonly number[]>> = {
   DEADLINE_EXCEEDED: [504],
 };
 
+/** Add a verb if a hint needs it. "See" is none of them, because it only points to another text. */
+const verbs = `
+  add allow alter append ask begin change check choose commit correct create decide detach divide embed end free give
+  install let list look name point put raise read remove repeat report resolve restore retry run search send set start
+  stop try undo update upgrade use wait write
+`
+  .trim()
+  .split(/\s+/);
+/** A sentence or a clause that begins with a verb. */
+const instruction = new RegExp(`(^|[.,:] (then )?)(${verbs.join('|')}) `, 'i');
+/** The reader has the detail already. */
+const evasion =
+  /\b(says?|gives?|names)\b[^.]*\bwhat (to do|is supported|differs|(is|stands) in the way)|detail says why/;
+
 describe('the registry', () => {
   test.each(entries)('%s has a name, statuses that agree and texts for a reader', (code, entry) => {
     expect(code).toMatch(/^[a-z][a-z0-9]*(_[a-z0-9]+)*$/);
     expect(httpOf[entry.grpc]).toContain(entry.http);
     expect(entry.title).toMatch(/^[A-Z].*[^.]$/);
     expect(entry.hint).toMatch(/^[A-Z].*\.$/);
+  });
+
+  test.each(entries)('the hint of %s tells the reader what to do', (_code, { hint }) => {
+    expect(hint).toMatch(instruction);
+    expect(hint).not.toMatch(evasion);
   });
 
   test('only what may pass by itself is to be tried again', () => {
