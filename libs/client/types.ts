@@ -611,8 +611,10 @@ export interface Match {
   readonly id: string;
   /** Null if the row was found by its text, and the search or the row has no vector. */
   readonly distance: number | null;
-  /** The score of a better match is greater. */
+  /** The score of a better match is greater. With `text`, it only compares the matches of one search. */
   readonly score: number;
+  /** With `text`: the score that the vector alone would have. Use it for thresholds. */
+  readonly vectorScore?: number;
   /** The value of the field of `groupBy`. */
   readonly group?: unknown;
   readonly embedding?: Embedding;

@@ -76,10 +76,21 @@ describe('a text', () => {
     expect(await first(0.99)).toBe('rare');
   });
 
+  test.each([0, 0.5, 1])(
+    'with the weight %d, a match also has the score of its vector',
+    async (textWeight) => {
+      const alone = await search('notes', { embedding: [0, 0], k: 100 });
+      const scores = new Map(alone.map(({ id, score }) => [id, score]));
+      const found = await search('notes', { text, embedding: [0, 0], textWeight });
+      expect(found).toHaveLength(10);
+      expect(found.map(({ vectorScore }) => vectorScore)).toEqual(found.map(({ id }) => scores.get(id)));
+    },
+  );
+
   test('finds a row without a vector, unless a distance is demanded', async () => {
     const request: SearchRequest = { text: 'zebra', embedding: [0, 0], k: 2, include: ['embedding'] };
     expect(await search('notes', request)).toEqual([
-      { id: 'near', distance: 0, score: 0.5, embedding: [0, 0] },
+      { id: 'near', distance: 0, score: 0.5, vectorScore: 1, embedding: [0, 0] },
       { id: 'plain', distance: null, score: 0.5 },
     ]);
     expect(await ids('notes', { ...request, maxDistance: 100 })).toEqual(['near', 'common0']);
@@ -225,6 +236,9 @@ describe('groups', () => {
     const byText = { collection: 'notes', embedding: { values: [0, 0] }, text: 'zebra', textWeight: 1 };
     expect(await grpc.call('Vectors', 'Search', byText)).toMatchObject({
       matches: [{ id: 'plain', distance: NaN }],
+    });
+    expect(await grpc.call('Vectors', 'Search', { ...byText, textWeight: 0, k: 1 })).toMatchObject({
+      matches: [{ id: 'near', vectorScore: 1 }],
     });
   });
 });

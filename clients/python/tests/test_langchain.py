@@ -61,6 +61,29 @@ async def test_a_hybrid_search_finds_the_words_of_the_query(compass):
     assert "3" not in ids(compass.similarity_search(query, k=3, text=None))
 
 
+async def test_a_threshold_means_the_same_in_a_hybrid_search(compass, direct):
+    plain = PgquorumVectorStore(Compass(), "compass", client=direct)
+    scores = {one.id: score for one, score in plain.similarity_search_with_relevance_scores("north zebra")}
+    for found in [
+        compass.similarity_search_with_relevance_scores("north zebra"),
+        await compass.asimilarity_search_with_relevance_scores("north zebra"),
+    ]:
+        assert {one.id: score for one, score in found} == scores
+        assert ids(one for one, _ in found) == ids(compass.similarity_search("north zebra"))
+    options = {"score_threshold": 0.5, "filter": {"n": 0}}
+    retriever = compass.as_retriever(search_type="similarity_score_threshold", search_kwargs=options)
+    assert [ids(retriever.invoke(query)) for query in ("north", "east")] == ["0", ""]
+
+
+def test_a_row_without_an_embedding_is_found_by_its_words_and_has_no_relevance(direct, name):
+    store = PgquorumVectorStore(Compass(), name, client=direct, text_search="english")
+    store.add_texts(["north"], ids=["a"])
+    row = {"id": "b", "embedding": None, "metadata": {"page_content": "zebra"}}
+    direct.vectors.upsert(name, [row], consistency="all")
+    found = store.similarity_search_with_relevance_scores("north zebra")
+    assert {one.id: score for one, score in found} == {"a": 1, "b": 0}
+
+
 async def test_many_texts_are_written_and_deleted_by_a_filter(gateways, name):
     async with pgquorum.AsyncClient(gateways[0]) as client:
         options = {"collection": name, "client": client, "create": {"index": {"type": "none"}}}

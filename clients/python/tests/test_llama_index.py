@@ -123,6 +123,15 @@ async def test_a_retriever_searches_by_vector_by_text_or_by_both(store):
         assert ids(retriever.retrieve(question)) == ids(await retriever.aretrieve(question)) == expected
 
 
+async def test_a_cutoff_means_the_same_in_a_hybrid_search(store):
+    index = VectorStoreIndex.from_vector_store(store, embed_model=MockEmbedding(embed_dim=2))
+    question = QueryBundle("Does a zebra run?", embedding=[0, 1])
+    scores = {one.node_id: one.score for one in index.as_retriever(similarity_top_k=4).retrieve(question)}
+    hybrid = index.as_retriever(vector_store_query_mode="hybrid", similarity_top_k=4)
+    for found in [hybrid.retrieve(question), await hybrid.aretrieve(question)]:
+        assert {one.node_id: one.score for one in found} == scores
+
+
 def test_an_index_writes_replaces_and_deletes_documents(store):
     store.clear()
     index = VectorStoreIndex.from_documents(

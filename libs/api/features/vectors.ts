@@ -138,7 +138,15 @@ const match = shows<Match>()(
         .number()
         .nullable()
         .describe('Null if the row was found by its text, and the search or the row has no vector.'),
-      score: z.number().describe('The score of a better match is greater.'),
+      score: z
+        .number()
+        .describe(
+          'The score of a better match is greater. With `text`, it only compares the matches of one search.',
+        ),
+      vectorScore: z
+        .number()
+        .optional()
+        .describe('With `text`: the score that the vector alone would have. Use it for thresholds.'),
       group: z.unknown().optional().describe('The value of the field of `groupBy`.'),
       embedding: embedding.optional(),
       metadata: z.unknown().optional(),

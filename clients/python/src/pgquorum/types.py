@@ -791,7 +791,9 @@ class Match(TypedDict):
     distance: float | None
     """Null if the row was found by its text, and the search or the row has no vector."""
     score: float
-    """The score of a better match is greater."""
+    """The score of a better match is greater. With `text`, it only compares the matches of one search."""
+    vectorScore: NotRequired[float]
+    """With `text`: the score that the vector alone would have. Use it for thresholds."""
     group: NotRequired[Any]
     """The value of the field of `groupBy`."""
     embedding: NotRequired[Embedding]

@@ -96,14 +96,18 @@ class AsyncStore:
         return await self._read(read) or []
 
     async def search(self, embedding: Sequence[float] | None, options: Mapping[str, Any]) -> Sequence[api.Match]:
-        """`options` are arguments of `vectors.search`."""
+        """`options` are arguments of `vectors.search`. With an embedding, each score is that of the vectors alone."""
         vectors, state = self._client.vectors, self._state
         array = None if embedding is None else np.asarray(embedding, np.float32)
         usual: dict[str, Any] = {} if state.model is None or array is None else {"model": state.model}
         answer = await self._read(
             lambda token: vectors.search(state.collection, array, **{**usual, "token": token, **options})
         )
-        return [] if answer is None else answer["matches"]
+        matches = [] if answer is None else answer["matches"]
+        if array is not None and options.get("text"):
+            # The gateway's score is a rank then. The frameworks compare scores with thresholds.
+            return [{**match, "score": match.get("vectorScore", 0.0)} for match in matches]
+        return matches
 
     async def _read(self, read: Callable[[str | None], Awaitable[T]]) -> T | None:
         with suppress(*self._missing):

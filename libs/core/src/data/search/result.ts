@@ -10,6 +10,8 @@ export interface Match {
   /** Null if the row was found by its text, and the search or the row has no vector. */
   readonly distance: number | null;
   readonly score: number;
+  /** In a search by both text and vector, where `score` comes from ranks: the score of `distance`. */
+  readonly vectorScore?: number;
   /** The value of the field of `groupBy`. Until page.ts has made the groups, an array of all its values. */
   readonly group?: JsonText;
   readonly embedding?: JsonText<EmbeddingView>;

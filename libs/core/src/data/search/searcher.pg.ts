@@ -327,10 +327,12 @@ export class Searcher {
 
   #match(collection: CollectionRow, { request }: Search, row: Row): Match {
     const { hlc, origin, counter, clock } = row;
+    const vectorScore = row.distance === null ? null : scoreOf(collection.definition.metric, row.distance);
     return {
       id: row.id,
       distance: row.distance,
-      score: request.by === 'text' ? row.relevance! : scoreOf(collection.definition.metric, row.distance!),
+      score: request.by === 'text' ? row.relevance! : vectorScore!,
+      ...(request.text === null || vectorScore === null ? {} : { vectorScore }),
       ...(row.group == null ? {} : { group: new JsonText(row.group) }),
       ...(row.embedding == null ? {} : { embedding: jsonOfEmbedding(row.embedding) }),
       ...(row.metadata === undefined
