@@ -8,10 +8,11 @@
 import { makeApplyLink } from './setup/apply-link.ts';
 import { finish, full, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { drain, makeLink, type Drained } from './setup/link.ts';
-import { noIndex, settle, startPair, type Pair } from './setup/servers.ts';
+import { settle, startPair, type Pair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
-const rows = size('ROWS', full ? 100_000 : 50_000);
+const rows = size('ROWS', byIndex(full ? 10_000 : 3000, full ? 100_000 : 50_000));
 const transactionRows = 100;
 const goal = 1;
 
@@ -22,7 +23,7 @@ async function write(pair: Pair, table: string): Promise<void> {
 }
 
 async function measureNative(pair: Pair, table: string): Promise<Drained> {
-  await using link = await makeLink({ kind: 'native', pair, table, index: noIndex });
+  await using link = await makeLink({ kind: 'native', pair, table, index });
   await write(pair, table);
   await settle(pair.servers.nodes);
   return await drain(link, pair, rows);
@@ -36,7 +37,7 @@ async function measureOurs(pair: Pair, table: string): Promise<Drained> {
   return await drain(link, pair, rows);
 }
 
-title(`${whole(rows)} rows in transactions of ${transactionRows}, no ANN index on the target`);
+title(`${whole(rows)} rows in transactions of ${transactionRows}`);
 await using pair = await startPair('wal');
 const found: Record<'native' | 'ours', Drained[]> = { native: [], ours: [] };
 for (let round = 0; round < rounds; round += 1) {

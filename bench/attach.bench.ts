@@ -24,11 +24,12 @@ import {
   title,
   whole,
 } from './setup/figures.ts';
-import { addresses, makePlainTable, noIndex, settle, startPair, type Pair } from './setup/servers.ts';
+import { addresses, makePlainTable, settle, startPair, type Pair } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, smallRows, upsertMany } from './setup/rows.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
-const rows = size('ROWS', full ? 1_000_000 : 100_000);
+const rows = size('ROWS', full ? 1_000_000 : byIndex(20_000, 100_000));
 const transactionRows = 500;
 const memoryMax = 512;
 const withinMs = 3_600_000;
@@ -40,7 +41,7 @@ interface Attached {
 }
 
 async function fill({ atOrigin, servers }: Pair): Promise<void> {
-  await makePlainTable(atOrigin, table, noIndex, smallRows.dimension);
+  await makePlainTable(atOrigin, table, index, smallRows.dimension);
   const source = await RowSource.of(atOrigin, smallRows);
   for (const batch of source.batches('row', rows, transactionRows)) await upsertMany(atOrigin, table, batch);
   await settle(servers.nodes);

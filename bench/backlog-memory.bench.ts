@@ -9,11 +9,12 @@ import { startKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { chosen, finish, say, show, size, title, whole } from './setup/figures.ts';
 import { drain, makeLink } from './setup/link.ts';
-import { noIndex, settle, startPair, type Pair } from './setup/servers.ts';
+import { settle, startPair, type Pair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
-/** Enough rows to fill all buffers. With fewer, the memory would still grow. */
-const short = size('ROWS', 50_000);
+/** Enough rows to fill all buffers. With fewer, the memory would still grow. An index allows only fewer. */
+const short = size('ROWS', byIndex(10_000, 50_000));
 const times = 10;
 const memoryMax = 512;
 /** How much two drains of the same backlog may differ. This depends on when the garbage collector runs. */
@@ -27,7 +28,7 @@ async function highest(
   options: { log: 'wal' | 'kafka'; table: string; rows: number; kafkaBrokers: readonly string[] | undefined },
 ): Promise<number[]> {
   const { log, table, rows, kafkaBrokers } = options;
-  await using link = await makeLink({ kind: log, pair, table, index: noIndex, kafkaBrokers });
+  await using link = await makeLink({ kind: log, pair, table, index, kafkaBrokers });
   const source = await RowSource.of(pair.atOrigin);
   for (const batch of source.batches(table, rows, 100)) await upsertMany(pair.atOrigin, table, batch);
   await settle(pair.servers.nodes);

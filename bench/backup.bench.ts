@@ -1,7 +1,7 @@
 /**
  * Measures a backup and a restore of one collection on one node, beside pg_dump and pg_restore of its table and its
- * version table, with their default options. There is no vector index. A replicator runs the jobs in its own process.
- * The time runs from the start of the job until it is done. Each restore goes into a new server.
+ * version table, with their default options. A replicator runs the jobs in its own process. The time runs from the
+ * start of the job until it is done, with its indexes. Each restore goes into a new server.
  *
  *     npx node dist/bench/backup.bench.js [small] [wide]
  */
@@ -34,18 +34,12 @@ import {
 } from './setup/figures.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, smallRows, upsertMany, wideRows } from './setup/rows.ts';
-import {
-  addresses,
-  clusterName,
-  makeCollection,
-  noIndex,
-  settle,
-  startBenchServers,
-} from './setup/servers.ts';
+import { addresses, clusterName, makeCollection, settle, startBenchServers } from './setup/servers.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
 const variants = {
-  small: { shape: smallRows, rows: size('SMALL_ROWS', full ? 1_000_000 : 100_000) },
-  wide: { shape: wideRows, rows: size('WIDE_ROWS', full ? 100_000 : 10_000) },
+  small: { shape: smallRows, rows: size('SMALL_ROWS', full ? 1_000_000 : byIndex(20_000, 100_000)) },
+  wide: { shape: wideRows, rows: size('WIDE_ROWS', full ? 100_000 : byIndex(5000, 10_000)) },
 };
 const ratioMin = 0.8;
 const memoryMaxMb = 512;
@@ -129,7 +123,7 @@ for (const variant of chosen(['small', 'wide'] as const)) {
   const { shape, rows } = variants[variant];
   title(`${whole(rows)} rows of ${shape.dimension} dimensions`);
   await using source = await startNode();
-  await makeCollection(source.nodes, table, noIndex, shape.dimension);
+  await makeCollection(source.nodes, table, index, shape.dimension);
   await withClient(source.nodes[0]!.url, async (client) => {
     for (const batch of (await RowSource.of(client, shape)).batches('row', rows, 500))
       await upsertMany(client, table, batch);

@@ -1,8 +1,8 @@
 /**
  * Measures one process that copies changes from the WAL to Kafka, against Debezium on the same broker. Debezium is
- * tuned, and warmed up with 100,000 rows. There are two measurements. The first is how fast a backlog drains, with rows
+ * tuned, and warmed up with many rows. There are two measurements. The first is how fast a backlog drains, with rows
  * of 768 dimensions and with rows of 200 bytes. The second is how long it takes from the commit of a row until it is in
- * the topic, at 500 writes per second.
+ * the topic, at 100 writes per second, or 500 without an index.
  *
  * Each side has its own Postgres with the same settings, because a server decodes the writes of all tables for every
  * slot. The WAL of pgquorum's server also has the version rows of the triggers. Each topic has one partition.
@@ -42,7 +42,6 @@ import {
   clusterName,
   makeCollection,
   makePlainTable,
-  noIndex,
   settle,
   startBenchServers,
 } from './setup/servers.ts';
@@ -50,15 +49,26 @@ import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, smallRows, upsertMany, wideRows, type RowShape } from './setup/rows.ts';
 import { writeOnSchedule } from './setup/scheduled-writes.ts';
 import { TopicClock } from './setup/topic-clock.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
 const shapes = {
-  '768': { shape: wideRows, table: 'wide', rows: size('ROWS_768', full ? 100_000 : 30_000), goal: 2 },
-  '200': { shape: smallRows, table: 'small', rows: size('ROWS_200', full ? 1_000_000 : 200_000), goal: 0.7 },
+  '768': {
+    shape: wideRows,
+    table: 'wide',
+    rows: size('ROWS_768', full ? 100_000 : byIndex(5000, 30_000)),
+    goal: 2,
+  },
+  '200': {
+    shape: smallRows,
+    table: 'small',
+    rows: size('ROWS_200', full ? 1_000_000 : byIndex(40_000, 200_000)),
+    goal: 0.7,
+  },
 } as const;
 const tables = Object.values(shapes).map(({ table }) => table);
-const warmUpRows = size('WARM_UP_ROWS', 100_000);
+const warmUpRows = size('WARM_UP_ROWS', byIndex(20_000, 100_000));
 const transactionRows = 100;
-const writesPerSecond = 500;
+const writesPerSecond = byIndex(100, 500);
 const latencySeconds = size('SECONDS', full ? 60 : 10);
 const latencyWarmUp = 2 * writesPerSecond;
 const writers = 8;
@@ -91,7 +101,7 @@ async function startTheirs(broker: KafkaBroker): Promise<Side> {
   const [server] = servers.nodes;
   const client = await connect(server!, { application: 'bench' });
   for (const { table, shape } of Object.values(shapes))
-    await makePlainTable(client, table, noIndex, shape.dimension);
+    await makePlainTable(client, table, index, shape.dimension);
   for (const table of tables) {
     await using clock = await TopicClock.open(broker.brokers, debeziumTopic(table));
     await clock.make();
@@ -121,7 +131,7 @@ async function startOurs(broker: KafkaBroker): Promise<Side> {
   await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'kafka' });
   const client = await connect(server!, { application: 'bench' });
   for (const { table, shape } of Object.values(shapes))
-    await makeCollection(servers.nodes, table, noIndex, shape.dimension);
+    await makeCollection(servers.nodes, table, index, shape.dimension);
   let process: ReplicatorProcess | null = null;
   const stop = async () => {
     await process?.[Symbol.asyncDispose]();

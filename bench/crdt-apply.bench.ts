@@ -6,12 +6,13 @@
  *     npx node dist/bench/crdt-apply.bench.js
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { finish, median, rounds, say, show, title, whole } from './setup/figures.ts';
-import { addresses, definition, noIndex, settle, startPair, type Pair } from './setup/servers.ts';
+import { finish, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
+import { addresses, definition, settle, startPair, type Pair } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
+import { index } from './setup/vector-index.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 
-const rows = 20_000;
+const rows = size('ROWS', 20_000);
 const goal = 5_000;
 const drainMsMax = 120_000;
 
@@ -45,13 +46,14 @@ await createCollection({
   nodes: addresses(pair.servers.nodes),
   name: 'counted',
   definition: {
-    ...definition(noIndex),
+    ...definition(index),
     dimension: 3,
     conflicts: { strategy: 'crdt', crdt: { views: 'g-counter', tags: 'or-set' } },
   },
 });
 await pair.atOrigin.query(
-  `insert into counted select 'key ' || i, '[1,2,3]', '{}' from generate_series(1, ${rows}) i`,
+  `insert into counted select 'key ' || i, array[random(), random(), random()]::vector, '{}'
+    from generate_series(1, ${rows}) i`,
 );
 const serves = [pair.peer.name];
 const settings = { PGQUORUM_APPLY_LANES: '1' };

@@ -7,7 +7,7 @@
  * The time runs from the first megabyte on the link until the far node has stored the last row. So it leaves out the
  * start of the replicator.
  *
- * Sizes: BENCH_ROWS (20,000), BENCH_ROUND_TRIP_MS (150), BENCH_MBIT (100).
+ * Sizes: BENCH_ROWS (5,000, or 20,000 without an index), BENCH_ROUND_TRIP_MS (150), BENCH_MBIT (100).
  *
  *     npx node dist/bench/far-copies.bench.js
  */
@@ -21,9 +21,10 @@ import { processCpuMs } from './setup/cpu.ts';
 import { finish, full, rate, show, size, title, whole } from './setup/figures.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
-import { addresses, clusterName, makeCollection, noIndex, startBenchServers } from './setup/servers.ts';
+import { addresses, clusterName, makeCollection, startBenchServers } from './setup/servers.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
-const rows = size('ROWS', full ? 200_000 : 20_000);
+const rows = size('ROWS', full ? 200_000 : byIndex(5000, 20_000));
 const roundTripMs = size('ROUND_TRIP_MS', 150);
 const bytesPerSecond = (size('MBIT', 100) * 1e6) / 8;
 const bytesMax = 3700;
@@ -76,7 +77,7 @@ title(`${whole(rows)} rows over ${roundTripMs} ms and ${whole(bytesPerSecond / 1
   await using servers = await startBenchServers(2);
   const near = servers.nodes[0]!;
   await foundCluster({ nodes: addresses([near]), cluster: clusterName, log: 'wal' });
-  await makeCollection([near], 'docs', noIndex);
+  await makeCollection([near], 'docs', index);
   await write(near, 'before');
   await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
   await using regions = await Regions.of(addresses(servers.nodes));

@@ -21,7 +21,8 @@ import { replicateNatively } from './setup/native.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
 import { writeOnSchedule, type Write } from './setup/scheduled-writes.ts';
-import { addresses, makeCollection, noIndex, settle, startPair, type Pair } from './setup/servers.ts';
+import { addresses, makeCollection, settle, startPair, type Pair } from './setup/servers.ts';
+import { index } from './setup/vector-index.ts';
 
 const roundTripMs = size('ROUND_TRIP_MS', 150);
 const seconds = size('SECONDS', full ? 60 : 4);
@@ -171,9 +172,9 @@ title(`updates of metadata at 768 dimensions and ${roundTripMs} ms, in round tri
   await using nativeLinks = await Regions.of(addresses(servers.nodes));
   await using ourLinks = await Regions.of(addresses(servers.nodes));
   const far = nativeLinks.link(peer.name, origin.name).through(origin.superUrl);
-  await using native = await replicateNatively(pair, 'far_native', noIndex, far);
+  await using native = await replicateNatively(pair, 'far_native', index, far);
   await native.enable();
-  await makeCollection(servers.nodes, 'far_ours', noIndex);
+  await makeCollection(servers.nodes, 'far_ours', index);
   await using replicators = new AsyncDisposableStack();
   for (const { name } of servers.nodes) {
     const settings = { PGQUORUM_NODES: JSON.stringify(ourLinks.seenFrom(name)) };

@@ -1,7 +1,7 @@
 /**
  * Measures writes of batches with 768 dimensions through the gateway, over HTTP and gRPC. The baseline is the same
- * statement, sent directly to the node by the driver with binary values. There is one client and one node with `fsync`,
- * and the collection has no vector index. Requests are created before the time is measured.
+ * statement, sent directly to the node by the driver with binary values. There is one client and one node with `fsync`.
+ * Requests are created before the time is measured.
  *
  * The same requests are also sent to a minimal server, which only decodes them and sends the statement. This shows the
  * best possible result on this machine.
@@ -19,9 +19,10 @@ import { chosen, finish, median, rate, rounds, say, show, size, title, whole } f
 import { GatewayProcess } from './setup/gateway.ts';
 import { addresses, clusterName, startBenchServers } from './setup/servers.ts';
 import { RowSource, dimension, rowId, upsertMany, type Batch } from './setup/rows.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
 const batch = 500;
-const blocks = size('BLOCKS', 12);
+const blocks = size('BLOCKS', byIndex(2, 12));
 const ways = ['http', 'bareHttp', 'grpc', 'bareGrpc', 'numbers'] as const;
 type Way = (typeof ways)[number] | 'direct';
 const goals: Partial<Record<Way, number>> = { http: 0.6, grpc: 0.8 };
@@ -65,11 +66,7 @@ await using servers = await startBenchServers(1);
 await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 await using bare = await BareServer.start(servers);
-const made = await gateway.send(
-  'PUT',
-  '/v1/collections/docs',
-  JSON.stringify({ dimension, index: { type: 'none' } }),
-);
+const made = await gateway.send('PUT', '/v1/collections/docs', JSON.stringify({ dimension, index }));
 if (made !== 201) throw new Error(`the collection was not made: ${made}`);
 const client = await connect(servers.nodes[0]!, { application: 'bench' });
 const source = await RowSource.of(client);

@@ -40,19 +40,13 @@ import {
 } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { dimension, rowId, RowSource, upsertMany, upsertOne, vectorText } from './setup/rows.ts';
-import {
-  addresses,
-  clusterName,
-  makePlainTable,
-  noIndex,
-  settle,
-  startBenchServers,
-} from './setup/servers.ts';
+import { addresses, clusterName, makePlainTable, settle, startBenchServers } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { startNative, startWeaviate } from './setup/write-rivals.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
 const seconds = size('SECONDS', 4);
-const rows = size('ROWS', 100_000);
+const rows = size('ROWS', byIndex(5000, 100_000));
 const baseClients = 16;
 const clientCounts = [1, baseClients, 64];
 const pauseMs = 1000;
@@ -152,17 +146,13 @@ await using bare = await BareServer.start(servers, {
   upsert: `insert into public.plain (id, embedding, metadata) values ($1, $2::text::public.vector, '{}')
     on conflict (id) do update set embedding = excluded.embedding, metadata = excluded.metadata`,
 });
-const made = await gateway.send(
-  'PUT',
-  '/v1/collections/docs',
-  JSON.stringify({ dimension, index: { type: 'none' } }),
-);
+const made = await gateway.send('PUT', '/v1/collections/docs', JSON.stringify({ dimension, index }));
 if (made !== 201) throw new Error(`the collection was not made: ${made}`);
 
 const direct = await Promise.all(
   Array.from({ length: baseClients }, () => connect(servers.nodes[0]!, { application: 'bench writer' })),
 );
-await makePlainTable(direct[0]!, 'plain', noIndex);
+await makePlainTable(direct[0]!, 'plain', index);
 const source = await RowSource.of(direct[0]!);
 for (const batch of source.batches('row', rows, 500)) {
   await direct[0]!.query(`select set_config('pgquorum.request', $1, false)`, [
@@ -192,14 +182,22 @@ async function count(client: pg.Client): Promise<number> {
   return found.rows[0]!.count;
 }
 
-/** Made beforehand: the clients share the processors with everything else. */
-const vectors = Array.from({ length: 200 }, () => source.vector());
-const texts = vectors.map(vectorText);
-/** Arrays of numbers, as Weaviate gets them. */
-const bodies = texts.map((text) => `{"vectors":[{"id":"","embedding":${text}}]}`);
-const pick = <T>(from: readonly T[]): T => from[Math.floor(Math.random() * from.length)]!;
+/**
+ * Made before each turn: the clients share the processors with everything else. An index stores equal vectors only
+ * once, so it needs enough for a whole turn.
+ */
+function makeVectors() {
+  const vectors = Array.from({ length: byIndex(1000 * seconds, 200) }, () => source.vector());
+  const texts = vectors.map(vectorText);
+  // Arrays of numbers, as Weaviate gets them.
+  return { vectors, texts, bodies: texts.map((text) => `{"vectors":[{"id":"","embedding":${text}}]}`) };
+}
+let turn = makeVectors();
+let picked = 0;
+const pick = <T>(from: readonly T[]): T => from[picked++ % from.length]!;
 
 async function write(way: Way, client: number, id: string): Promise<void> {
+  const { vectors, texts, bodies } = turn;
   if (way === 'direct' || way === 'plain') {
     await upsertOne(direct[client % baseClients]!, way === 'direct' ? 'docs' : 'plain', id, pick(vectors));
     return;
@@ -238,6 +236,7 @@ for (let round = 0; round <= rounds; round += 1)
     for (const way of ways) {
       if (!(clientsOf[way] ?? clientCounts).includes(clients)) continue;
       const one = await load(clients, (client, id) => write(way, client, id));
+      turn = makeVectors();
       // The first round is only a warm-up.
       if (round === 0) continue;
       const cpu = Object.entries(one.cpuUs).map(([part, us]) => `${part} ${whole(us)}`);

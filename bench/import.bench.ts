@@ -1,7 +1,8 @@
 /**
- * Measures the import of the gateway with rows of 768 dimensions. The baseline is the same rows in requests of 500 to
- * POST …/vectors, sent one after the other or by four clients. There are three nodes without a vector index, each row
- * is written at ONE, and everything runs on one machine.
+ * Measures the import of the gateway with rows of 768 dimensions. The baseline is the same rows in batches to
+ * POST …/vectors, sent one after the other or by four clients. There are three nodes, each row is written at ONE, and
+ * everything runs on one machine. With an index the import is small, so that the index stays. `import-index` measures
+ * a large one.
  *
  *     npx node dist/bench/import.bench.js
  */
@@ -12,10 +13,11 @@ import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { chosen, finish, median, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { addresses, clusterName, startBenchServers } from './setup/servers.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
-const rows = size('ROWS', 20_000);
+const rows = size('ROWS', byIndex(800, 20_000));
 const dimension = 768;
-const batch = 500;
+const batch = byIndex(100, 500);
 const ways = ['post', 'post by four', 'import', 'import keyed', 'import packed'] as const;
 type Way = (typeof ways)[number];
 
@@ -80,7 +82,7 @@ await using servers = await startBenchServers(3);
 await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 // Each dropped collection would write a line to the audit log.
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
-const definition = JSON.stringify({ dimension, index: { type: 'none' } });
+const definition = JSON.stringify({ dimension, index });
 for (const form of ['base64', 'numbers'] as const) {
   const found = new Map<Way, number[]>();
   const items = makeItems(form);

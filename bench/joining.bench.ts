@@ -1,14 +1,13 @@
 /**
  * Measures how fast a new node receives its data from a node that has rows. The baseline is `pg_dump | pg_restore` of a
- * plain table with the same rows between the same two servers. There are small rows without a vector index, and rows of
- * 768 dimensions with HNSW, where both sides build the index after the copy. The time for pgquorum runs from the start
+ * plain table with the same rows between the same two servers. There are rows of 768 dimensions and small rows. Both
+ * sides build the vector index after the copy. The time for pgquorum runs from the start
  * of the replicators until the node is active with all its versions. Its rate limit is set so high that it has no
  * effect.
  *
- *     npx node dist/bench/joining.bench.js [small] [hnsw]
+ *     npx node dist/bench/joining.bench.js [wide] [small]
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { ownTable } from '#core/collections/definition.ts';
 import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { withClient } from '#embedded/database.pg.ts';
@@ -32,7 +31,6 @@ import {
   addresses,
   clusterName,
   definition,
-  hnsw,
   makeCollection,
   makePlainTable,
   noIndex,
@@ -41,15 +39,15 @@ import {
 } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, smallRows, upsertMany, wideRows, type RowShape } from './setup/rows.ts';
+import { index } from './setup/vector-index.ts';
 
 interface Variant {
   readonly shape: RowShape;
   readonly rows: number;
-  readonly index: CollectionDefinition['index'];
 }
 const variants = {
-  small: { shape: smallRows, rows: size('ROWS_SMALL', full ? 1_000_000 : 100_000), index: noIndex },
-  hnsw: { shape: wideRows, rows: size('ROWS_HNSW', full ? 100_000 : 5_000), index: hnsw },
+  wide: { shape: wideRows, rows: size('ROWS_WIDE', full ? 100_000 : 5_000) },
+  small: { shape: smallRows, rows: size('ROWS_SMALL', full ? 1_000_000 : 100_000) },
 } as const satisfies Record<string, Variant>;
 
 const transactionRows = 500;
@@ -84,7 +82,7 @@ async function fill(servers: Servers, { shape, rows }: Variant): Promise<void> {
 }
 
 /** Adds the index to the definition of the collection, so that the new node builds it. */
-async function setIndex(servers: Servers, { index, shape }: Variant): Promise<void> {
+async function setIndex(servers: Servers, { shape }: Variant): Promise<void> {
   await withClient(servers.nodes[0]!.superUrl, (client) =>
     client.query('update pgquorum.collection set definition = $1 where name = $2', [
       JSON.stringify(definition(index, shape.dimension)),
@@ -93,7 +91,7 @@ async function setIndex(servers: Servers, { index, shape }: Variant): Promise<vo
   );
 }
 
-async function restore(servers: Servers, { index, shape, rows }: Variant): Promise<number> {
+async function restore(servers: Servers, { shape, rows }: Variant): Promise<number> {
   const [from, to] = servers.nodes;
   const database = 'restored';
   await withClient(to!.superUrl, (client) => client.query(`create database ${database}`));
@@ -154,10 +152,7 @@ async function join(servers: Servers, { rows }: Variant): Promise<Joined> {
 
 async function run(name: keyof typeof variants): Promise<void> {
   const variant: Variant = variants[name];
-  title(
-    `${whole(variant.rows)} rows of ${variant.shape.dimension} dimensions, ` +
-      `${variant.index.type === 'none' ? 'no ANN index' : 'an HNSW index'}`,
-  );
+  title(`${whole(variant.rows)} rows of ${variant.shape.dimension} dimensions`);
   const restored: number[] = [];
   const joined: Joined[] = [];
   for (let round = 0; round < rounds; round += 1) {

@@ -1,21 +1,34 @@
 /**
  * Measures the replication of one very large transaction with rows of 768 dimensions: the resident memory of the
  * replicator, sampled from /proc/<pid>/status, and the rate from the commit on. The baseline for the rate is native
- * logical replication of the same rows. There are 60,000 rows (180 MB), or 300,000 (about 1 GB) with BENCH_FULL=1. With
- * Kafka there are two processes: one feeds the topic, the other one applies.
+ * logical replication of the same rows. There are 20,000 rows, 60,000 (180 MB) without an index, or 300,000 (about
+ * 1 GB) with BENCH_FULL=1. With Kafka there are two processes: one feeds the topic, the other one applies.
  *
  *     npx node dist/bench/large-transaction.bench.js [wal] [kafka]
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { startKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
-import { chosen, finish, full, median, rate, rounds, say, show, title, whole } from './setup/figures.ts';
+import {
+  chosen,
+  finish,
+  full,
+  median,
+  rate,
+  rounds,
+  say,
+  show,
+  size,
+  title,
+  whole,
+} from './setup/figures.ts';
 import { countAtPeer, makeLink, type Link, type LinkKind } from './setup/link.ts';
-import { noIndex, settle, startPair, type Pair } from './setup/servers.ts';
+import { settle, startPair, type Pair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
-const rows = full ? 300_000 : 60_000;
-const times = full ? 1 : rounds;
+const rows = size('ROWS', full ? 300_000 : byIndex(20_000, 60_000));
+const times = full ? 1 : byIndex(1, rounds);
 const memoryMax = 400;
 const sampleMs = 50;
 const arriveMsMax = 1_800_000;
@@ -44,7 +57,7 @@ async function measure(
   options: { kind: LinkKind; table: string; kafkaBrokers: readonly string[] | undefined },
 ): Promise<Measured> {
   const { kind, table, kafkaBrokers } = options;
-  await using link = await makeLink({ kind, pair, table, index: noIndex, kafkaBrokers });
+  await using link = await makeLink({ kind, pair, table, index, kafkaBrokers });
   const source = await RowSource.of(pair.atOrigin);
   await link.start();
   await settle(pair.servers.nodes);

@@ -20,6 +20,7 @@ import { GatewayProcess } from './setup/gateway.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { dimension } from './setup/rows.ts';
 import { addresses, clusterName, startBenchServers } from './setup/servers.ts';
+import { index } from './setup/vector-index.ts';
 
 const turns = size('TURNS', 15);
 const turnMs = 600;
@@ -85,7 +86,7 @@ async function writes(): Promise<void> {
   };
   const names = Object.keys(ways) as (keyof typeof ways)[];
   for (const name of names) {
-    const definition = { dimension, shards: 64, index: { type: 'none' }, writes: ways[name].writes };
+    const definition = { dimension, shards: 64, index, writes: ways[name].writes };
     await gateway.send('PUT', `/v1/collections/${name}`, JSON.stringify(definition));
   }
   for (const [level, clients, rows] of [

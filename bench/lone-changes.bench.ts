@@ -14,15 +14,9 @@ import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import { readLog, startOf } from './setup/apply-link.ts';
 import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { finish, median, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
-import {
-  makeCollection,
-  makePlainTable,
-  noIndex,
-  removeCollection,
-  settle,
-  startPair,
-} from './setup/servers.ts';
+import { makeCollection, makePlainTable, removeCollection, settle, startPair } from './setup/servers.ts';
 import { RowSource, rowId, upsertMany, upsertOne } from './setup/rows.ts';
+import { index } from './setup/vector-index.ts';
 
 type Way = 'short' | 'long';
 
@@ -63,7 +57,7 @@ async function applyEach(session: ApplySession, batches: readonly LogBatch[], wa
 }
 
 async function measure(way: Way): Promise<Cost> {
-  await makeCollection(pair.servers.nodes, table, { type: 'none' });
+  await makeCollection(pair.servers.nodes, table, index);
   const start = await startOf(origin, target);
   for (const batch of source.batches(table, rows, 1)) await upsertMany(pair.atOrigin, table, batch);
   const batches = await readLog(origin, start, rows);
@@ -93,7 +87,7 @@ async function measurePlain(round: number): Promise<number> {
   return ((cpuMs() - before) * 1000) / rows;
 }
 
-await makePlainTable(pair.atPeer, 'plain', noIndex);
+await makePlainTable(pair.atPeer, 'plain', index);
 await pair.atPeer.query('set synchronous_commit = off');
 const plain: number[] = [];
 const found: Record<Way, Cost[]> = { short: [], long: [] };

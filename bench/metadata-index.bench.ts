@@ -103,7 +103,7 @@ const works: readonly Work[] = [
 
 for (const kind of chosen(['hnsw', 'none'])) {
   title(`${whole(rows.length)} rows of ${embeddingDimension} dimensions, vector index: ${kind}`);
-  const base = definition(kind === 'hnsw' ? hnsw : noIndex, embeddingDimension);
+  const { metadataIndex: _, ...base } = definition(kind === 'hnsw' ? hnsw : noIndex, embeddingDimension);
   for (const [name, more] of Object.entries(variants))
     await createCollection({ nodes, name: `${kind}_${name}`, definition: { ...base, ...more } });
   for (const { name: work, sql, statements, hasGoal } of works) {

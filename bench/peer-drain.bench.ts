@@ -1,71 +1,53 @@
 /**
- * Measures how fast a peer catches up. 50,000 rows of 768 dimensions are written in transactions of 100 while nothing
+ * Measures how fast a peer catches up. Rows of 768 dimensions are written in transactions of 100 while nothing
  * replicates. Then they are drained, alternately through pgquorum and through native logical replication (binary),
- * between the same two nodes. `hnsw` uses fewer rows and an HNSW index on the peer.
+ * between the same two nodes.
  *
- *     npx node dist/bench/peer-drain.bench.js [wal] [kafka] [hnsw] [hnsw-kafka]
+ *     npx node dist/bench/peer-drain.bench.js [wal] [kafka]
  */
 import { availableParallelism } from 'node:os';
-import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { startKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import type { LogKind } from '#core/model/names.ts';
 import { chosen, finish, full, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { drain, makeLink, type Drained, type LinkKind } from './setup/link.ts';
-import { hnsw, noIndex, settle, startPair, type Pair } from './setup/servers.ts';
+import { settle, startPair, type Pair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
-interface Variant {
-  readonly log: LogKind;
-  readonly index: CollectionDefinition['index'];
-  readonly rows: number;
-  readonly goal: number;
-}
-
-const drainRows = size('ROWS', 50_000);
-const hnswRows = size('ROWS_HNSW', full ? 10_000 : 3_000);
+const rows = size('ROWS', byIndex(full ? 10_000 : 3000, 50_000));
 const memoryMax = 512;
-const variants = {
-  wal: { log: 'wal', index: noIndex, rows: drainRows, goal: 0.6 },
-  kafka: { log: 'kafka', index: noIndex, rows: drainRows, goal: 0.25 },
-  hnsw: { log: 'wal', index: hnsw, rows: hnswRows, goal: 1.7 },
-  'hnsw-kafka': { log: 'kafka', index: hnsw, rows: hnswRows, goal: 1.7 },
-} as const satisfies Record<string, Variant>;
-
+const goals = { wal: byIndex(1.7, 0.6), kafka: byIndex(1.7, 0.25) };
 const transactionRows = 100;
 
 async function measure(
   pair: Pair,
-  options: { variant: Variant; kind: LinkKind; table: string; kafkaBrokers: readonly string[] | undefined },
+  options: { kind: LinkKind; table: string; kafkaBrokers: readonly string[] | undefined },
 ): Promise<Drained> {
-  const { variant, kind, table, kafkaBrokers } = options;
-  await using link = await makeLink({ kind, pair, table, index: variant.index, kafkaBrokers });
+  const { kind, table, kafkaBrokers } = options;
+  await using link = await makeLink({ kind, pair, table, index, kafkaBrokers });
   const source = await RowSource.of(pair.atOrigin);
-  for (const batch of source.batches(table, variant.rows, transactionRows))
+  for (const batch of source.batches(table, rows, transactionRows))
     await upsertMany(pair.atOrigin, table, batch);
   await settle(pair.servers.nodes);
-  return await drain(link, pair, variant.rows); // awaited here, before the link is disposed
+  return await drain(link, pair, rows); // awaited here, before the link is disposed
 }
 
 const us = ({ cpuUs }: Drained): string =>
   `${whole(cpuUs.origin)} at the origin, ${whole(cpuUs.replicators)} between, ${whole(cpuUs.peer)} at the peer`;
 
-async function run(name: string, variant: Variant): Promise<void> {
-  title(
-    `${name}: ${whole(variant.rows)} rows in transactions of ${transactionRows}, ` +
-      `${variant.index.type === 'hnsw' ? 'HNSW index' : 'no ANN index'} on the peer`,
-  );
-  await using broker = variant.log === 'kafka' ? await startKafka() : undefined;
-  await using pair = await startPair(variant.log);
+async function run(log: LogKind): Promise<void> {
+  title(`${log}: ${whole(rows)} rows in transactions of ${transactionRows}`);
+  await using broker = log === 'kafka' ? await startKafka() : undefined;
+  await using pair = await startPair(log);
   const found: Record<'native' | 'ours', Drained[]> = { native: [], ours: [] };
   for (let round = 0; round < rounds; round += 1) {
     // The two sides alternate, and each is first in every other round, so that other load on the machine affects both
     // equally.
     const order = round % 2 === 0 ? (['native', 'ours'] as const) : (['ours', 'native'] as const);
     for (const side of order) {
-      const kind = side === 'native' ? 'native' : variant.log;
+      const kind = side === 'native' ? 'native' : log;
       const drained = await measure(pair, {
-        variant,
         kind,
         table: `drain_${side}_${round}`,
         kafkaBrokers: side === 'ours' ? broker?.brokers : undefined,
@@ -86,11 +68,11 @@ async function run(name: string, variant: Variant): Promise<void> {
   );
   show({ name: 'native logical replication, binary', value: `${whole(native)} rows/s` });
   show({
-    name: `pgquorum through ${variant.log}`,
+    name: `pgquorum through ${log}`,
     value: `${whole(ours)} rows/s`,
     ratio,
     against: 'native',
-    goal: { text: `at least ${variant.goal} of native`, met: ratio >= variant.goal },
+    goal: { text: `at least ${goals[log]} of native`, met: ratio >= goals[log] },
   });
   const serversUs = median(found.ours.map(({ cpuUs }) => cpuUs.origin + cpuUs.peer));
   const bound = (availableParallelism() * 1e6) / serversUs;
@@ -108,11 +90,9 @@ async function run(name: string, variant: Variant): Promise<void> {
   });
 }
 
-const all = Object.keys(variants) as (keyof typeof variants)[];
 const kafka = await kafkaAvailable();
-for (const name of chosen(all)) {
-  if (variants[name].log === 'kafka' && kafka.kind === 'unavailable')
-    say(`\n${name} is left out: ${kafka.reason}`);
-  else await run(name, variants[name]);
+for (const log of chosen(['wal', 'kafka'])) {
+  if (log === 'kafka' && kafka.kind === 'unavailable') say(`\nkafka is left out: ${kafka.reason}`);
+  else await run(log);
 }
 finish();

@@ -1,5 +1,5 @@
 /**
- * Measures rows by filter on a million rows of 3 dimensions, with the peak memory of the gateway and of the replicator
+ * Measures rows by filter on many rows of 3 dimensions, with the peak memory of the gateway and of the replicator
  * that runs the jobs. Each node holds all rows, the writes are at QUORUM, and everything runs on one machine.
  * BENCH_NODES sets the number of nodes. The processor time is that of all processes together.
  *
@@ -14,8 +14,9 @@ import { finish, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { addresses, clusterName, startBenchServers } from './setup/servers.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
-const rows = size('ROWS', 1_000_000);
+const rows = size('ROWS', byIndex(200_000, 1_000_000));
 const part = 50_000;
 const memoryMibMax = 512;
 const patient = { timeoutMs: 300_000, deadlineMs: 24 * 3_600_000 };
@@ -27,13 +28,13 @@ await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 
 const serves = servers.nodes.map(({ name }) => name);
 await using replicator = await ReplicatorProcess.start({ pair: { servers }, serves });
 const { collections, vectors, jobs } = new PgquorumClient({ url: `http://127.0.0.1:${gateway.port}` });
-await collections.put('docs', { dimension: 3, index: { type: 'none' } });
+await collections.put('docs', { dimension: 3, index });
 
 for (let first = 0; first < rows; first += part)
   await query(
     servers.nodes[0]!,
-    `insert into docs select md5(n::text), '[1,2,3]', jsonb_build_object('n', n, 'some', n % 50 = 0,
-        'rare', n % 100000 = 0)
+    `insert into docs select md5(n::text), array[random(), random(), random()]::vector,
+        jsonb_build_object('n', n, 'some', n % 50 = 0, 'rare', n % 100000 = 0)
       from generate_series($1::int, $2::int) n`,
     [first, Math.min(rows, first + part) - 1],
   );

@@ -1,10 +1,10 @@
 /**
  * Measures searches through the gateway against hand-written SQL in the same database and table. Filters keep different
- * parts of the rows, and the metadata has no index or an index. For each case, the SQL is the fastest of several
- * statements that reach at least the same recall. A bare server passes the same statement on: no gateway can be faster.
- * The gateway is also measured with 100 matches instead of 10.
+ * parts of the rows, and the metadata has its default index or none (`plain`). For each case, the SQL is the fastest
+ * of several statements that reach at least the same recall. A bare server passes the same statement on: no gateway can
+ * be faster. The gateway is also measured with 100 matches instead of 10.
  *
- *     npx node dist/bench/search.bench.js [plain] [metadata-index] [few]
+ *     npx node dist/bench/search.bench.js [default] [few] [plain]
  *
  * `few` has only filters that few rows pass, also ranges and `$or`, and compares only with Weaviate.
  *
@@ -59,8 +59,8 @@ const collectionOf = async () => (await readCollection(database, 'docs'))!;
 /**
  * Builds the index as the definition of the collection requires. This is faster than the job, which waits for others.
  */
-async function buildIndex(part: 'embedding' | 'metadata' | 'ranges'): Promise<void> {
-  const index = wantedIndexes(await collectionOf(), rows, [part])[0]!;
+async function buildIndex(): Promise<void> {
+  const index = wantedIndexes(await collectionOf(), rows, ['embedding'])[0]!;
   await database.query(`drop index if exists public."${index.name}"`);
   await database.query(index.statement);
 }
@@ -81,7 +81,7 @@ async function load(): Promise<void> {
   };
   for (const row of rowsOf(rows)) if (part.push(row) === batch) await flush();
   if (part.length > 0) await flush();
-  await buildIndex('embedding');
+  await buildIndex();
   await settle(servers.nodes);
 }
 
@@ -203,7 +203,7 @@ async function compare(name: string, questions: readonly Question[], isIndexed: 
       .join('; ')}; the SQL: ${chosen}`,
   );
   show({
-    name: `${name}${isIndexed ? ', metadataIndex' : ''}`,
+    name: `${name}${isIndexed ? '' : ', no metadataIndex'}`,
     value: `p50 ${found['gateway']!.p50.toFixed(2)} ms`,
     ratio,
     against: 'the SQL',
@@ -229,23 +229,23 @@ async function compareFew(name: string, questions: readonly Question[]): Promise
   show({ name, value: `p50 ${p50.toFixed(2)} ms`, ...(weaviate === null ? {} : compared) });
 }
 
-for (const variant of chosen(['plain', 'metadata-index', 'few'])) {
+/** Replaces the indexes for filters. */
+async function indexFilters(change: object): Promise<void> {
+  const wanted = async () => wantedIndexes(await collectionOf(), rows, ['metadata', 'ranges']);
+  for (const { name } of await wanted()) await database.query(`drop index public."${name}"`);
+  const status = await gateway.send('PATCH', '/v1/collections/docs', JSON.stringify(change));
+  if (status !== 200 && status !== 202) throw new Error(`the gateway answered ${status}`);
+  for (const { statement } of await wanted()) await database.query(statement);
+  await settle(servers.nodes);
+}
+
+for (const variant of chosen(['default', 'few', 'plain'])) {
   const isIndexed = variant !== 'plain';
-  if (isIndexed) {
-    const status = await gateway.send(
-      'PATCH',
-      '/v1/collections/docs',
-      '{"metadataIndex":true,"rangeFields":["n"]}',
-    );
-    if (status !== 202) throw new Error(`the gateway answered ${status}`);
-    await buildIndex('metadata');
-    await buildIndex('ranges');
-    await settle(servers.nodes);
-  }
+  await indexFilters({ metadataIndex: isIndexed, rangeFields: variant === 'few' ? ['n'] : [] });
   for (const one of variant === 'few' ? fewCases : cases) {
     const questions = Array.from({ length: searches * rounds }, () => questionOf(one, rows));
     if (variant === 'few') await compareFew(one.name, questions);
-    else if (!isIndexed || questions[0]!.condition !== null) await compare(one.name, questions, isIndexed);
+    else if (isIndexed || questions[0]!.condition !== null) await compare(one.name, questions, isIndexed);
   }
 }
 for (const { client } of byHand) await client.end();

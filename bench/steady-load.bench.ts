@@ -28,7 +28,8 @@ import { chosen, finish, rate, say, show, size, title, whole } from './setup/fig
 import { GatewayProcess } from './setup/gateway.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, rowId, smallRows, upsertMany } from './setup/rows.ts';
-import { addresses, clusterName, makePlainTable, noIndex, startBenchServers } from './setup/servers.ts';
+import { addresses, clusterName, makePlainTable, startBenchServers } from './setup/servers.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
 const rows = size('ROWS', 100_000);
 const collection = 'docs';
@@ -131,6 +132,8 @@ async function numberOf(client: pg.Client, sql: string): Promise<number> {
 }
 
 const insertedSql = `pg_stat_get_tuples_inserted('pgquorum.version_${collection}'::regclass)`;
+const indexedSql = `select count(*) from pg_index
+  where indexrelid = to_regclass('public.${collection}_embedding') and indisvalid`;
 
 async function load(): Promise<void> {
   await using servers = await startBenchServers(3, { autovacuum: 'on' });
@@ -147,7 +150,7 @@ async function load(): Promise<void> {
   {
     await using replicator = await start(pair);
     await using gateway = await GatewayProcess.start(pair);
-    const made = JSON.stringify({ dimension: smallRows.dimension, index: { type: 'none' } });
+    const made = JSON.stringify({ dimension: smallRows.dimension, index });
     const status = await gateway.send('PUT', `/v1/collections/${collection}`, made);
     if (status !== 201) throw new Error(`the gateway answered ${status}`);
     const pids = [gateway.pid, replicator.pid];
@@ -158,8 +161,10 @@ async function load(): Promise<void> {
     for (const node of nodes)
       await withClient(node.superUrl, async (client) => {
         while ((await numberOf(client, `select count(*) from public.${collection}`)) < rows) await delay(500);
+        // A large import builds the index afterwards.
+        while ((await numberOf(client, indexedSql)) < byIndex(1, 0)) await delay(500);
       });
-    say(`  every node had all rows ${whole(performance.now() - beganAt)} ms later`);
+    say(`  every node had all rows and indexes ${whole(performance.now() - beganAt)} ms later`);
   }
   {
     await using replicator = await start(servers);
@@ -216,7 +221,7 @@ async function attach(): Promise<void> {
   const nodes = addresses(servers.nodes);
   await foundCluster({ nodes, cluster: clusterName, log: 'wal' });
   await withClient(servers.nodes[0]!.url, async (client) => {
-    await makePlainTable(client, collection, noIndex, smallRows.dimension);
+    await makePlainTable(client, collection, index, smallRows.dimension);
     const source = await RowSource.of(client, smallRows);
     for (const batch of source.batches('row', rows, batchRows)) await upsertMany(client, collection, batch);
     const request = parseAttach({ table: `public.${collection}` }, { shards: 64, strategy: 'lww' });

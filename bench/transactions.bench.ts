@@ -16,9 +16,10 @@ import { chosen, finish, median, rounds, show, size, title } from './setup/figur
 import { GatewayProcess } from './setup/gateway.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { dimension, rowId } from './setup/rows.ts';
-import { addresses, clusterName, noIndex, startBenchServers } from './setup/servers.ts';
+import { addresses, clusterName, startBenchServers } from './setup/servers.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
-const pairs = size('PAIRS', 100);
+const pairs = size('PAIRS', byIndex(15, 100));
 const shards = 16;
 const ways = chosen(['two-phases', 'one-node'] as const);
 
@@ -37,11 +38,7 @@ async function send(method: 'PUT' | 'POST', path: string, body: string): Promise
 }
 
 const create = (name: string, replicationFactor?: number): Promise<void> =>
-  send(
-    'PUT',
-    `/v1/collections/${name}`,
-    JSON.stringify({ dimension, index: noIndex, shards, replicationFactor }),
-  );
+  send('PUT', `/v1/collections/${name}`, JSON.stringify({ dimension, index, shards, replicationFactor }));
 
 function vectorOf(id: string) {
   const floats = Float32Array.from(randomBytes(dimension), (byte) => byte / 256);

@@ -12,17 +12,17 @@ import { connect } from '#core/postgres/connect.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { serverCpuMs } from './setup/cpu.ts';
-import { chosen, finish, full, median, rate, rounds, show, title, whole } from './setup/figures.ts';
+import { chosen, finish, full, median, rate, rounds, show, size, title, whole } from './setup/figures.ts';
 import {
   addresses,
   clusterName,
   makeCollection,
   makePlainTable,
-  noIndex,
   settle,
   startBenchServers,
 } from './setup/servers.ts';
 import { RowSource, rowId, upsertMany, upsertOne, type Batch } from './setup/rows.ts';
+import { byIndex, index } from './setup/vector-index.ts';
 
 const tables = ['plain', 'versioned', 'baseless'] as const;
 type Table = (typeof tables)[number];
@@ -37,10 +37,10 @@ interface Workload {
 }
 
 const bulkSize = 500;
-const bulkBlockRows = 2000;
+const bulkBlockRows = byIndex(1000, 2000);
 const singleBlockRows = 500;
 /** The number of blocks for each table in a phase of a round. */
-const blocks = full ? 40 : 10;
+const blocks = size('BLOCKS', byIndex(full ? 10 : 2, full ? 40 : 10));
 
 const workloads: Readonly<Record<'bulk' | 'single', Workload>> = {
   bulk: {
@@ -132,13 +132,13 @@ async function run(workload: Workload): Promise<void> {
   await using servers = await startBenchServers(1);
   const [node] = servers.nodes;
   await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
-  await makeCollection(servers.nodes, 'versioned', noIndex);
-  await makeCollection(servers.nodes, 'baseless', noIndex);
+  await makeCollection(servers.nodes, 'versioned', index);
+  await makeCollection(servers.nodes, 'baseless', index);
   const clients = await Promise.all(
     Array.from({ length: connections }, () => connect(node!, { application: 'bench' })),
   );
   try {
-    await makePlainTable(clients[0]!, 'plain', noIndex);
+    await makePlainTable(clients[0]!, 'plain', index);
     await clients[0]!.query('alter table pgquorum.version_baseless replica identity default');
     const source = await RowSource.of(clients[0]!);
     const found: Record<'inserting' | 'updating', Rates> = {

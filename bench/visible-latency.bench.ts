@@ -15,9 +15,10 @@ import { startKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { chosen, finish, full, median, quantile, rounds, say, show, size, title } from './setup/figures.ts';
 import { drain, makeLink, type LinkKind } from './setup/link.ts';
-import { noIndex, settle, startPair, type Pair } from './setup/servers.ts';
+import { settle, startPair, type Pair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
 import { writeOnSchedule, type Write } from './setup/scheduled-writes.ts';
+import { index } from './setup/vector-index.ts';
 
 const seconds = size('SECONDS', full ? 60 : 10);
 const warmUpSeconds = 2;
@@ -85,7 +86,7 @@ async function measure(
 ): Promise<Latencies> {
   const { kind, table, kafkaBrokers, rate: writesPerSecond } = options;
   const warmUpWrites = warmUpSeconds * writesPerSecond;
-  await using link = await makeLink({ kind, pair, table, index: noIndex, kafkaBrokers });
+  await using link = await makeLink({ kind, pair, table, index, kafkaBrokers });
   const source = await RowSource.of(pair.atOrigin);
   for (const batch of source.batches('before', 2000, 100)) await upsertMany(pair.atOrigin, table, batch);
   await settle(pair.servers.nodes);

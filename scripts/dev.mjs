@@ -3,7 +3,7 @@
  * Commands for developers: `node scripts/dev.mjs <command>`. Each is also an npm script. If packages are not installed,
  * they print what to do.
  */
-import { readdirSync } from 'node:fs';
+import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { buildIfStale, projectNode, projectRoot, requireInstalled, runHere } from './prepare.mjs';
@@ -73,11 +73,19 @@ async function bench(names) {
   await buildIfStale();
   let worst = 0;
   for (const name of names.length > 0 ? names : all) {
-    process.stderr.write(`\n=== ${name}\n`);
-    worst = Math.max(
-      worst,
-      await runHere(projectNode, ['--enable-source-maps', `dist/bench/${name}.bench.js`]),
+    // The first figure is at default settings. BENCH_INDEX asks for only one of the two.
+    const writes = readFileSync(join(projectRoot, `bench/${name}.bench.ts`), 'utf8').includes(
+      '/vector-index.ts',
     );
+    const asked = process.env.BENCH_INDEX;
+    for (const index of asked === undefined && writes ? ['default', 'none'] : [asked]) {
+      process.stderr.write(`\n=== ${name}\n`);
+      const args = ['--enable-source-maps', `dist/bench/${name}.bench.js`];
+      worst = Math.max(
+        worst,
+        await runHere(projectNode, args, { env: { ...process.env, BENCH_INDEX: index } }),
+      );
+    }
   }
   return worst;
 }

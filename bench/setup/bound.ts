@@ -15,8 +15,8 @@ const upsertSql = `with written as (
   select id, hashtext(id) & 63, 1, '{"1": 1}' from written
   on conflict (id) do update set counter = v.counter + 1`;
 
-/** Gives a node the tables, with the rows that its collection `docs` has. */
-export const boundTablesSql = `create table public.bound (like public.docs including storage, primary key (id));
+/** Gives a node the tables, with the rows and indexes that its collection `docs` has. */
+export const boundTablesSql = `create table public.bound (like public.docs including storage including indexes);
   create table public.bound_version (id text collate "C" primary key, shard int, counter bigint, clock jsonb);
   create index on public.bound_version (shard, id);
   insert into public.bound select * from public.docs;

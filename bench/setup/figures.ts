@@ -27,7 +27,15 @@ export interface Figure {
 
 let missed = false;
 
-export function title(text: string): void {
+let label = '';
+
+/** Adds a setting to all titles, so that no figure is printed without it. */
+export function labelTitles(setting: string): void {
+  label = ` (${setting})`;
+}
+
+export function title(about: string): void {
+  const text = about + label;
   process.stdout.write(`\n${text}\n${'-'.repeat(text.length)}\n`);
 }
 

@@ -84,6 +84,8 @@ export const definition = (
   writes: 'any',
   conflicts: { strategy: 'lww' },
   index,
+  // As in a collection that the gateway creates.
+  ...(index.type === 'hnsw' ? { metadataIndex: true } : {}),
 });
 export const noIndex: CollectionDefinition['index'] = { type: 'none' };
 export const hnsw: CollectionDefinition['index'] = { type: 'hnsw', m: 16, efConstruction: 64 };

@@ -3,7 +3,8 @@ import { connect } from '#core/postgres/connect.pg.ts';
 import { HttpSender } from './http-sender.ts';
 import { replicateNatively } from './native.ts';
 import { RowSource, upsertMany, upsertOne, vectorText } from './rows.ts';
-import { noIndex, settle, startBenchServers } from './servers.ts';
+import { settle, startBenchServers } from './servers.ts';
+import { byIndex, index } from './vector-index.ts';
 
 export interface Rival extends AsyncDisposable {
   upsert(client: number, id: string, vector: Buffer): Promise<unknown>;
@@ -20,7 +21,7 @@ export async function startNative({ rows, clients }: { rows: number; clients: nu
   const open = async (server: typeof origin) =>
     stack.adopt(await connect(server, { application: 'bench writer' }), (client) => client.end());
   const [atOrigin, atPeer] = [await open(origin), await open(peer)];
-  const native = await replicateNatively({ origin, peer, atOrigin, atPeer }, 'plain', noIndex);
+  const native = await replicateNatively({ origin, peer, atOrigin, atPeer }, 'plain', index);
   await native.enable();
   for (const batch of (await RowSource.of(atOrigin)).batches('row', rows, 500))
     await upsertMany(atOrigin, 'plain', batch);
@@ -38,8 +39,8 @@ export async function startNative({ rows, clients }: { rows: number; clients: nu
 const weaviateClass = 'PgquorumWrites';
 
 /**
- * A running Weaviate cluster of three, at QUORUM, without a vector index. Its class begins empty, which is to its
- * advantage.
+ * A running Weaviate cluster of three, at QUORUM, with the same vector index as ours. Its class begins empty, which is
+ * to its advantage.
  */
 export async function startWeaviate(urls: readonly string[]): Promise<Rival> {
   const senders = urls.map((url) => new HttpSender(Number(new URL(url).port)));
@@ -48,7 +49,11 @@ export async function startWeaviate(urls: readonly string[]): Promise<Rival> {
     if (status !== 200 || text.includes('"errors"')) throw new Error(`Weaviate: ${text.slice(0, 500)}`);
   };
   await ask(0, 'DELETE', `/v1/schema/${weaviateClass}`);
-  const definition = { vectorizer: 'none', vectorIndexType: 'flat', replicationConfig: { factor: 3 } };
+  const indexed = byIndex<object>(
+    { vectorIndexType: 'hnsw', vectorIndexConfig: { maxConnections: 16, efConstruction: 64 } },
+    { vectorIndexType: 'flat' },
+  );
+  const definition = { vectorizer: 'none', ...indexed, replicationConfig: { factor: 3 } };
   await ask(0, 'POST', '/v1/schema', JSON.stringify({ class: weaviateClass, ...definition }));
   const texts = new WeakMap<Buffer, string>();
   return {

@@ -224,6 +224,15 @@ const banned: readonly Banned[] = [
     except: /^test\/tidy\//,
     broken: { path: 'test/x.test.ts', text: `import { test } from 'node:test';` },
   },
+  {
+    what: 'a benchmark without the default index',
+    pattern: /\bnoIndex\b|\btype"?: ['"]none['"]/,
+    instead: 'index of bench/setup/vector-index.ts, which gives the figure at default settings first',
+    where: /^bench\/.*\.ts$/,
+    // `joining` fills its source without an index. `metadata-index` compares indexes, the default first.
+    except: /^bench\/(setup\/(servers|vector-index)|(joining|metadata-index)\.bench)\.ts$/,
+    broken: { path: 'bench/x.bench.ts', text: `await put('docs', { index: { type: 'none' } });` },
+  },
 ];
 
 /** Removes lines that a comment explains, on the same line or a few lines before. */
