@@ -143,12 +143,15 @@ export function judged(entry: SurveyEntry, topology: Topology, { cluster, log }:
   const { address, identity } = entry;
   const { name } = address;
   if (entry.problem !== null) return entry;
-  if (identity !== null && identity.log !== log)
+  if (identity !== null && identity.log !== log) {
+    const step =
+      log === 'kafka' ? 'unset PGQUORUM_KAFKA_BROKERS' : 'set PGQUORUM_KAFKA_BROKERS to its brokers';
     throw new PgquorumError(
       'node_misfit',
       `node ${name} was set up with change log ${identity.log}, but the settings say ${log}. A cluster keeps ` +
-        `its change log: ${log === 'kafka' ? 'unset PGQUORUM_KAFKA_BROKERS' : 'set PGQUORUM_KAFKA_BROKERS to its brokers'}`,
+        `its change log: ${step}`,
     );
+  }
   // Nobody would send the changes that only the old database had. Without collections there never were any.
   const isReplaced =
     identity === null && nodeNamed(topology, name)?.joining === null && topology.collections.size > 0;
