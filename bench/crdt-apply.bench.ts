@@ -1,5 +1,5 @@
 /**
- * Measures how fast one lane applies operations on CRDT fields. While nothing replicates, one statement increments a
+ * Measures how fast one lane applies operations on CRDT fields. While nothing replicates, statements increment a
  * counter in every row of a small collection. Then a replicator with a single lane drains these operations. Each
  * operation is sent as the whole state of its key, which capture reads again.
  *
@@ -51,10 +51,14 @@ await createCollection({
     conflicts: { strategy: 'crdt', crdt: { views: 'g-counter', tags: 'or-set' } },
   },
 });
-await pair.atOrigin.query(
-  `insert into counted select 'key ' || i, array[random(), random(), random()]::vector, '{}'
-    from generate_series(1, ${rows}) i`,
-);
+
+/** Runs a statement for each `i` of a key. One large transaction would arrive at once, and have no rate. */
+async function forAllKeys(statement: string): Promise<void> {
+  for (let first = 1; first <= rows; first += 100)
+    await pair.atOrigin.query(`${statement} from generate_series(${first}, ${Math.min(rows, first + 99)}) i`);
+}
+
+await forAllKeys(`insert into counted select 'key ' || i, array[random(), random(), random()]::vector, '{}'`);
 const serves = [pair.peer.name];
 const settings = { PGQUORUM_APPLY_LANES: '1' };
 {
@@ -63,7 +67,7 @@ const settings = { PGQUORUM_APPLY_LANES: '1' };
 }
 const rates: number[] = [];
 for (let round = 1; round <= rounds; round += 1) {
-  await pair.atOrigin.query(`select count(pgquorum.counter_add('counted', id, 'views', 1)) from counted`);
+  await forAllKeys(`select count(pgquorum.counter_add('counted', 'key ' || i, 'views', 1))`);
   await settle(pair.servers.nodes);
   await using replicator = await ReplicatorProcess.start({ pair, serves, settings });
   rates.push(await drained(pair, `v.crdt @? '$.*.f.views.g.* ? (@ == ${round})'`));
