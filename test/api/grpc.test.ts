@@ -324,11 +324,11 @@ test('reflection names the services to those who have a key', async () => {
 });
 
 /** scripts/test.mjs reports that these tests are left out. */
-const hasGrpcurl =
+const available =
   !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('grpcurl') &&
   spawnSync('grpcurl', ['-version']).status === 0;
 
-(hasGrpcurl ? describe : describe.skip)('grpcurl, by reflection alone,', () => {
+(available ? describe : describe.skip)('grpcurl, by reflection alone,', () => {
   const names = ['grpc.health.v1.Health', ...services.map((name) => `${protoPackage}.${name}`)].toSorted();
   const attempt = (options: readonly string[], ...words: string[]) =>
     run('grpcurl', ['-plaintext', '-H', 'x-api-key: the-key', ...options, address(), ...words]);
@@ -360,6 +360,9 @@ const hasGrpcurl =
       expect(await grpcurl([], 'describe', symbol)).toBe(await grpcurl(files, 'describe', symbol));
   });
 
+  /** A valid call of this service would need replicators. */
+  const refused = 'pgquorum.v1.Leases/Get';
+
   test('calls every service', async () => {
     const collection = 'reflected';
     await send('pgquorum.v1.Collections/Put', { name: collection, definition: { dimension: 2 } });
@@ -372,15 +375,15 @@ const hasGrpcurl =
       ['pgquorum.v1.Vectors/Get', { collection, ids: ['a'] }, { results: [{ id: 'a' }] }],
       ['pgquorum.v1.Replication/ListReplicas', {}, { items: expect.any(Array) }],
       ['pgquorum.v1.Cluster/ListNodes', {}, { items: expect.any(Array) }],
-      ['pgquorum.v1.Leases/List', {}, {}],
       ['pgquorum.v1.Backups/GetBackupSchedule', {}, {}],
     ];
-    expect(calls.map(([method]) => method.split('/')[0]!).toSorted()).toEqual(names);
+    const called = [refused, ...calls.map(([method]) => method)];
+    expect(called.map((method) => method.split('/')[0]!).toSorted()).toEqual(names);
     for (const [method, request, answer] of calls) expect(await send(method, request)).toMatchObject(answer);
   });
 
   test('shows the code of an error', async () => {
-    const { stderr } = await attempt(['-d', '{"name": "missing"}'], 'pgquorum.v1.Collections/Get');
-    expect(stderr).toContain('"reason": "collection_not_found"');
+    const { stderr } = await attempt(['-d', '{"resource": ""}'], refused);
+    expect(stderr).toContain('"reason": "invalid_request"');
   });
 });

@@ -57,9 +57,9 @@ test('the folder of a development build is refused with a way out, and that way 
   await again.prints('pgquorum ready');
 });
 
-const hasKafka = (await kafkaAvailable()).kind === 'available';
+const available = (await kafkaAvailable()).kind === 'available';
 
-(hasKafka ? test : test.skip)(
+(available ? test : test.skip)(
   'a folder with another change log is refused with ways out that work',
   async () => {
     using folder = temporaryFolder();

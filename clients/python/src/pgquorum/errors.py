@@ -344,7 +344,7 @@ class NodeAnswers(PgquorumError):
 
 
 class NodeRemoved(PgquorumError):
-    """The node was removed from the cluster. Remove the node from the settings of this process. If the database was
+    """The node was removed from the cluster. Remove the node from PGQUORUM_NODES or from DNS. If the database was
     declared lost and is back, see docs/operating/nodes.md.
     """
 

@@ -368,7 +368,7 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'The node was removed from the cluster',
-    'Remove the node from the settings of this process. If the database was declared lost and is back, see ' +
+    'Remove the node from PGQUORUM_NODES or from DNS. If the database was declared lost and is back, see ' +
       'docs/operating/nodes.md.',
   ),
   discovery_failed: entry(
