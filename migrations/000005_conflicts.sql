@@ -29,6 +29,7 @@ create table pgquorum.conflict (
   attempt jsonb,
   applied boolean not null,
   found_at timestamptz not null default clock_timestamp(),
+  lost boolean not null default false,
   constraint conflict_pkey primary key (id),
   constraint conflict_state check (state in ('open', 'superseded', 'resolved', 'restored')),
   constraint conflict_kind check (kind in (
@@ -44,6 +45,7 @@ create index conflict_by_collection on pgquorum.conflict (collection, found_at d
 create index conflict_by_state on pgquorum.conflict (state, found_at desc, id);
 create index conflict_by_kind on pgquorum.conflict (kind, found_at desc, id);
 create index conflict_by_origin on pgquorum.conflict (loser_origin, found_at desc, id);
+create index conflict_lost on pgquorum.conflict (collection, found_at desc) where lost;
 comment on table pgquorum.conflict is
   'The writes that lost against a concurrent write, with their rows. Records are replicated: there is one for each'
   ' losing write, and its state only advances.';
@@ -55,6 +57,9 @@ comment on column pgquorum.conflict.loser_row is
   'The losing row, column name to text. Null when the loser is a delete.';
 comment on column pgquorum.conflict.attempt is
   'The last time that a resolver failed on this node, and why: {at, resolver, version, error, tries}. Not replicated.';
+comment on column pgquorum.conflict.lost is
+  'This node has found the conflict itself, and the row then differed from the losing one. Health counts these records.'
+  ' Not replicated.';
 comment on column pgquorum.conflict.applied is
   'This state of the record came from another node, so it is not published again.';
 

@@ -5098,6 +5098,7 @@ CREATE TABLE pgquorum.conflict (
     attempt jsonb,
     applied boolean NOT NULL,
     found_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    lost boolean DEFAULT false NOT NULL,
     CONSTRAINT conflict_kind CHECK ((kind = ANY (ARRAY['update-update'::text, 'update-delete'::text, 'delete-update'::text, 'delete-delete'::text, 'insert-insert'::text, 'model-guard'::text, 'returned'::text, 'replaced'::text, 'clash'::text]))),
     CONSTRAINT conflict_state CHECK ((state = ANY (ARRAY['open'::text, 'superseded'::text, 'resolved'::text, 'restored'::text])))
 );
@@ -5131,6 +5132,12 @@ COMMENT ON COLUMN pgquorum.conflict.attempt IS 'The last time that a resolver fa
 --
 
 COMMENT ON COLUMN pgquorum.conflict.applied IS 'This state of the record came from another node, so it is not published again.';
+
+--
+-- Name: COLUMN conflict.lost; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.conflict.lost IS 'This node has found the conflict itself, and the row then differed from the losing one. Health counts these records. Not replicated.';
 
 --
 -- Name: dead_letter; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7766,6 +7773,12 @@ CREATE INDEX conflict_closed ON pgquorum.conflict USING btree (state_hlc, id) WH
 --
 
 CREATE INDEX conflict_listing ON pgquorum.conflict USING btree (found_at DESC, id);
+
+--
+-- Name: conflict_lost; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX conflict_lost ON pgquorum.conflict USING btree (collection, found_at DESC) WHERE lost;
 
 --
 -- Name: conflict_open; Type: INDEX; Schema: pgquorum; Owner: -

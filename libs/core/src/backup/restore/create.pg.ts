@@ -203,8 +203,8 @@ async function keepRecords(
   const { name, table, definition } = creation;
   const columns = conflictColumns.filter((column) => column !== 'id' && column !== 'collection').join(', ');
   const statements = [
-    `insert into pgquorum.conflict (id, collection, ${columns}, applied, found_at)
-     select ${conflictIdSql}, $1, ${columns}, true, c.found_at from ${stage.conflicts} c`,
+    `insert into pgquorum.conflict (id, collection, ${columns}, applied, found_at, lost)
+     select ${conflictIdSql}, $1, ${columns}, true, c.found_at, c.lost from ${stage.conflicts} c`,
     `insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock, at)
      select $1, r.key, r.request, r.origin, r.counter, r.hlc, r.clock, r.at from ${stage.requests} r`,
     `insert into pgquorum.unfolded (collection, key) select $1, u.key from ${stage.unfolded} u`,

@@ -364,9 +364,10 @@ export class CollectionWork {
     const merged = mostAdvanced([...records, ...this.conflictChanges.map((change) => change.record)]);
     if (merged.length > 0)
       sent.push(
-        this.statements.session.run('conflicts', sql.upsertConflictsSql, [
+        this.statements.run('conflicts', sql.upsertConflictsSql(this.statements.table), [
           JSON.stringify(merged.map(recordToJson)),
           uuidArray(records.map(({ id }) => id)),
+          uuidArray(this.maybeLost(records)),
         ]),
       );
     this.supersede(planned, sent);
@@ -409,6 +410,15 @@ export class CollectionWork {
         }),
       );
     });
+  }
+
+  /** A record that came with a copy of its key may be old, and the node that found it has counted it. */
+  private maybeLost(records: readonly ConflictRecord[]): string[] {
+    const isReceived = ({ id, key }: ConflictRecord): boolean =>
+      this.keys.get(keyText(key))!.writes.some(({ losers }) => losers.some((one) => one.id === id));
+    return records
+      .filter((one) => one.kind !== 'delete-delete' && one.kind !== 'returned' && !isReceived(one))
+      .map(({ id }) => id);
   }
 
   private async newRecords(planned: readonly Planned[]): Promise<ConflictRecord[]> {

@@ -475,11 +475,24 @@ const storedState = `case when r.state = 'superseded' and ${isNewSibling} then '
  */
 const isPublished = `((${isNewSibling}) or (r.kind = 'returned' and r.id = any($2::uuid[])))`;
 
+/** Whether the table has the losing row of the record `r`, so that nothing of it is lost. */
+function hasLoserRowSql(table: TargetTable): string {
+  const key = table.key.map(
+    ({ name, type }, at) => `t.${quoteName(name)} = (r.key_texts ->> ${at})::${type}`,
+  );
+  const columns = table.columns.filter((column) => !column.generated);
+  return `coalesce((select (${rowJsonSql(columns, ({ name }) => `t.${quoteName(name)}`)}) @> r.loser_row
+    from ${quoteTable({ schema: table.schema, name: table.table })} t where ${key.join(' and ')} limit 1), false)`;
+}
+
 /**
- * $1: records found here or received. $2: the ids of those found here. New records are stored; known ones only advance.
+ * $1: records found here or received. $2: the ids of those found here. $3: the ids of those that may be lost writes.
+ * New records are stored; known ones only advance. Run it after the rows are written.
  */
-export const upsertConflictsSql = `insert into pgquorum.conflict as old (${conflictList}, applied)
-  select ${conflictColumns.map((name) => (name === 'state' ? storedState : `r.${name}`)).join(', ')}, not ${isPublished}
+export const upsertConflictsSql = (table: TargetTable): string =>
+  `insert into pgquorum.conflict as old (${conflictList}, applied, lost)
+  select ${conflictColumns.map((name) => (name === 'state' ? storedState : `r.${name}`)).join(', ')},
+    not ${isPublished}, case when r.id = any($3::uuid[]) then not ${hasLoserRowSql(table)} else false end
   from jsonb_populate_recordset(null::pgquorum.conflict, $1::jsonb) r order by r.id
   on conflict (id) do update set state = excluded.state, state_hlc = excluded.state_hlc,
   state_origin = excluded.state_origin, decided_by = excluded.decided_by, reason = excluded.reason, applied = true
