@@ -1,9 +1,9 @@
 /** Opens readers and writers of the change log that the settings name. It only combines the adapters of core. */
 import type pg from 'pg';
 import type { Pace } from '#core/platform/bandwidth/pace.ts';
-import { setGeneration, type EdgeStart } from '#core/changelog/progress.pg.ts';
+import { setGeneration, setProblem, type EdgeStart } from '#core/changelog/progress.pg.ts';
 import { changeFormats } from '#core/platform/config/settings.ts';
-import { kafkaAddress } from '#core/changelog/kafka/address.ts';
+import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
 import { DebeziumEncoder, type DebeziumOptions } from '#core/changelog/encoding/debezium.ts';
@@ -78,14 +78,32 @@ type BrokenOff = Parameters<NonNullable<KafkaObserver['brokenOff']>>[0];
 
 const kafkaOf = ({ settings }: Replication) => kafkaAddress(settings);
 
-function observerOf({ logger }: Replication, doing: string) {
+/** The row of pgquorum.source in which health finds why Kafka fails. */
+interface Source {
+  readonly control: Pick<pg.Client, 'query'>;
+  readonly origin: number;
+  readonly log: 'kafka' | 'capture';
+}
+
+function observerOf({ logger }: Replication, doing: string, source?: Source) {
+  let isStored = false;
+  const store = (problem: string | null): void => {
+    if (source === undefined || (problem === null && !isStored)) return;
+    isStored = problem !== null;
+    setProblem(source.control, { ...source, problem }).catch((cause: unknown) =>
+      logger.warn({ err: cause }, 'the state of Kafka cannot be stored for health'),
+    );
+  };
   return {
-    // A new topic has no leaders at first: do not warn about errors that are retried within a second.
-    failed: ({ topic, error, retryInMs }: { topic: string; error: Error; retryInMs: number }) =>
-      logger[retryInMs < 1000 ? 'info' : 'warn'](
+    failed: ({ topic, error, retryInMs }: { topic: string; error: Error; retryInMs: number }) => {
+      // A new topic has no leaders at first: do not report errors that are retried within a second.
+      const lasts = retryInMs >= 1000;
+      logger[lasts ? 'warn' : 'info'](
         { topic, reason: error.message, retryInMs },
         `Kafka cannot be reached while ${doing}`,
-      ),
+      );
+      if (lasts) store(kafkaProblem(topic, error));
+    },
     wentBack: ({ topic, partition, from, to }: WentBack) =>
       logger.warn(
         { topic, partition, from: String(from), to: String(to) },
@@ -98,8 +116,10 @@ function observerOf({ logger }: Replication, doing: string) {
       ),
     unsafe: ({ topic, reason, command }: Unsafe) =>
       logger.warn({ topic, reason }, `the configuration of a topic can lose changes: run ${command}`),
-    recovered: ({ topic }: { topic: string }) =>
-      logger.info({ topic }, `Kafka is available again for ${doing}`),
+    recovered: ({ topic }: { topic: string }) => {
+      logger.info({ topic }, `Kafka is available again for ${doing}`);
+      store(null);
+    },
   };
 }
 
@@ -117,7 +137,7 @@ export async function openReader(
     codec: changeCodec(),
     generation: start.source.generation === '' ? null : start.source.generation,
     wholeBytesMax: replication.settings.wholeTransactionBytesMax,
-    observer: observerOf(replication, 'reading'),
+    observer: observerOf(replication, 'reading', { control, origin: origin.number, log: 'kafka' }),
     pace,
   });
   return savingGeneration(reader, (generation) =>
@@ -279,7 +299,11 @@ export const deleteTopicsOf = (
       .map((format) => formatTopicName(settings.cluster, node, format)),
   ]);
 
-export function openWriter(replication: Replication, origin: ClusterNode): Promise<ChangeLogWriter> {
+export function openWriter(
+  replication: Replication,
+  origin: ClusterNode,
+  control: Source['control'],
+): Promise<ChangeLogWriter> {
   const { settings } = replication;
   return KafkaLogWriter.open({
     kafka: kafkaOf(replication),
@@ -289,6 +313,6 @@ export function openWriter(replication: Replication, origin: ClusterNode): Promi
     settings: { partitions: settings.kafkaPartitions, replication: settings.kafkaReplication },
     codec: changeCodec(),
     compression: settings.compression,
-    observer: observerOf(replication, 'appending'),
+    observer: observerOf(replication, 'appending', { control, origin: origin.number, log: 'capture' }),
   });
 }

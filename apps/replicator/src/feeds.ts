@@ -27,7 +27,7 @@ export const feedTopic =
         cluster: settings.cluster,
         origin,
         openReader: (start) => openWal(r, origin, start, { feeds: true }),
-        openWriter: () => openWriter(r, origin),
+        openWriter: (control) => openWriter(r, origin, control),
         batchSize: settings.batchSize,
         idleProgressMs: 1000,
         onHealthy: healthy,

@@ -67,3 +67,8 @@ function read(setting: string, file: string): string {
 }
 
 const invalid = (detail: string): PgquorumError => new PgquorumError('settings_invalid', detail);
+
+/** The text of an error of Kafka. Health recognizes it by the pattern. */
+export const kafkaProblem = (topic: string, { message }: Error): string =>
+  `Kafka, topic ${topic}: ${message}`;
+export const kafkaProblemPattern = /Kafka, topic [^:]+: .*/;

@@ -4,6 +4,7 @@
  * The position is stored on the origin, and only after the log has everything up to it. It is confirmed to the slot
  * some time later (sent.pg.ts). So if someone recreates the slot, the feed notices.
  */
+import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
@@ -19,7 +20,8 @@ import { SentPositions, type SentOptions } from './sent.pg.ts';
 export interface FeedOptions {
   readonly origin: { readonly number: NodeNumber; readonly name: string; readonly address: NodeAddress };
   readonly openReader: (start: EdgeStart) => ChangeLogReader;
-  readonly openWriter: () => Promise<ChangeLogWriter>;
+  /** The writer may store through `control` why it cannot append. */
+  readonly openWriter: (control: Pick<pg.Client, 'query'>) => Promise<ChangeLogWriter>;
   readonly batchSize: number;
   readonly idleProgressMs: number;
   /** Called when the first changes arrive from the WAL, or when this process is a standby. */
@@ -65,7 +67,7 @@ async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: Abort
   try {
     await lock.join(control);
     const start = await readStart(control, about);
-    writer = await options.openWriter();
+    writer = await options.openWriter(control);
     reader = options.openReader(start);
     const sent = new SentPositions(control, { ...options.sent, origin: about.origin });
     const from = await sent.begin(writer, start.from.get(0)!);

@@ -8,6 +8,7 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import type { Admin } from '@platformatic/kafka';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { kafkaProblem } from './address.ts';
 import {
   isUnknownTopic,
   kafkaLibrary,
@@ -284,5 +285,5 @@ async function withTopic<T>(
 export function translate(error: unknown, topic: string): PgquorumError {
   if (error instanceof PgquorumError) return error;
   const cause = rootCause(error);
-  return new PgquorumError('not_ready', `Kafka, topic ${topic}: ${cause.message}`, { cause });
+  return new PgquorumError('not_ready', kafkaProblem(topic, cause), { cause });
 }
