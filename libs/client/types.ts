@@ -36,6 +36,7 @@ export interface CollectionDefinition {
     readonly models?: readonly string[];
     readonly cosineTolerance?: number;
     readonly clashes?: 'delete' | 'merge';
+    readonly lostWrites?: 'accept';
   };
   readonly index:
     | { readonly type: 'hnsw'; readonly m: number; readonly efConstruction: number }
@@ -143,6 +144,11 @@ export interface ConflictRules {
    * row, and delete the other one with the rows that refer to it. `merge`: make these refer to the older row.
    */
   readonly clashes?: 'report' | 'delete' | 'merge';
+  /**
+   * If many writes lose a conflict. `report` (default): health reports a problem. `accept`: it only counts
+   * them.
+   */
+  readonly lostWrites?: 'report' | 'accept';
 }
 
 export interface IndexRequest {
@@ -1728,7 +1734,11 @@ export interface Health {
   readonly status: 'healthy' | 'degraded' | 'unavailable';
   readonly healthyNodes: number;
   readonly totalNodes: number;
+  /** What callers cannot do now, the worst first. Absent if they can do everything. */
+  readonly unavailable?: readonly Unavailable[];
   readonly problems: readonly HealthProblem[];
+  /** The collections in which writes have lost a conflict lately. Absent if there is none. */
+  readonly lostWrites?: readonly LostWrites[];
   /** How far the archive of changes reaches. Absent while none is known. */
   readonly archive?: ArchiveStatus;
   /** Absent if there is none. They are a problem only after PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS. */
@@ -1737,6 +1747,21 @@ export interface Health {
   readonly localTables?: readonly LocalTable[];
   /** Absent unless a process knows a higher version than the cluster has. */
   readonly upgrade?: Upgrade;
+}
+
+export interface Unavailable {
+  /** The requests that fail. `current_reads`: reads succeed, but may return old rows. */
+  readonly fails: readonly (
+    'reads' | 'searches' | 'writes' | 'decisions' | 'schema_changes' | 'current_reads'
+  )[];
+  /** Empty if it is about the whole cluster. */
+  readonly collections: readonly string[];
+  /** The shards of each of these collections in which requests fail. */
+  readonly shards?: readonly number[];
+  /** The level at which writes fail. Absent if they fail at every level. */
+  readonly consistency?: 'one' | 'quorum' | 'all';
+  /** The same, for people. */
+  readonly what: string;
 }
 
 export interface HealthProblem {
@@ -1758,12 +1783,14 @@ export interface HealthProblem {
     | 'node_suspected'
     | 'node_declared_down'
     | 'node_returning'
+    | 'kafka_unavailable'
     | 'edge_down'
     | 'edge_starting'
     | 'edge_lagging'
     | 'edge_resync'
     | 'changes_parked'
     | 'wal_over_budget'
+    | 'writes_lost'
     | 'unique_clash'
     | 'rows_orphaned'
     | 'dead_letters'
@@ -1805,6 +1832,7 @@ export interface HealthProblem {
     | 'permission'
     | 'connection'
     | 'no_replicator'
+    | 'kafka'
     | 'other';
   /** The cause, for people. */
   readonly why: string;
@@ -1825,6 +1853,15 @@ export interface HealthAction {
   readonly input?: Readonly<Record<string, unknown>>;
   /** The step can lose data or decisions. Ask before you take it. */
   readonly destroys: boolean;
+}
+
+export interface LostWrites {
+  readonly collection: string;
+  /** At least so many in the last 5 minutes. */
+  readonly count: number;
+  readonly perMinute: number;
+  /** They are few, or the collection accepts them. Otherwise they are a problem. */
+  readonly tolerated: boolean;
 }
 
 export interface ArchiveStatus {

@@ -44,6 +44,7 @@ tests:
       - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_read_only"}', values: 0 1x11 0 }
       - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_commits_hang"}', values: 0 1x11 0 }
       - { series: 'pgquorum_problems{cluster="a", instance="g", code="node_silent"}', values: 0 1x11 0 }
+      - { series: 'pgquorum_problems{cluster="a", instance="g", code="kafka_unavailable"}', values: 0 1x11 0 }
     promql_expr_test:
       - eval_time: 2m
         expr: count by (alertname, code) (ALERTS{alertstate="firing", code!=""})
@@ -60,6 +61,7 @@ tests:
           - { labels: '{alertname="PgquorumNodeCannotWrite", code="node_read_only"}', value: 1 }
           - { labels: '{alertname="PgquorumNodeCannotWrite", code="node_commits_hang"}', value: 1 }
           - { labels: '{alertname="PgquorumReplicatorMissing", code="node_silent"}', value: 1 }
+          - { labels: '{alertname="PgquorumKafkaUnavailable", code="kafka_unavailable"}', value: 1 }
       - eval_time: 12m
         expr: count(ALERTS{alertname="PgquorumOtherProblem"})
         exp_samples: []
@@ -195,6 +197,57 @@ tests:
             exp_annotations:
               summary: No node of cluster b accepts writes.
               runbook_url: docs/operating/README.md#a-node-does-not-answer
+
+  - name: unavailable shards alert by collection, if all processes agree and some node takes writes
+    interval: 1m
+    input_series:
+      - series: pgquorum_unavailable_shards{cluster="a", instance="g", collection="docs", requests="reads"}
+        values: 5x3 stale
+      - series: pgquorum_unavailable_shards{cluster="a", instance="g", collection="docs", requests="writes"}
+        values: 9x3 stale
+      - { series: 'pgquorum_unavailable{cluster="a", instance="g", requests="reads"}', values: 1x3 0 }
+      - { series: 'pgquorum_unavailable{cluster="a", instance="r", requests="reads"}', values: 1x3 0 }
+      - { series: 'pgquorum_unavailable{cluster="a", instance="g", requests="writes"}', values: 1x3 0 }
+      - { series: 'pgquorum_unavailable{cluster="a", instance="r", requests="writes"}', values: 0x4 }
+      - series: pgquorum_unavailable_shards{cluster="b", instance="h", collection="docs", requests="writes"}
+        values: 16x4
+      - { series: 'pgquorum_unavailable{cluster="b", instance="h", requests="writes"}', values: 1x4 }
+      - { series: 'pgquorum_problems{cluster="b", instance="h", code="no_writable_node"}', values: 1x4 }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: PgquorumShardsUnavailable, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: PgquorumShardsUnavailable
+        exp_alerts:
+          - exp_labels: { cluster: a, collection: docs, requests: reads, severity: critical }
+            exp_annotations:
+              summary: In 5 shards of docs, reads fail.
+              runbook_url: docs/operating/health.md#what-does-not-work-now
+      - { eval_time: 4m, alertname: PgquorumShardsUnavailable, exp_alerts: [] }
+
+  - name: lost writes alert at once, and once for each table that does not tolerate them
+    interval: 1m
+    input_series:
+      - series: pgquorum_lost_writes_per_minute{cluster="a", instance="g", collection="accounts", tolerated="false"}
+        values: _ 93x12 stale
+      - series: pgquorum_lost_writes_per_minute{cluster="a", instance="r", collection="accounts", tolerated="false"}
+        values: _ 92x12 stale
+      - series: pgquorum_lost_writes_per_minute{cluster="a", instance="g", collection="cache", tolerated="true"}
+        values: 500x14
+      - { series: 'pgquorum_problems{cluster="a", instance="g", code="writes_lost"}', values: 0 1x12 0 }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: PgquorumWritesLost, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: PgquorumWritesLost
+        exp_alerts:
+          - exp_labels: { cluster: a, collection: accounts, code: writes_lost, severity: warning }
+            exp_annotations:
+              summary: Table accounts loses 93 writes per minute in conflicts.
+              description: >-
+                Write each row on one node, or use a leased collection, transactions with locking reads at quorum,
+                If-Match, CRDT counters or a resolver.
+              runbook_url: docs/concepts/conflicts.md#lost-writes
+      - { eval_time: 13m, alertname: PgquorumOtherProblem, exp_alerts: [] }
+      - { eval_time: 14m, alertname: PgquorumWritesLost, exp_alerts: [] }
 
   - name: a cluster whose last process falls silent is named
     interval: 1m

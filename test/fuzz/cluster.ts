@@ -36,6 +36,7 @@ export class FuzzCluster implements AsyncDisposable {
     this.nodes = servers.nodes;
     this.#addresses = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
     const env = {
+      PGQUORUM_LOST_WRITES_MAX: '1000000000', // the clients make conflicts on purpose
       PGQUORUM_NODES: JSON.stringify(this.#addresses),
       PGQUORUM_CLUSTER: this.cluster,
       PGQUORUM_HEARTBEAT_INTERVAL_MS: '500',

@@ -108,6 +108,7 @@ const logOf = ({ folder }: Servers, name: string): string => join(folder, `${nam
 function createApps(servers: Servers, broker: KafkaBroker | null): ReadonlyMap<string, AppProcess> {
   const usage = JSON.stringify(join(projectRoot, 'test/gateway/starvation/usage.mjs'));
   const shared = {
+    PGQUORUM_LOST_WRITES_MAX: '1000000000', // the callers write the same rows
     PGQUORUM_NODES: JSON.stringify(servers.nodes.map(({ name, url, zone }) => ({ name, url, zone }))),
     PGQUORUM_CONNECTIONS_PER_NODE: String(connectionsPerNode),
     ...(broker === null ? {} : { PGQUORUM_KAFKA_BROKERS: broker.brokers.join(',') }),

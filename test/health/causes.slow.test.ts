@@ -428,7 +428,7 @@ test('pgquorum status prints each problem with its cause, and fails while there 
   const { code, out } = await run('--all');
   expect(code).toBe(1);
   expect(out).toMatch(
-    /^degraded: 1 of 2 nodes are alive\n.*n2 down; n1 alive\n\nnode n2 cannot be reached: .*\n {2}code: +node_unreachable/,
+    /^degraded: 1 of 2 nodes are alive\nwrites at quorum to docs.* fail .*\n(.+\n)*.*n2 down; n1 alive\n\nnode n2 cannot be reached: .*\n {2}code: +node_unreachable/,
   );
   expect(out).toMatch(
     /since: 2.*Z\n {2}why: +node n2 refuses the login of pgquorum's role\n {2}next: +correct/,

@@ -187,6 +187,7 @@ export class Scene implements AsyncDisposable {
       ...shortRetention,
       ...sharedMachine,
       PGQUORUM_CLUSTER: cluster,
+      PGQUORUM_LOST_WRITES_MAX: '1000000000', // the clients make conflicts on purpose
       PGQUORUM_NODES: JSON.stringify(seen.filter(({ url }) => url.startsWith('postgres'))),
       PGQUORUM_KAFKA_BROKERS: brokers.map(({ url }) => new URL(url).host).join(','),
       PGQUORUM_BACKUP_TARGET: this.backups,

@@ -49,6 +49,8 @@ export function settingsFor(
     PGQUORUM_GRPC_PORT: '0',
     // Most tests check one node after the other.
     PGQUORUM_CONSISTENCY_LEVEL: 'one',
+    // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
+    PGQUORUM_LOST_WRITES_MAX: '1000000000',
     ...extra,
   });
 }

@@ -86,6 +86,27 @@ test('any number of problems of any length fits a screen, and --all has every on
       }
 });
 
+test('what callers cannot do comes first, and the screen still holds the first problem', () => {
+  const status = statusOf(others(3, 400));
+  const unavailable = (['reads', 'writes', 'decisions', 'current_reads'] as const).map((kind) => ({
+    fails: [kind],
+    collections: [],
+    what: `${kind} fail`,
+  }));
+  const lostWrites = [{ collection: 'accounts', count: 465, perMinute: 93, tolerated: false }];
+  const whole = { ...status, health: { ...status.health, unavailable, lostWrites } };
+  const lines = forTerminal(statusText(whole, { width: 80, nowMs }), false).split('\n');
+  expect(lines.slice(1, 4)).toEqual([
+    'reads fail',
+    'writes fail',
+    'also unavailable: decisions, current reads',
+  ]);
+  expect(lines).toContain('writes lost in conflicts, per minute: accounts 93');
+  expect(lines).toContain('  run:   pgquorum doctor');
+  expect(lines.length).toBeLessThanOrEqual(22);
+  expect(allProblemsText(whole)).toContain('decisions fail\ncurrent_reads fail');
+});
+
 test('aliases and read-only collections have a line each', () => {
   const health = {
     status: 'healthy',

@@ -33,7 +33,17 @@ function fewOf(title: string, all: readonly string[]): string {
   return all.length === 0 ? '' : `${title}: ${all.slice(0, namesMax).join(', ')}${more}`;
 }
 
-function heading({ health, nodes, lagMs, aliases = [], readOnly = [] }: Status): string[] {
+const unavailableLinesMax = 3;
+
+function unavailableLines({ unavailable = [] }: Health, most: number): string[] {
+  const shown = unavailable.length > most ? unavailable.slice(0, most - 1) : unavailable;
+  const more = unavailable.slice(shown.length).flatMap(({ fails }) => fails);
+  const rest = `also unavailable: ${[...new Set(more)].join(', ').replaceAll('_', ' ')}`;
+  return [...shown.map(({ what }) => what), more.length === 0 ? '' : rest];
+}
+
+/** `most`: how many lines may say what callers cannot do. */
+function heading({ health, nodes, lagMs, aliases = [], readOnly = [] }: Status, most = Infinity): string[] {
   const {
     status,
     healthyNodes,
@@ -41,12 +51,14 @@ function heading({ health, nodes, lagMs, aliases = [], readOnly = [] }: Status):
     archive,
     transactionsInDoubt: doubted,
     localTables = [],
+    lostWrites = [],
   } = health;
   const byStatus = [...Map.groupBy(nodes, (node) => node.status)]
     .toSorted(([a], [b]) => Number(a === 'alive') - Number(b === 'alive'))
     .map(([state, some]) => `${some.map(({ id }) => id).join(', ')} ${stateText(state)}`);
   return [
     `${bold(stateText(status))}: ${healthyNodes} of ${totalNodes} nodes are alive`,
+    ...unavailableLines(health, most),
     [...(lagMs === null ? [] : [`lag ${durationText(lagMs)}`]), ...byStatus].join('; '),
     ...(archive
       ? [`the archive reaches to ${archive.reachedAt}, ${Math.round(archive.lagMs / 1000)} s ago`]
@@ -55,6 +67,10 @@ function heading({ health, nodes, lagMs, aliases = [], readOnly = [] }: Status):
       ? `${counted(doubted.count, 'transaction')} in doubt, the oldest for ${durationText(doubted.oldestMs)}: ` +
         'pgquorum transactions'
       : '',
+    fewOf(
+      'writes lost in conflicts, per minute',
+      lostWrites.map(({ collection, perMinute }) => `${collection} ${perMinute}`),
+    ),
     health.upgrade ? upgradeText(health.upgrade) : '',
     fewOf(
       'aliases',
@@ -107,7 +123,11 @@ interface Screen {
   readonly nowMs: number;
 }
 
-function inFull([first, ...alike]: readonly HealthProblem[], { width, nowMs }: Screen): string[] {
+function inFull(
+  [first, ...alike]: readonly HealthProblem[],
+  { width, nowMs }: Screen,
+  nextMax = 7,
+): string[] {
   const { what, why, next, since, actions } = first!;
   const lines = (text: string, columns: number, most: number): string[] => {
     const all = folded(oneLine(text), columns);
@@ -127,7 +147,7 @@ function inFull([first, ...alike]: readonly HealthProblem[], { width, nowMs }: S
       ? []
       : field('also', `${alike.length} alike: ${alike.map(subjectOf).join(', ')}`, 1)),
     ...field('why', why, 3),
-    ...field('next', next, 7),
+    ...field('next', next, nextMax),
     // A command that is cut off would be another command.
     ...(command === undefined || command.length > width - 9 ? [] : field('run', command, 1)),
   ];
@@ -135,13 +155,15 @@ function inFull([first, ...alike]: readonly HealthProblem[], { width, nowMs }: S
 
 /** Shows as many causes in full as fit, and a line for each of the next ones. */
 export function statusText(status: Status, screen: Screen): string {
-  const lines = heading(status).map((line) => shortened(oneLine(line), screen.width));
+  const lines = heading(status, unavailableLinesMax).map((line) => shortened(oneLine(line), screen.width));
   const rest = byCause(status);
   if (rest.length === 0) return lines.join('\n');
   // The last two lines say how to see all. Up to three lines before them are kept for the other causes.
   const room = (): number => linesMax - 2 - lines.length;
   for (let isFirst = true; rest.length > 0; isFirst = false) {
-    const full = inFull(rest[0]!, screen);
+    // The first cause is always shown. Below a long heading, its next step gets the lines that are left.
+    const nextMax = isFirst ? Math.min(7, 1 + room() - inFull(rest[0]!, screen, 1).length) : undefined;
+    const full = inFull(rest[0]!, screen, nextMax);
     if (!isFirst && full.length + Math.min(3, rest.length === 1 ? 0 : rest.length) > room()) break;
     lines.push(...full);
     rest.shift();

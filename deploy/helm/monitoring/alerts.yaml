@@ -18,6 +18,18 @@ groups:
           summary: No node of cluster {{ $labels.cluster }} accepts writes.
           runbook_url: docs/operating/README.md#a-node-does-not-answer
 
+      # All processes must agree here too. Searches fail whenever reads do.
+      - alert: PgquorumShardsUnavailable
+        expr: |
+          max by (cluster, collection, requests) (pgquorum_unavailable_shards{requests=~"reads|writes"})
+          and on (cluster, requests) min by (cluster, requests) (pgquorum_unavailable) > 0
+          unless on (cluster) cluster_code:pgquorum_problems:min{code="no_writable_node"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: In {{ $value }} shards of {{ $labels.collection }}, {{ $labels.requests }} fail.
+          runbook_url: docs/operating/health.md#what-does-not-work-now
+
       - alert: PgquorumCannotDecide
         expr: cluster_code:pgquorum_problems:min{code=~"too_few_voters|no_leader"} > 0
         for: 2m
@@ -49,6 +61,14 @@ groups:
         annotations:
           summary: The disk of a node in cluster {{ $labels.cluster }} is full.
           runbook_url: docs/operating/README.md#wal-grows-or-a-disk-is-full
+
+      - alert: PgquorumKafkaUnavailable
+        expr: cluster_code:pgquorum_problems:max{code="kafka_unavailable"} > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Replicators of cluster {{ $labels.cluster }} cannot use Kafka, so changes do not reach other nodes.
+          runbook_url: docs/operating/README.md#kafka-is-down
 
       - alert: PgquorumNodeDown
         expr: cluster_code:pgquorum_problems:max{code=~"node_unreachable|node_suspected|node_declared_down"} > 0
@@ -121,6 +141,17 @@ groups:
         annotations:
           summary: A node of cluster {{ $labels.cluster }} has refused changes, and differs from the others.
           runbook_url: docs/operating/tables.md#dead-letters
+
+      # The rate is an average over 5 minutes already, so a short burst must not be waited out.
+      - alert: PgquorumWritesLost
+        expr: max by (cluster, collection) (pgquorum_lost_writes_per_minute{tolerated="false"})
+        labels: { severity: warning, code: writes_lost }
+        annotations:
+          summary: Table {{ $labels.collection }} loses {{ $value }} writes per minute in conflicts.
+          description: >-
+            Write each row on one node, or use a leased collection, transactions with locking reads at quorum,
+            If-Match, CRDT counters or a resolver.
+          runbook_url: docs/concepts/conflicts.md#lost-writes
 
       - alert: PgquorumRowsClash
         expr: cluster_code:pgquorum_problems:max{code=~"unique_clash|rows_orphaned"} > 0

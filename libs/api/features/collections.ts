@@ -41,6 +41,7 @@ export const definition = shows<CollectionDefinition>()(
         models: z.array(z.string()).optional(),
         cosineTolerance: z.number().optional(),
         clashes: z.enum(['delete', 'merge']).optional(),
+        lostWrites: z.literal('accept').optional(),
       }),
       index: z.union([
         z.object({ type: z.literal('hnsw'), m: z.int(), efConstruction: z.int() }),

@@ -1,6 +1,7 @@
 /** The state of the nodes, and of the gateway itself. */
 import { z } from 'zod';
-import { causes, problemCodes, type Health } from '#core/health/problems/problem.ts';
+import { causes, problemCodes, requestKinds, type Health } from '#core/health/problems/problem.ts';
+import { levels } from '#core/platform/config/levels.ts';
 import { breakerStates } from '#core/cluster/nodes/breaker.ts';
 import { operations } from '../operation.ts';
 import { answer, seesCluster, shortPage, shortPageQuery, shows, time } from '../schemas.ts';
@@ -62,13 +63,48 @@ const healthProblem = z
     actions: z.array(action).describe('The steps that a command can take. The first one never destroys.'),
   })
   .meta({ id: 'HealthProblem' });
+const unavailable = z
+  .object({
+    fails: z
+      .array(z.enum(requestKinds))
+      .describe('The requests that fail. `current_reads`: reads succeed, but may return old rows.'),
+    collections: z.array(z.string()).describe('Empty if it is about the whole cluster.'),
+    shards: z
+      .array(z.int())
+      .optional()
+      .describe('The shards of each of these collections in which requests fail.'),
+    consistency: z
+      .enum(levels)
+      .optional()
+      .describe('The level at which writes fail. Absent if they fail at every level.'),
+    what: z.string().describe('The same, for people.'),
+  })
+  .meta({ id: 'Unavailable' });
+const lostWrites = z
+  .object({
+    collection: z.string(),
+    count: z.int().describe('At least so many in the last 5 minutes.'),
+    perMinute: z.number(),
+    tolerated: z
+      .boolean()
+      .describe('They are few, or the collection accepts them. Otherwise they are a problem.'),
+  })
+  .meta({ id: 'LostWrites' });
 export const health = shows<Health>()(
   z
     .object({
       status: z.enum(['healthy', 'degraded', 'unavailable']),
       healthyNodes: z.int(),
       totalNodes: z.int(),
+      unavailable: z
+        .array(unavailable)
+        .optional()
+        .describe('What callers cannot do now, the worst first. Absent if they can do everything.'),
       problems: z.array(healthProblem),
+      lostWrites: z
+        .array(lostWrites)
+        .optional()
+        .describe('The collections in which writes have lost a conflict lately. Absent if there is none.'),
       archive: z
         .object({
           backup: z.string(),

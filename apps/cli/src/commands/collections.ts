@@ -179,6 +179,7 @@ const change = command({
     ...changeable,
     readOnly: choice('Refuse all writes', ['on', 'off']),
     clashes: choice('If two nodes accept one unique value', ['report', 'delete', 'merge']),
+    lostWrites: choice('If many writes lose a conflict', ['report', 'accept']),
   },
   startsJob: true,
   examples: [
@@ -188,9 +189,11 @@ const change = command({
   ],
   run: async (given, cli) => {
     const common = changeOf(given);
+    const { clashes, lostWrites } = given;
+    const rules = { ...(clashes && { clashes }), ...(lostWrites && { lostWrites }) };
     const request: CollectionChange = {
       ...common,
-      ...(given.clashes && { conflicts: { ...common.conflicts, clashes: given.clashes } }),
+      ...((clashes ?? lostWrites) && { conflicts: { ...common.conflicts, ...rules } }),
       ...(given.readOnly && { readOnly: given.readOnly === 'on' }),
     };
     if (Object.keys(request).length === 0) throw usageError('name what is to change');

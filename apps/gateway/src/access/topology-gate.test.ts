@@ -49,6 +49,13 @@ test('a problem of the cluster keeps its code and cause, and names no node', () 
   });
 });
 
+test('what is unavailable names no node', () => {
+  const on = (node: string) => ({
+    unavailable: [{ collections: ['docs'], what: `reads on ${node} are old` }],
+  });
+  expect(gate.show(on('n1'), blind)).toEqual(on('(hidden)'));
+});
+
 test('the report of attach keeps its numbers and keys, and names no node', () => {
   const report = (node: string) => ({
     nodes: [{ node, rows: 5, onlyHere: 2, wins: 1 }],

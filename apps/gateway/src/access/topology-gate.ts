@@ -33,7 +33,7 @@ const containers: ReadonlySet<string> = new Set([
 ]);
 /** Texts for people, in which names of nodes are replaced. */
 const texts: ReadonlySet<string> = new Set(['detail', 'reason', 'problem', 'message', 'what', 'why', 'next']);
-const textLists: ReadonlySet<string> = new Set(['problems', 'reasons', 'warnings']);
+const textLists: ReadonlySet<string> = new Set(['unavailable', 'problems', 'reasons', 'warnings']);
 
 type Fields = Readonly<Record<string, unknown>>;
 

@@ -37,6 +37,7 @@ class CollectionDefinitionConflicts(TypedDict):
     models: NotRequired[Sequence[str]]
     cosineTolerance: NotRequired[float]
     clashes: NotRequired[Literal["delete", "merge"]]
+    lostWrites: NotRequired[Literal["accept"]]
 
 
 @final
@@ -183,6 +184,8 @@ class ConflictRules(TypedDict):
     """If two nodes have accepted one unique value. `report` (default): wait for a call. `delete`: keep the older
     row, and delete the other one with the rows that refer to it. `merge`: make these refer to the older row.
     """
+    lostWrites: NotRequired[Literal["report", "accept"]]
+    """If many writes lose a conflict. `report` (default): health reports a problem. `accept`: it only counts them."""
 
 
 @final
@@ -2073,6 +2076,20 @@ class NodePage(TypedDict):
 
 
 @final
+class Unavailable(TypedDict):
+    fails: Sequence[Literal["reads", "searches", "writes", "decisions", "schema_changes", "current_reads"]]
+    """The requests that fail. `current_reads`: reads succeed, but may return old rows."""
+    collections: Sequence[str]
+    """Empty if it is about the whole cluster."""
+    shards: NotRequired[Sequence[int]]
+    """The shards of each of these collections in which requests fail."""
+    consistency: NotRequired[Literal["one", "quorum", "all"]]
+    """The level at which writes fail. Absent if they fail at every level."""
+    what: str
+    """The same, for people."""
+
+
+@final
 class HealthAction(TypedDict):
     label: str
     """The text for a button."""
@@ -2092,12 +2109,12 @@ class HealthProblem(TypedDict):
         Literal["no_writable_node", "node_unreachable", "node_silent", "node_read_only", "node_disk_full",
         "node_commits_hang", "node_unfit", "node_cannot_join", "clock_drift", "too_few_voters", "no_leader",
         "member_waiting", "new_generation", "topology_behind", "node_suspected", "node_declared_down",
-        "node_returning", "edge_down", "edge_starting", "edge_lagging", "edge_resync", "changes_parked",
-        "wal_over_budget", "unique_clash", "rows_orphaned", "dead_letters", "nodes_differ", "collection_paused",
-        "collection_behind", "shards_without_writer", "transaction_in_doubt", "no_schema_node", "node_closed",
-        "table_changed", "table_inherited", "schemas_differ", "rows_unversioned", "index_broken",
-        "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind",
-        "archive_broken"]
+        "node_returning", "kafka_unavailable", "edge_down", "edge_starting", "edge_lagging", "edge_resync",
+        "changes_parked", "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters",
+        "nodes_differ", "collection_paused", "collection_behind", "shards_without_writer", "transaction_in_doubt",
+        "no_schema_node", "node_closed", "table_changed", "table_inherited", "schemas_differ", "rows_unversioned",
+        "index_broken", "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue",
+        "archive_behind", "archive_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""
@@ -2110,7 +2127,7 @@ class HealthProblem(TypedDict):
     """If no database knows the time, when this gateway first saw the problem."""
     cause: (
         Literal["lock", "disk_full", "read_only", "commits_hang", "version", "clock", "permission", "connection",
-        "no_replicator", "other"]
+        "no_replicator", "kafka", "other"]
     )
     """The kind of cause, for programs."""
     why: str
@@ -2119,6 +2136,16 @@ class HealthProblem(TypedDict):
     """Tells the operator the next step."""
     actions: Sequence[HealthAction]
     """The steps that a command can take. The first one never destroys."""
+
+
+@final
+class LostWrites(TypedDict):
+    collection: str
+    count: int
+    """At least so many in the last 5 minutes."""
+    perMinute: float
+    tolerated: bool
+    """They are few, or the collection accepts them. Otherwise they are a problem."""
 
 
 @final
@@ -2159,7 +2186,11 @@ class Health(TypedDict):
     status: Literal["healthy", "degraded", "unavailable"]
     healthyNodes: int
     totalNodes: int
+    unavailable: NotRequired[Sequence[Unavailable]]
+    """What callers cannot do now, the worst first. Absent if they can do everything."""
     problems: Sequence[HealthProblem]
+    lostWrites: NotRequired[Sequence[LostWrites]]
+    """The collections in which writes have lost a conflict lately. Absent if there is none."""
     archive: NotRequired[ArchiveStatus]
     """How far the archive of changes reaches. Absent while none is known."""
     transactionsInDoubt: NotRequired[InDoubtSummary]

@@ -23,6 +23,8 @@ export interface ConflictRules {
   readonly cosineTolerance?: number | undefined;
   /** Absent: `report`. */
   readonly clashes?: 'delete' | 'merge' | undefined;
+  /** Absent: `report`. */
+  readonly lostWrites?: 'accept' | undefined;
 }
 
 /** The rank of a version is a smallint. */
@@ -71,6 +73,12 @@ export const conflictRulesSchema = z
         'If two nodes have accepted one unique value. `report` (default): wait for a call. `delete`: keep the older ' +
           'row, and delete the other one with the rows that refer to it. `merge`: make these refer to the older row.',
       ),
+    lostWrites: z
+      .enum(['report', 'accept'])
+      .optional()
+      .describe(
+        'If many writes lose a conflict. `report` (default): health reports a problem. `accept`: it only counts them.',
+      ),
   })
   .meta({ id: 'ConflictRules' });
 
@@ -88,6 +96,7 @@ export function conflictRules(
     models,
     cosineTolerance,
     clashes,
+    lostWrites,
   } = request ?? {};
   const rules: ConflictRules = {
     strategy,
@@ -96,6 +105,7 @@ export function conflictRules(
     ...(models === undefined ? {} : { models }),
     ...(cosineTolerance === undefined ? {} : { cosineTolerance }),
     ...(clashes === undefined || clashes === 'report' ? {} : { clashes }),
+    ...(lostWrites === 'accept' ? { lostWrites } : {}),
   };
   checkRules(rules);
   return rules;
@@ -159,6 +169,7 @@ export function changedRules(before: ConflictRules, change: ConflictRulesRequest
       models: models === undefined ? undefined : [...models],
       cosineTolerance: change.cosineTolerance ?? before.cosineTolerance,
       clashes: change.clashes ?? before.clashes,
+      lostWrites: change.lostWrites ?? before.lostWrites,
     },
     strategy,
   );

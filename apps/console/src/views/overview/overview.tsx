@@ -1,7 +1,7 @@
 /** The cluster at a glance. It polls one operation for the present, and one for the charts. */
 import './overview.css';
 import type { Health, Overview } from '#client/index.ts';
-import { Loaded, toneIcons } from '../../parts/feedback.tsx';
+import { Loaded, Notice, toneIcons } from '../../parts/feedback.tsx';
 import { compactText, countText, durationText, plural } from '../../parts/format.ts';
 import { Page, Stat, Stats } from '../../parts/layout.tsx';
 import { useLoad } from '../../state/load.ts';
@@ -32,8 +32,10 @@ export function OverviewView() {
         {(now) => (
           <>
             <Sentence health={now.health} nodes={'nodes' in now ? now.nodes : []} />
+            <Unavailable all={now.health.unavailable ?? []} />
             {'nodes' in now && <KeyFigures of={now} />}
             <Problems problems={now.health.problems} />
+            <LostWrites all={now.health.lostWrites ?? []} />
             <LocalTables tables={now.health.localTables ?? []} />
             {'nodes' in now && (
               <div class="glance">
@@ -46,6 +48,25 @@ export function OverviewView() {
       </Loaded>
     </Page>
   );
+}
+
+function Unavailable({ all }: { readonly all: NonNullable<Health['unavailable']> }) {
+  if (all.length === 0) return null;
+  return (
+    <Notice tone="bad" title="What does not work now">
+      {all.map(({ what }) => (
+        <p key={what}>{what}</p>
+      ))}
+    </Notice>
+  );
+}
+
+function LostWrites({ all }: { readonly all: NonNullable<Health['lostWrites']> }) {
+  if (all.length === 0) return null;
+  const each = all.map(
+    ({ collection, count, perMinute }) => `${collection} ${count} (${perMinute} per minute)`,
+  );
+  return <p>Writes that were lost in conflicts in the last 5 minutes: {each.join(', ')}.</p>;
 }
 
 function LocalTables({ tables }: { readonly tables: NonNullable<Health['localTables']> }) {

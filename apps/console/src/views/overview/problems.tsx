@@ -63,7 +63,12 @@ export function Problems({ problems }: { readonly problems: readonly HealthProbl
   );
 }
 
-const grave: readonly HealthProblem['code'][] = ['no_writable_node', 'node_unreachable', 'too_few_voters'];
+const grave: readonly HealthProblem['code'][] = [
+  'no_writable_node',
+  'node_unreachable',
+  'too_few_voters',
+  'kafka_unavailable',
+];
 
 /** Sets the commands in a sentence as code. */
 function withCommands(text: string, [action, ...others]: readonly HealthAction[]): ComponentChild[] {
@@ -117,6 +122,7 @@ const places: Partial<Record<OperationId, (input: Input) => string>> = {
   getBackupSchedule: () => href(['backups']),
   getCollection: ({ name }) => href(['collections', name!]),
   listWriters: () => href(['leases']),
+  listConflicts: ({ collection }) => href(['conflicts'], { collection, state: 'all' }),
   getClash: () => href(['clashes']),
   listDeadLetters: () => href(['dead-letters']),
   listTransactions: () => href(['transactions']),

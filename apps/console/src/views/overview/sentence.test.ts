@@ -15,3 +15,12 @@ test('the sentence promises writes only while most nodes are up', () => {
   );
   expect(withDown(2, 'n2')).toContain('writes at QUORUM can fail');
 });
+
+test('the sentence promises no writes while shards are unavailable', () => {
+  const unavailable = [{ fails: ['writes'], collections: ['docs'], shards: [1], what: '' }];
+  const health = { status: 'degraded', healthyNodes: 2, totalNodes: 3, problems: [], unavailable };
+  const nodes = [{ name: 'n3', status: 'down' }];
+  expect(sentence(health as unknown as Health, nodes as unknown as Overview['nodes'])).toBe(
+    'Some requests fail, and n3 is down.',
+  );
+});

@@ -2,6 +2,7 @@
  * Explains the text of an error. Errors reach health as texts, because other processes have stored them. The SQLSTATE
  * in a text decides, since the server may write its messages in any language. Pure.
  */
+import { kafkaProblemPattern } from '../../changelog/kafka/address.ts';
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
 import { describePrepared, howToEndPrepared } from '../../postgres/lock-holder.ts';
 import { sqlStateInText } from '../../postgres/sqlstate.ts';
@@ -71,6 +72,20 @@ export const noReplicator = (node: string): Explanation => ({
   next: `start a replicator for node ${node}; if one runs, read its /readyz and its log`,
 });
 
+export const kafkaFails: Explanation = {
+  cause: 'kafka',
+  why: 'the brokers of Kafka do not answer, or refuse the replicators, so changes do not reach the other nodes',
+  next:
+    'start the brokers of Kafka, or correct PGQUORUM_KAFKA_BROKERS, the login or the network of the replicators; ' +
+    'the nodes keep their WAL meanwhile, and pgquorum continues by itself',
+};
+
+export const notFed = (node: string): Explanation => ({
+  cause: 'kafka',
+  why: `the changes of node ${node} do not reach Kafka in time: its brokers hang or are slow, or the replicator is`,
+  next: `check the brokers of Kafka and the network to them, then read the log of the replicator of node ${node}`,
+});
+
 export const catchingUp = (node: string): Explanation =>
   otherwise(
     `node ${node} still lacks changes that the other nodes have accepted while it was away`,
@@ -81,6 +96,8 @@ export const ifLost = (node: string): Advice =>
   advise`if node ${node} is gone for good, declare it lost with ${actions.declareLost(node)}`;
 
 const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) => Explanation])[] = [
+  // The rest of this text may look like an error of a node, such as ECONNREFUSED.
+  [kafkaProblemPattern, () => kafkaFails],
   // replication/apply/schema/run.pg.ts writes these two texts.
   [
     /schema change (\d+) \(.*?\) has failed/,

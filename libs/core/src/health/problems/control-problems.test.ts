@@ -13,6 +13,8 @@ const limits = {
   failureTimeoutMs: 5000,
   electionTimeoutMaxMs: 2100,
   transactionInDoubtMaxMs: 30_000,
+  lostWritesMax: 10,
+  consistencyLevel: 'quorum' as const,
   lagReadyMaxMs: 1000,
   clockDriftMaxMs: 500,
   walBudgetBytes: 0,

@@ -1,12 +1,15 @@
 /** The problems of replication between nodes that can be reached. Pure. */
+import { kafkaProblemPattern } from '../../changelog/kafka/address.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { describeEdge, describePause, failingEdges, isSilent, type Edge } from '../status/status.ts';
 import {
   catchingUp,
   explain,
   explainState,
+  kafkaFails,
   noFreeConnection,
   noReplicator,
+  notFed,
   otherwise,
   standbyAbsent,
 } from './causes.ts';
@@ -21,6 +24,33 @@ interface Ends {
   readonly limits: HealthLimits;
 }
 type OfEdge = Omit<Finding, 'node' | 'origin'>;
+
+/**
+ * Replicators store why Kafka fails them. After a restart, only the next change of the origin clears that. So it counts
+ * only while both nodes have a heartbeat.
+ */
+export function kafkaFindings({ nodes, limits }: Evidence): Finding[] {
+  const served = nodes.filter(({ facts }) => facts !== null && !isSilent(facts, limits));
+  const failing = served.flatMap(({ name, facts }) =>
+    facts!.sources.flatMap(({ origin, problem, sinceMs }) => {
+      const text = kafkaProblemPattern.exec(problem ?? '')?.[0];
+      return text === undefined || !served.some(({ number }) => number === origin)
+        ? []
+        : { name, text, sinceMs };
+    }),
+  );
+  if (failing.length === 0) return [];
+  const names = [...new Set(failing.map(({ name }) => name))].join(', ');
+  const times = failing.flatMap(({ sinceMs }) => sinceMs ?? []);
+  return [
+    {
+      code: 'kafka_unavailable',
+      what: `the replicators of ${names} cannot use ${failing[0]!.text}`,
+      sinceMs: times.length === 0 ? undefined : Math.min(...times),
+      ...kafkaFails,
+    },
+  ];
+}
 
 export function edgeFindings({ nodes, edges, limits }: Evidence): Finding[] {
   const failing = new Set(failingEdges(nodes, edges));
@@ -95,20 +125,29 @@ function stuck(ends: Ends): OfEdge {
   }
 }
 
+/** Whether most of the lag of an edge arises before its changes are in Kafka. */
+function waitsForFeed({ edge, from }: Ends): boolean {
+  const { progress, pulses, nowMs } = from.facts!;
+  const fed = progress.find(({ log }) => log === 'capture')?.reached ?? Infinity;
+  return pulses.some(([atMs, , position]) => position > fed && nowMs - atMs > edge.ms! / 2);
+}
+
 function lagging(ends: Ends): OfEdge {
   const { edge, from, to } = ends;
+  const kafka = from.facts!.sources.some(({ log }) => log === 'capture') ? 'the brokers of Kafka, ' : '';
   const slow = otherwise(
     `node ${to.name} applies changes more slowly than they are written, or they do not arrive`,
-    advise`check the disk and processor of node ${to.name}, the network, and the limit that
+    advise`check ${kafka}the disk and processor of node ${to.name}, the network, and the limit that
       ${actions.throttle()} shows`,
   );
+  const unfed = waitsForFeed(ends) ? notFed(from.name) : undefined;
   return {
     code: 'edge_lagging',
     // A paused collection is a problem of its own.
     what: describeEdge({ ...edge, problem: null }),
     sinceMs: from.facts!.nowMs - edge.ms!,
-    mayWait: 'apply',
-    ...(ofItsNodes(ends) ?? (to.liveness === 'returning' ? catchingUp(to.name) : slow)),
+    mayWait: unfed ? undefined : 'apply',
+    ...(ofItsNodes(ends) ?? unfed ?? (to.liveness === 'returning' ? catchingUp(to.name) : slow)),
   };
 }
 

@@ -1,12 +1,15 @@
 /** Everything from which problems are found. Times are in ms since 1970, by the clock of the database. Pure. */
 import type { MemberStatus } from '../../cluster/topology/member-status.ts';
-import type { NodeDetails } from '../status/report.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import type { NodeDetails, PlacedFacts } from '../status/report.ts';
 import type { Edge, NodeReport, StatusLimits } from '../status/status.ts';
 import type { NamedSchema } from './schema-problems.ts';
 
 export interface ExaminedNode extends NodeReport {
   readonly member?: MemberStatus | null;
   readonly details?: NodeDetails | undefined;
+  /** Its collections. They are read only while the cluster has a problem. */
+  readonly placed?: readonly PlacedFacts[] | undefined;
   /** Why this process must not use the database: a version, a setting or a right. */
   readonly unfit?: string | undefined;
   /** When this process lost the node. */
@@ -22,6 +25,9 @@ export interface ExaminedNode extends NodeReport {
 export interface HealthLimits extends StatusLimits {
   readonly electionTimeoutMaxMs: number;
   readonly transactionInDoubtMaxMs: number;
+  readonly lostWritesMax: number;
+  /** The level of writes to collections that name none. */
+  readonly consistencyLevel: Consistency;
 }
 
 export interface Evidence {

@@ -61,7 +61,15 @@ export class Examiner {
     const known = { nodes, edges, schemas, limits: this.#limits, waiting: this.#nodes.waiting };
     const evidence = { ...known, witnesses: needsWitnesses(known) ? await this.#askWitnesses(nodes) : [] };
     const findings = oncePerCause(await this.#withLocks(findProblems(evidence)));
-    return healthOf(evidence, this.#firstSeen.date(findings, Date.now()));
+    const placed =
+      findings.length === 0 ? nodes : await Promise.all(nodes.map((node) => this.#withPlaced(node)));
+    return healthOf({ ...evidence, nodes: placed }, this.#firstSeen.date(findings, Date.now()));
+  }
+
+  async #withPlaced(node: ExaminedNode): Promise<ExaminedNode> {
+    const pool = this.#nodes.byName(node.name)?.statusPool;
+    if (pool === undefined || node.details === undefined) return node;
+    return { ...node, ...(await readReport(pool, 'placed').catch(unknownIfFailed)) };
   }
 
   async #examined(report: NodeReport): Promise<ExaminedNode> {

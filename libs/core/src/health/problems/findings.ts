@@ -5,13 +5,15 @@ import { archiveFindings, archiveStatus } from './archive-problems.ts';
 import { backupScheduleFindings } from './backup-schedule-problems.ts';
 import { constraintFindings } from './constraint-problems.ts';
 import { controlFindings } from './control-problems.ts';
-import { edgeFindings } from './edge-problems.ts';
+import { edgeFindings, kafkaFindings } from './edge-problems.ts';
 import type { Evidence } from './evidence.ts';
+import { lostWriteFindings, lostWritesOf } from './lost-writes.ts';
 import { dataFindings, nodeFindings } from './node-problems.ts';
 import type { Finding, Health } from './problem.ts';
 import { schemaNodeFindings } from './schema-node-problems.ts';
 import { schemaFindings } from './schema-problems.ts';
 import { transactionFindings } from './transaction-problems.ts';
+import { findUnavailable } from './unavailable.ts';
 import { writerFindings } from './writer-problems.ts';
 import { localTablesOf } from '../../schema/whole/local-tables.ts';
 import { joinVersions, upgradeOf } from '../../cluster/versions/versions.ts';
@@ -24,12 +26,14 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...ofNodes,
     ...ofControl,
     ...transactionFindings(evidence, [...ofNodes, ...ofControl]),
+    ...kafkaFindings(evidence),
     ...edgeFindings(evidence),
     ...constraintFindings(evidence),
     ...dataFindings(evidence),
     ...schemaNodeFindings(evidence),
     ...schemaFindings(evidence.schemas ?? []),
     ...writerFindings(evidence, ofControl),
+    ...lostWriteFindings(evidence),
     ...backupScheduleFindings(evidence, ofControl),
     ...archiveFindings(evidence),
   ];
@@ -38,11 +42,13 @@ export function findProblems(evidence: Evidence): Finding[] {
 
 /**
  * A node that the leader does not hear from falls behind. A node cannot catch up while an edge into it does not run, or
- * while it is behind the topology. In both cases the other problem says what to do.
+ * while it is behind the topology. Edges stop without Kafka. In all cases the other problem says what to do.
  */
 function isExplained({ code, node, cause }: Finding, all: readonly Finding[]): boolean {
   const has = (...codes: Finding['code'][]): boolean =>
     all.some((other) => other.node === node && codes.includes(other.code));
+  if (cause === 'kafka' && (code === 'edge_down' || code === 'edge_lagging'))
+    return all.some((other) => other.code === 'kafka_unavailable');
   if (code === 'edge_lagging' || code === 'topology_behind')
     return cause === 'other' && has('node_suspected', 'node_declared_down');
   return code === 'node_returning' && has('edge_resync', 'edge_down', 'topology_behind');
@@ -88,6 +94,8 @@ export function oncePerCause(findings: readonly Finding[]): Finding[] {
 
 export function healthOf(evidence: Evidence, problems: Health['problems']): Health {
   const { nodes, limits } = evidence;
+  const unavailable = problems.length === 0 ? [] : findUnavailable(evidence, problems);
+  const lostWrites = lostWritesOf(evidence);
   const archive = archiveStatus(evidence);
   const transactionsInDoubt = inDoubtSummary(nodes);
   const localTables = localTablesOf(
@@ -99,7 +107,9 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
     status: isUnavailable ? 'unavailable' : problems.length > 0 ? 'degraded' : 'healthy',
     healthyNodes: nodes.filter((node) => nodeStatus(node, limits) === 'alive').length,
     totalNodes: nodes.length,
+    ...(unavailable.length > 0 && { unavailable }),
     problems,
+    ...(lostWrites.length > 0 && { lostWrites }),
     ...(archive && { archive }),
     ...(transactionsInDoubt && { transactionsInDoubt }),
     ...(localTables.length > 0 && { localTables }),

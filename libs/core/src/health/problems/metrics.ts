@@ -1,10 +1,13 @@
 /** Health as metrics, for gateways and replicators. Each code has a series, so that an alert sees it go to 0. */
 import { Gauge, type Registry } from '../../platform/observability/metrics.ts';
-import { healthStatuses, problemCodes, type Health } from './problem.ts';
+import { healthStatuses, problemCodes, requestKinds, type Health } from './problem.ts';
 
 export class HealthMetrics {
   readonly #health: Gauge<'status'>;
   readonly #problems: Gauge<'code'>;
+  readonly #unavailable: Gauge<'requests'>;
+  readonly #unavailableShards: Gauge<'collection' | 'requests'>;
+  readonly #lostWrites: Gauge<'collection' | 'tolerated'>;
   readonly #archiveLag: Gauge<'backup'>;
   readonly #clusterVersion: Gauge;
   readonly #upgrade: Gauge;
@@ -21,6 +24,24 @@ export class HealthMetrics {
       name: 'pgquorum_problems',
       help: 'The number of problems that health reports, by their code.',
       labelNames: ['code'],
+      registers,
+    });
+    this.#unavailable = new Gauge({
+      name: 'pgquorum_unavailable',
+      help: '1 while requests of this kind fail somewhere in the cluster.',
+      labelNames: ['requests'],
+      registers,
+    });
+    this.#unavailableShards = new Gauge({
+      name: 'pgquorum_unavailable_shards',
+      help: 'The shards of a collection for which requests of this kind fail. No value if there is none.',
+      labelNames: ['collection', 'requests'],
+      registers,
+    });
+    this.#lostWrites = new Gauge({
+      name: 'pgquorum_lost_writes_per_minute',
+      help: 'Writes that have lost a conflict, on average over the last 5 minutes. No value if there is none.',
+      labelNames: ['collection', 'tolerated'],
       registers,
     });
     this.#archiveLag = new Gauge({
@@ -49,5 +70,19 @@ export class HealthMetrics {
     for (const status of healthStatuses) this.#health.set({ status }, Number(status === health.status));
     for (const code of problemCodes)
       this.#problems.set({ code }, health.problems.filter((problem) => problem.code === code).length);
+    this.#showUnavailable(health);
+    this.#lostWrites.reset();
+    for (const { collection, tolerated, perMinute } of health.lostWrites ?? [])
+      this.#lostWrites.set({ collection, tolerated: String(tolerated) }, perMinute);
+  }
+
+  #showUnavailable({ unavailable = [] }: Health): void {
+    for (const requests of requestKinds)
+      this.#unavailable.set({ requests }, Number(unavailable.some(({ fails }) => fails.includes(requests))));
+    this.#unavailableShards.reset();
+    for (const { fails, collections, shards } of unavailable)
+      for (const requests of fails)
+        for (const collection of collections)
+          if (shards !== undefined) this.#unavailableShards.inc({ collection, requests }, shards.length);
   }
 }

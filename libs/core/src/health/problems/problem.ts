@@ -1,5 +1,6 @@
 /** The answer of health: each problem says what is wrong, since when, why, and the next step. Pure. */
 import { offered, type Action, type Advice } from '../../platform/errors/actions.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
 import type { InDoubtSummary } from '../status/in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
 import type { Upgrade } from '../../cluster/versions/versions.ts';
@@ -23,12 +24,14 @@ export const problemCodes = [
   'node_suspected',
   'node_declared_down',
   'node_returning',
+  'kafka_unavailable',
   'edge_down',
   'edge_starting',
   'edge_lagging',
   'edge_resync',
   'changes_parked',
   'wal_over_budget',
+  'writes_lost',
   'unique_clash',
   'rows_orphaned',
   'dead_letters',
@@ -63,6 +66,7 @@ export const causes = [
   'permission',
   'connection',
   'no_replicator',
+  'kafka',
   'other',
 ] as const;
 
@@ -101,11 +105,46 @@ export interface ArchiveStatus {
   readonly lagMs: number;
 }
 
+/** `current_reads`: reads succeed, but may return old rows. */
+export const requestKinds = [
+  'reads',
+  'searches',
+  'writes',
+  'decisions',
+  'schema_changes',
+  'current_reads',
+] as const;
+
+/** Something that callers cannot do now. */
+export interface Unavailable {
+  readonly fails: readonly (typeof requestKinds)[number][];
+  /** Empty if it is about the whole cluster. */
+  readonly collections: readonly string[];
+  /** The same in each of the collections. Absent unless reads or writes of collections fail. */
+  readonly shards?: readonly number[] | undefined;
+  /** The level at which writes fail. Absent if they fail at every level. */
+  readonly consistency?: Consistency | undefined;
+  readonly what: string;
+}
+
+/** The writes of one collection that have lost a conflict in the last minutes. */
+export interface LostWrites {
+  readonly collection: string;
+  readonly count: number;
+  readonly perMinute: number;
+  /** They are few, or the collection accepts them. Otherwise they are a problem. */
+  readonly tolerated: boolean;
+}
+
 export interface Health {
   readonly status: (typeof healthStatuses)[number];
   readonly healthyNodes: number;
   readonly totalNodes: number;
+  /** The worst first. Absent if callers can do everything. */
+  readonly unavailable?: readonly Unavailable[] | undefined;
   readonly problems: readonly HealthProblem[];
+  /** The most first. Absent if there are none. */
+  readonly lostWrites?: readonly LostWrites[] | undefined;
   /** Absent if no node that answers has the archive of a whole backup. */
   readonly archive?: ArchiveStatus | undefined;
   /** Absent if there is none. They are a problem only after a time. */

@@ -10,13 +10,12 @@ import { explanationOf, type Explanation, type Finding } from './problem.ts';
 const openingMs = 2000;
 const namedMax = 8;
 
-/** `ofControl`: the findings about the Raft group, which grants the leases. */
-export function writerFindings(evidence: Evidence, ofControl: readonly Finding[]): Finding[] {
-  const undecided = whyNoDecisions(evidence, ofControl);
+/** For each collection that has such shards. `holder` has the lease of the first one. */
+export function closedShards(evidence: Evidence) {
   const all = evidence.nodes.flatMap(({ name, details }) =>
     (details?.leased ?? []).map((facts) => ({ ...facts, name })),
   );
-  return [...Map.groupBy(all, ({ collection }) => collection)].flatMap(([collection, reports]): Finding[] => {
+  return [...Map.groupBy(all, ({ collection }) => collection)].flatMap(([collection, reports]) => {
     const newest = reports.reduce((a, b) => (b.index > a.index ? b : a));
     const leases = new Map(newest.leases.map((lease) => [lease.shard, lease]));
     const isServed = (lease: LeasedFacts['leases'][number] | undefined): boolean => {
@@ -32,13 +31,20 @@ export function writerFindings(evidence: Evidence, ofControl: readonly Finding[]
       (shard) => !isServed(leases.get(shard)),
     );
     if (closed.length === 0) return [];
-    const holder = leases.get(closed[0]!)?.holder;
-    const named = closed.slice(0, namedMax).join(', ') + (closed.length > namedMax ? ', …' : '');
+    return { collection, shards: closed, total: newest.shards, holder: leases.get(closed[0]!)?.holder };
+  });
+}
+
+/** `ofControl`: the findings about the Raft group, which grants the leases. */
+export function writerFindings(evidence: Evidence, ofControl: readonly Finding[]): Finding[] {
+  const undecided = whyNoDecisions(evidence, ofControl);
+  return closedShards(evidence).map(({ collection, shards, total, holder }) => {
+    const named = shards.slice(0, namedMax).join(', ') + (shards.length > namedMax ? ', …' : '');
     const explanation = explanationOf(
       undecided ?? { ...whyClosed(holder), actions: [actions.writers(collection)] },
     );
-    const what = `${closed.length} of the ${newest.shards} shards of ${collection} take no writes: ${named}`;
-    return [{ code: 'shards_without_writer', collection, what, ...explanation }];
+    const what = `${shards.length} of the ${total} shards of ${collection} take no writes: ${named}`;
+    return { code: 'shards_without_writer', collection, what, ...explanation };
   });
 }
 

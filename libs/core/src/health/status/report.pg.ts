@@ -27,7 +27,7 @@ import { reachedSql } from '../../replication/apply/reached.ts';
 import { addReplicaJob, removeReplicaJob } from '../../cluster/topology/replica-request.ts';
 import { localTablesSql } from '../../schema/whole/local-tables.ts';
 import { moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.pg.ts';
-import type { NodeFacts, Report } from './report.ts';
+import { lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
 import { versionsSql } from '../../cluster/versions/processes.pg.ts';
 
 const countedMax = 10_000;
@@ -156,6 +156,37 @@ const leasedSql = `select c.name as collection, (c.definition ->> 'shards')::int
   from pgquorum.collection c join pgquorum.reconciled o on o.collection = c.name, pgquorum.topology t
   where c.definition ->> 'writes' = 'leased'`;
 
+const placedSql = `select c.name as collection, coalesce(o.revision, 0) as revision, c.shards,
+    c.definition ->> 'consistency' as consistency, c.definition @> '{"readOnly": true}' as "isReadOnly",
+    ${rowsSql(`select m.shard, m.epoch, m.replicas, m.next from pgquorum.shard_map m
+      where m.collection = c.name`)} as map
+  from pgquorum.collection c left join pgquorum.reconciled o on o.collection = c.name order by c.name`;
+
+const lostCountedMax = 5000;
+
+/**
+ * `LostWritesFacts`. Reads only the newest records of each collection, up to a limit. Siblings and the records that a
+ * resolver gets are not lost, unless a write has closed them before it came. A loser that is older than the collection
+ * is a row that was there when its table was attached.
+ */
+export const lostWritesSql = `select c.name as collection,
+    c.definition @> '{"conflicts": {"lostWrites": "accept"}}' as "isAccepted", l.counts,
+    case when l.read < ${lostCountedMax} then ${lostWritesWindowMs}
+      else greatest(1000, ${msSql('statement_timestamp() - l.oldest')}) end as "spanMs"
+  from pgquorum.collection c, lateral (
+    select json_agg(json_build_array(g.shard, g.loser_origin, g.lost)) filter (where g.lost > 0) as counts,
+      sum(g.read) as read, min(g.oldest) as oldest
+    from (
+      select r.shard, r.loser_origin, count(*) as read, min(r.found_at) as oldest,
+        count(*) filter (where r.loser_hlc >> 16 >= ${msSql('c.created_at')}
+          and (r.state = 'superseded' or c.definition #>> '{conflicts,strategy}' <> 'custom')) as lost
+      from (select k.shard, k.loser_origin, k.loser_hlc, k.state, k.found_at from pgquorum.conflict k
+        where k.collection = c.name and k.lost
+          and k.found_at between statement_timestamp() - interval '${lostWritesWindowMs} ms' and statement_timestamp()
+        order by k.found_at desc limit ${lostCountedMax}) r
+      group by r.shard, r.loser_origin) g) l
+  where c.definition #>> '{conflicts,strategy}' <> 'vector-clock' and l.counts is not null`;
+
 const schemasSql = `json_build_object('setting', ${settingSql(schemaChangesSetting)},
   'number', (select coalesce(max(c.number), 0) from pgquorum.schema_change c),
   'closedSinceMs', (select ${msSql('min(q.since)')} from pgquorum.quiet q where q.state = 'closed'),
@@ -181,7 +212,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled
     where problem is not null order by collection`)} as behind,
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children, ${localTablesSql} as local,
-  ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas,
+  ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas, ${rowsSql(lostWritesSql)} as "lostWrites",
   ${rowsSql(`select sequence, problem, ${sinceSql('since')} from pgquorum.sequence_problem order by 1`)} as sequences,
   exists (select from pgquorum.collection c where c.definition #> '{attached,withSchema}' = 'true'
     union all select from pgquorum.topology_part p where p.kind = 'settings' and p.name = '${schemaChangesSetting}')
@@ -214,6 +245,7 @@ const sectionsSql: Readonly<Record<keyof Report, string>> = {
   member: memberStatusSql,
   versions: versionsSql,
   details: `(select to_json(details) from (${detailsSql}) details)`,
+  placed: rowsSql(placedSql),
   jobs: rowsSql(`select j.id, j.kind from pgquorum.job j
     where j.state in ('waiting', 'running') and j.kind in (${jobKinds.map(quoteText).join(', ')})`),
 };

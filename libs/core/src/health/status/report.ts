@@ -13,6 +13,8 @@ import type { ChildTable } from '../../collections/unversioned-writes.ts';
 import type { BackupRuns, BackupSchedule } from '../../cluster/topology/backup-schedule.ts';
 import type { SchemaChanges } from '../../cluster/topology/schema-changes.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import type { ShardEntry } from '../../model/shards/entry.ts';
 import type { InDoubtFacts } from './in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
 import type { Versions } from '../../cluster/versions/versions.ts';
@@ -23,6 +25,7 @@ export interface Report {
   /** Null if the database has no topology yet. */
   readonly member: MemberStatus | null;
   readonly details: NodeDetails;
+  readonly placed: readonly PlacedFacts[];
   /** Its unfinished jobs that change nodes or shards. */
   readonly jobs: readonly { readonly id: string; readonly kind: string }[];
 }
@@ -117,6 +120,28 @@ export interface LeasedFacts {
   readonly open: readonly number[];
 }
 
+/** Where the shards of a collection are, and what its writes need. */
+export interface PlacedFacts {
+  readonly collection: string;
+  readonly revision: number;
+  readonly shards: number;
+  readonly consistency: Consistency | null;
+  readonly isReadOnly: boolean;
+  /** Empty if every node holds every shard. */
+  readonly map: readonly Pick<ShardEntry, 'shard' | 'epoch' | 'replicas' | 'next'>[];
+}
+
+export const lostWritesWindowMs = 300_000;
+
+/** The writes of a collection that this node has found to be lost in the last `lostWritesWindowMs`. */
+export interface LostWritesFacts {
+  readonly collection: string;
+  readonly isAccepted: boolean;
+  /** The time that the counts cover. It is shorter than the window if there are too many to count. */
+  readonly spanMs: number;
+  readonly counts: readonly (readonly [shard: number, origin: number, count: number])[];
+}
+
 /** The section that is read only when somebody asks for health. */
 export interface NodeDetails {
   readonly isStandby: boolean;
@@ -150,6 +175,7 @@ export interface NodeDetails {
   readonly children?: readonly ChildTable[];
   readonly local?: readonly Omit<LocalTable, 'nodes'>[];
   readonly leased?: readonly LeasedFacts[];
+  readonly lostWrites?: readonly LostWritesFacts[];
   readonly schemas?: {
     readonly setting: SchemaChanges | null;
     /** The last schema change that has run here. */

@@ -26,6 +26,8 @@ const limits = {
   walBudgetBytes: 0,
   electionTimeoutMaxMs: 2100,
   transactionInDoubtMaxMs: 30_000,
+  lostWritesMax: 10,
+  consistencyLevel: 'quorum' as const,
 };
 const nowMs = 1_000_000;
 

@@ -385,6 +385,13 @@ export const replicationSettings = {
       'is safe for that long.',
     { unit: 'ms' },
   ),
+  lostWritesMax: setting(
+    'PGQUORUM_LOST_WRITES_MAX',
+    integer(0, 1_000_000_000),
+    10,
+    'If a collection loses more writes than this in conflicts within 5 minutes, health reports a problem.',
+    { unit: 'writes' },
+  ),
   conflictsKeptMax: setting(
     'PGQUORUM_CONFLICTS_KEPT_MAX',
     integer(0, 100_000_000),

@@ -57,6 +57,10 @@ export const actions = {
     harmless(`Make ${node} the schema node`, ['schema-changes', 'move', node], 'replicateSchemaChanges', {
       node,
     }),
+  conflicts: (collection: string) =>
+    harmless('Show the conflicts', ['conflicts', 'list', '--collection', collection], 'listConflicts', {
+      collection,
+    }),
   deadLetters: () => harmless('Show the dead letters', ['dead-letters', 'list'], 'listDeadLetters'),
   replay: (id: string) =>
     harmless('Replay the oldest', ['dead-letters', 'replay', id], 'replayDeadLetter', { id }),

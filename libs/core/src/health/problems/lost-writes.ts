@@ -1,0 +1,49 @@
+/**
+ * Counts the writes that have lost a conflict lately. A later write closes the record of such a conflict, so the number
+ * of open records says nothing about a row that is written often. Pure.
+ */
+import { actions, shellWord } from '../../platform/errors/actions.ts';
+import { lostWritesWindowMs } from '../status/report.ts';
+import type { Evidence } from './evidence.ts';
+import type { Finding, LostWrites } from './problem.ts';
+
+/**
+ * Each replica of a shard finds its conflicts, though not always all of them. So for each shard and each origin of
+ * losing writes, the node that has found the most counts, and no write counts twice.
+ */
+export function lostWritesOf({ nodes, limits }: Evidence): LostWrites[] {
+  const all = nodes.flatMap(({ details }) => details?.lostWrites ?? []);
+  const byCollection = Map.groupBy(all, ({ collection }) => collection);
+  const found = [...byCollection].map(([collection, reports]): LostWrites => {
+    const parts = reports.flatMap(({ counts, spanMs }) =>
+      counts.map(([shard, origin, count]) => ({ key: `${shard} ${origin}`, count, rate: count / spanMs })),
+    );
+    const sum = (figure: 'count' | 'rate'): number =>
+      [...Map.groupBy(parts, ({ key }) => key).values()].reduce(
+        (total, same) => total + Math.max(...same.map((one) => one[figure])),
+        0,
+      );
+    const count = sum('count');
+    const tolerated = count <= limits.lostWritesMax || reports.some(({ isAccepted }) => isAccepted);
+    return { collection, count, perMinute: Math.round(600_000 * sum('rate')) / 10, tolerated };
+  });
+  return found.toSorted((a, b) => b.count - a.count || (a.collection < b.collection ? -1 : 1));
+}
+
+export const lostWriteFindings = (evidence: Evidence): Finding[] =>
+  lostWritesOf(evidence)
+    .filter(({ tolerated }) => !tolerated)
+    .map(({ collection, count, perMinute }) => ({
+      code: 'writes_lost',
+      collection,
+      what:
+        `${collection} has lost ${count} write${count === 1 ? '' : 's'} in conflicts in the last ` +
+        `${lostWritesWindowMs / 60_000} minutes, ${perMinute} per minute`,
+      cause: 'other',
+      why: 'several nodes write the same rows at the same time; one whole row wins, so updates do not add up',
+      next:
+        'write each row on one node, or use a leased collection, transactions with locking reads at quorum, ' +
+        'If-Match, CRDT counters or a resolver (docs/concepts/conflicts.md); if the last write may win, run ' +
+        `pgquorum collections change ${shellWord(collection)} --lost-writes accept`,
+      actions: [actions.conflicts(collection)],
+    }));

@@ -1,0 +1,154 @@
+/**
+ * Finds what callers cannot do now. Problems name the causes, and this names their effects. It counts replicas by the
+ * rules by which a gateway refuses a request (data/writes/quorum-replicator.pg.ts, model/shards/cover.ts). Pure.
+ */
+import { isMet } from '../../model/consistency.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import type { PlacedFacts } from '../status/report.ts';
+import { failingEdges } from '../status/status.ts';
+import { whyNoDecisions } from './control-problems.ts';
+import type { Evidence, ExaminedNode } from './evidence.ts';
+import type { Finding, Unavailable } from './problem.ts';
+import { closedShards } from './writer-problems.ts';
+
+const namedMax = 8;
+
+const fewOf = (all: readonly (string | number)[], most = namedMax): string =>
+  all.slice(0, most).join(', ') + (all.length > most ? ` and ${all.length - most} more` : '');
+
+/** The worst first. A shard is reported only for the first reason that it has. */
+const reasons = {
+  no_replica: 'no replica is up',
+  table_changed: 'the table was changed directly on a node',
+  no_writable_replica: 'no replica accepts writes',
+  no_writer: 'no node is the writer',
+  too_few_replicas: 'too few replicas accept writes',
+} as const;
+type Reason = keyof typeof reasons;
+
+/** The shards of one collection that fail for one reason. */
+interface Outage {
+  readonly reason: Reason;
+  readonly collection: string;
+  readonly shards: readonly number[];
+  readonly total: number;
+  readonly consistency: Consistency | undefined;
+}
+
+/** `findings`: all problems of the cluster. */
+export function findUnavailable(evidence: Evidence, findings: readonly Finding[]): Unavailable[] {
+  if (evidence.nodes.every(({ facts }) => facts === null))
+    return [everywhere(['reads', 'searches', 'writes', 'decisions'], 'all requests fail: no node answers')];
+  const outages = outagesOf(evidence);
+  const alike = Object.keys(reasons).flatMap((reason) => [
+    ...Map.groupBy(
+      outages.filter((one) => one.reason === reason),
+      ({ shards, total, consistency }) => [consistency, total, shards].join(),
+    ).values(),
+  ]);
+  const noDecisions = 'leases, and changes of collections, nodes and shards fail: the voters cannot decide';
+  // If only replicators are missing, the process that asks for a change votes in their place.
+  const noLeader = findings.some(({ code, cause }) => code === 'no_leader' && cause !== 'no_replicator');
+  const noSchemaNode = findings.some(({ code }) => code === 'no_schema_node');
+  return [
+    ...alike.map(describe),
+    ...(noLeader || whyNoDecisions(evidence, findings) ? [everywhere(['decisions'], noDecisions)] : []),
+    ...(noSchemaNode ? [everywhere(['schema_changes'], 'schema changes fail: no node accepts them')] : []),
+    ...staleReads(evidence),
+  ];
+}
+
+const everywhere = (fails: Unavailable['fails'], what: string): Unavailable => ({
+  fails,
+  collections: [],
+  what,
+});
+
+function describe(alike: readonly Outage[]): Unavailable {
+  const { reason, shards, total, consistency } = alike[0]!;
+  const collections = alike.map(({ collection }) => collection);
+  const names = fewOf(collections, 3);
+  const isWhole = shards.length === total;
+  const part = isWhole ? 'all shards' : `${shards.length} of ${total} shards`;
+  const requests =
+    reason === 'no_replica'
+      ? `searches of ${names} fail, and so do reads and writes`
+      : `writes${consistency === undefined ? '' : ` at ${consistency}`} to ${names} fail`;
+  return {
+    fails: reason === 'no_replica' ? ['reads', 'searches', 'writes'] : ['writes'],
+    collections,
+    shards,
+    ...(consistency && { consistency }),
+    what: `${requests} in ${part}${isWhole ? '' : ` (${fewOf(shards)})`}: ${reasons[reason]}`,
+  };
+}
+
+type Copy = PlacedFacts & { readonly node: ExaminedNode };
+
+function outagesOf(evidence: Evidence): Outage[] {
+  const { nodes, limits } = evidence;
+  const closed = new Map(
+    closedShards(evidence).map(({ collection, shards }) => [collection, new Set(shards)]),
+  );
+  const changed = new Set(
+    nodes.flatMap(({ details }) => details?.changedTables ?? []).map((one) => one.collection),
+  );
+  const everyNode = [nodes.filter(({ facts }) => facts?.joining !== true).map(({ name }) => name)];
+  const copies = nodes.flatMap((node) => (node.placed ?? []).map((one): Copy => ({ ...one, node })));
+  return [...Map.groupBy(copies, ({ collection }) => collection)].flatMap(([collection, all]) => {
+    const newest = all.reduce((a, b) => (b.revision > a.revision ? b : a));
+    const level = newest.consistency ?? limits.consistencyLevel;
+    // A node that cannot follow the last change of a collection gets no requests for it.
+    const lacks = ({ name, details }: ExaminedNode): boolean =>
+      details?.behind.some((one) => one.collection === collection) === true &&
+      !all.some(({ node, revision }) => node.name === name && revision === newest.revision);
+    const up = nodes.filter((node) => node.facts !== null && !lacks(node));
+    const serving = namesOf(up.filter(({ facts }) => !facts!.joining && !facts!.leaving));
+    const writable = namesOf(up.filter(({ facts }) => facts!.unwritable === null));
+    const entries = entriesOf(all);
+    const reasonOf = (shard: number): Reason | undefined => {
+      const sets = entries.get(shard) ?? everyNode;
+      const replicas = sets[0]!.filter((name) => serving.has(name));
+      if (replicas.length === 0) return 'no_replica';
+      if (newest.isReadOnly) return undefined;
+      if (changed.has(collection)) return 'table_changed';
+      if (!replicas.some((name) => writable.has(name))) return 'no_writable_replica';
+      if (closed.get(collection)?.has(shard) === true) return 'no_writer';
+      return isMet(level, sets, writable) ? undefined : 'too_few_replicas';
+    };
+    const total = newest.shards;
+    return [...Map.groupBy(Array(total).keys(), reasonOf)].flatMap(([reason, shards]) => {
+      const consistency = reason === 'too_few_replicas' ? level : undefined;
+      return reason === undefined ? [] : { reason, collection, shards, total, consistency };
+    });
+  });
+}
+
+const namesOf = (nodes: readonly ExaminedNode[]): Set<string> => new Set(nodes.map(({ name }) => name));
+
+/** For each shard, its replicas by the newest entry that any node has, and those to which it moves. */
+const entriesOf = (copies: readonly Copy[]): Map<number, (readonly string[])[]> =>
+  new Map(
+    copies
+      .flatMap(({ map }) => map)
+      .toSorted((a, b) => a.epoch - b.epoch)
+      .map(({ shard, replicas, next }) => [shard, next === null ? [replicas] : [replicas, next]]),
+  );
+
+/** These requests succeed, but on a node that changes do not reach. */
+function staleReads({ nodes, edges }: Evidence): Unavailable[] {
+  const stuck = failingEdges(nodes, edges).filter(({ state }) => state !== 'joining' && state !== 'syncing');
+  const paused = nodes.filter(
+    ({ name, facts }) => facts?.pauses.length && !stuck.some(({ to }) => to === name),
+  );
+  const stale = (names: readonly string[], collections: readonly string[]): Unavailable[] => {
+    const where = `${collections.length === 0 ? '' : `of ${fewOf(collections, 3)} `}on ${fewOf(names)}`;
+    const what = `searches, SQL and reads at one ${where} may miss the writes of other nodes`;
+    return names.length === 0 ? [] : [{ fails: ['current_reads'], collections, what }];
+  };
+  const collections = paused.flatMap(({ facts }) => facts!.pauses.map(({ collection }) => collection));
+  return [
+    ...stale([...new Set(stuck.map(({ to }) => to))], []),
+    ...stale([...namesOf(paused)], [...new Set(collections)]),
+  ];
+}
