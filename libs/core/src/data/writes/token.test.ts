@@ -14,7 +14,7 @@ test('a token says again what it was made of, whatever the keys are', () => {
         ),
         { maxLength: 50 },
       ),
-      fc.array(fc.tuple(fc.integer({ min: 1, max: 32_767 }), fc.bigInt({ min: 0n, max: 2n ** 63n })), {
+      fc.array(fc.tuple(fc.integer({ min: 1, max: 32_767 }), fc.bigInt({ min: 0n, max: 2n ** 63n - 1n })), {
         maxLength: 9,
       }),
       (writes, positions) => {

@@ -8,6 +8,7 @@
  */
 import { z } from 'zod';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isCount, valuesIn } from '../../platform/requests/fields.ts';
 import type { Dot, NodeNumber } from '../../model/clocks/dot.ts';
 import { isOfTenant } from '../../collections/tenants.ts';
 
@@ -37,17 +38,28 @@ export interface Token {
 const tokenWritesMax = 50;
 const tokenIdBytesMax = 4 * 1024;
 const tokenLengthMax = 64 * 1024;
+/** Enough for the longest lists. */
+const tokenValuesMax = 4000;
 
 const number = z.int().min(0).max(32_767);
 const counter = z.int().min(1);
 const shape = z.strictObject({
   c: z.string().min(1).max(48),
   w: z
-    .array(z.tuple([z.string().min(1), number, counter]))
+    .array(
+      z.tuple([
+        z
+          .string()
+          .min(1)
+          .refine((id) => !id.includes('\0')),
+        number,
+        counter,
+      ]),
+    )
     .max(2 * tokenWritesMax)
     .default([]),
   p: z
-    .array(z.tuple([number, z.string().regex(/^\d{1,20}$/)]))
+    .array(z.tuple([number, z.string().refine(isCount)]))
     .max(1024)
     .default([]),
 });
@@ -70,6 +82,7 @@ export function decodeToken(text: unknown): Token {
   } catch {
     throw no();
   }
+  if (valuesIn(value, tokenValuesMax) > tokenValuesMax) throw no();
   const parsed = shape.safeParse(value);
   if (!parsed.success) throw no();
   const { c, w, p } = parsed.data;

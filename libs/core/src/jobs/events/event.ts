@@ -4,7 +4,7 @@
  * can be resumed on the same node by the position, and on another node by the time. A new type of event needs a row of
  * that type in pgquorum.event, and its name here. Pure.
  */
-import { invalid, oneOf } from '../../platform/requests/fields.ts';
+import { invalid, isCount, oneOf } from '../../platform/requests/fields.ts';
 import type { NameOfNode } from '../../model/versioning/version-view.ts';
 
 export const eventTypes = [
@@ -57,11 +57,12 @@ export interface StoredEvent extends EventPosition {
   readonly body: Readonly<Record<string, unknown>>;
 }
 
-const idPattern = /^([a-z][a-z0-9_-]{0,31})\.(\d{1,20})\.(\d{1,19})\.(\d{1,15})$/;
+const idPattern = /^([a-z][a-z0-9_-]{0,31})\.(\d+)\.(\d+)\.(\d{1,14})$/;
 
 export function parseEventId(text: string): EventId {
   const match = idPattern.exec(text);
-  if (match === null) throw invalid('Last-Event-ID: must be the id of an event');
+  if (match === null || !isCount(match[2]!) || !isCount(match[3]!))
+    throw invalid('Last-Event-ID: must be the id of an event');
   return { node: match[1]!, xid: match[2]!, arrival: match[3]!, atMs: Number(match[4]) };
 }
 

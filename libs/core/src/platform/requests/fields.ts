@@ -7,6 +7,22 @@ export const invalid = (detail: string): PgquorumError => new PgquorumError('inv
 export const isObject = (value: unknown): value is Readonly<Record<string, unknown>> =>
   typeof value === 'object' && value !== null && !Array.isArray(value) && !ArrayBuffer.isView(value);
 
+/** Counts a value and all inside it, until there are more than `max`. So many `characters` count as one more. */
+export function valuesIn(value: unknown, max: number, characters = Infinity): number {
+  let count = 1;
+  for (const open = [value]; open.length > 0 && count <= max;) {
+    const one = open.pop();
+    if (typeof one === 'string') count += Math.floor(one.length / characters);
+    const inner: unknown[] = Array.isArray(one) ? one : isObject(one) ? Object.values(one) : [];
+    count += inner.length;
+    if (count <= max) for (const next of inner) if (typeof next !== 'number') open.push(next);
+  }
+  return count;
+}
+
+/** Whether the text is a number from 0 that fits a `bigint` of Postgres. */
+export const isCount = (text: string): boolean => /^\d{1,19}$/.test(text) && BigInt(text) < 1n << 63n;
+
 /** Parses a value with a schema. If there are several errors, reports an unknown field first. */
 export function parseWith<T extends z.ZodType>(schema: T, value: unknown): z.infer<T> {
   const parsed = schema.safeParse(value);
