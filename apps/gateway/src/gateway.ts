@@ -80,11 +80,10 @@ async function listen({
   });
   const aliases = new Aliases(nodes);
   const rights = new RightsGuard(guard, aliases);
+  const nodeNames = () => [...nodes.all, ...nodes.waiting, ...nodes.witnesses].map(({ name }) => name);
   const access: Access = {
     guard,
-    gate: new TopologyGate(() =>
-      [...nodes.all, ...nodes.waiting, ...nodes.witnesses].map(({ name }) => name),
-    ),
+    gate: new TopologyGate(nodeNames, () => aliases.collections()),
     audit: new AuditLog(logger),
     limits: new Limits(settings),
     certificates,

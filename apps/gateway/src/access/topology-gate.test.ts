@@ -6,7 +6,10 @@ import type { Identity } from './identity.ts';
 import { TopologyGate } from './topology-gate.ts';
 
 const as = (grants: string): Identity => ({ principal: 'key:x', rights: parseRights(grants) });
-const gate = new TopologyGate(() => ['n1', 'n-2']);
+const gate = new TopologyGate(
+  () => ['n1', 'n-2'],
+  () => ['docs_v2', 'vector'],
+);
 const blind = as('vectors:read;cluster:read');
 
 test('fields that name nodes are left out, wherever answers have them, and texts name none', () => {

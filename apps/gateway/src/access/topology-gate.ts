@@ -1,6 +1,8 @@
 /**
  * Hides nodes from callers without `topology:read`: it takes the fields that name nodes out of answers, and the names
  * out of texts. The guard refuses such callers the routes about nodes.
+ *
+ * Tenants may not list aliases. So it also takes the names of the collections behind aliases out of their texts.
  */
 import { nodeFields } from '#api/schemas.ts';
 import { offered, type Action } from '#core/platform/errors/actions.ts';
@@ -8,7 +10,8 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { RowReport } from '#core/schema/attach/row-report.ts';
 import type { Identity } from './identity.ts';
 
-const mayOf = ({ rights }: Identity): boolean => rights.has('topology:read');
+const seesNodes = ({ rights }: Identity): boolean => rights.has('topology:read');
+const mayOf = (identity: Identity): boolean => seesNodes(identity) && identity.rights.tenant === null;
 
 /** Fields with objects and lists that pgquorum creates. Data that callers have stored is never searched. */
 const containers: ReadonlySet<string> = new Set([
@@ -55,56 +58,77 @@ const withHiddenNames = (report: RowReport, hide: (text: string) => string): Row
   })),
 });
 
+/** A collection may be called `vector`, so the word before it counts. Names of constraints begin with their table. */
+const beforeCollection = String.raw`\b(?:collection|table|relation|constraint|of|on|in|shard:) ["']?(?:\w+\.)?`;
+
+interface Hiding {
+  readonly nodes: boolean;
+  readonly text: (text: string) => string;
+}
+
 export class TopologyGate {
   readonly #nodeNames: () => readonly string[];
+  readonly #aliased: () => readonly string[];
 
-  /** `nodeNames` returns the current names. */
-  constructor(nodeNames: () => readonly string[]) {
+  /** Both return the current names: of the nodes, and of the collections that have an alias. */
+  constructor(nodeNames: () => readonly string[], aliased: () => readonly string[]) {
     this.#nodeNames = nodeNames;
+    this.#aliased = aliased;
   }
 
   /** Returns the answer as the caller may see it. */
   show<T>(answer: T, identity: Identity): T {
     if (mayOf(identity) || typeof answer !== 'object' || answer === null) return answer;
-    return this.#without(answer as Fields, this.#hidden()) as T;
+    return this.#without(answer as Fields, this.#hidden(identity)) as T;
   }
 
   showError(error: PgquorumError, identity: Identity): PgquorumError {
     if (mayOf(identity)) return error;
-    const hide = this.#hidden();
-    return new PgquorumError(error.code, hide(error.detail), {
+    const hide = this.#hidden(identity);
+    return new PgquorumError(error.code, hide.text(error.detail), {
       cause: error,
       extra: this.#without(error.extra, hide),
     });
   }
 
-  #without(fields: Fields, hide: (text: string) => string): Record<string, unknown> {
+  #without(fields: Fields, hide: Hiding): Record<string, unknown> {
     const shown: Record<string, unknown> = {};
     for (const [name, value] of Object.entries(fields)) {
-      if (nodeFields.has(name)) continue;
+      if (hide.nodes && nodeFields.has(name)) continue;
       // In the answer of attach, `created` lists nodes. In that of put it is a boolean, which stays.
       if (name === 'created' && Array.isArray(value)) continue;
-      if (name === 'actions') shown[name] = withoutNodes(value as Action[], hide);
-      else if (name === 'rows' && isRowReport(value)) shown[name] = withHiddenNames(value, hide);
+      if (name === 'actions') shown[name] = withoutNodes(value as Action[], hide.text);
+      else if (name === 'rows' && isRowReport(value)) shown[name] = withHiddenNames(value, hide.text);
       else if (containers.has(name)) shown[name] = this.#inside(value, hide);
-      else if (texts.has(name) && typeof value === 'string') shown[name] = hide(value);
+      else if (texts.has(name) && typeof value === 'string') shown[name] = hide.text(value);
       else if (textLists.has(name) && Array.isArray(value))
-        shown[name] = value.map((one) => (typeof one === 'string' ? hide(one) : this.#inside(one, hide)));
+        shown[name] = value.map((one) =>
+          typeof one === 'string' ? hide.text(one) : this.#inside(one, hide),
+        );
       else shown[name] = value;
     }
     return shown;
   }
 
-  #inside(value: unknown, hide: (text: string) => string): unknown {
+  #inside(value: unknown, hide: Hiding): unknown {
     if (Array.isArray(value)) return value.map((one) => this.#inside(one, hide));
     if (typeof value !== 'object' || value === null) return value;
     return this.#without(value as Fields, hide);
   }
 
-  #hidden(): (text: string) => string {
-    const names = this.#nodeNames();
-    if (names.length === 0) return (text) => text;
-    const pattern = new RegExp(`(?<![\\w-])(?:${names.join('|')})(?![\\w-])`, 'g');
-    return (text) => text.replaceAll(pattern, '(hidden)');
+  #hidden(identity: Identity): Hiding {
+    const nodes = !seesNodes(identity);
+    const text = (given: string): string => {
+      const names = nodes ? this.#nodeNames().join('|') : '';
+      const aliased = identity.rights.tenant === null ? '' : this.#aliased().join('|');
+      const patterns = [
+        names && `(?<![\\w-])(?:${names})(?![\\w-])`,
+        aliased && `(?<=${beforeCollection})(?:${aliased})(?![a-z0-9])`,
+      ].filter((one) => one !== '');
+      return patterns.length === 0
+        ? given
+        : given.replaceAll(new RegExp(patterns.join('|'), 'g'), '(hidden)');
+    };
+    return { nodes, text };
   }
 }

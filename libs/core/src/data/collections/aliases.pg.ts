@@ -59,6 +59,12 @@ export class Aliases {
     return standsFor(this.#learn(), name);
   }
 
+  /** Those that have an alias. Longer names come first. */
+  collections(): string[] {
+    const names = [...this.#learn().aliases.values()].map(({ collection }) => collection);
+    return names.toSorted((a, b) => b.length - a.length);
+  }
+
   of(collection: string): string[] {
     return aliasesOf(this.#learn(), collection);
   }
