@@ -6,10 +6,10 @@
  */
 import { z } from 'zod';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { checkFields, invalid, isObject, parseWith } from '#core/platform/requests/fields.ts';
+import { checkFields, invalid, isObject, parseWith, valuesIn } from '#core/platform/requests/fields.ts';
 import { isRawNumber } from '#core/platform/requests/lossless-json.ts';
 import { fieldOfHeader, type InputOf, type Operation } from './operation.ts';
-import { formOf } from './wire.ts';
+import { formOf, isJson } from './wire.ts';
 
 type Fields = Readonly<Record<string, unknown>>;
 
@@ -70,6 +70,9 @@ export function checkedByCollection<T extends z.ZodType>(field: T): T {
   return field;
 }
 
+/** zod makes an error for each wrong value, and cannot be told to stop. */
+const fieldValuesMax = 20_000;
+
 const checkedParts = new WeakMap<z.ZodObject, z.ZodObject>();
 
 /** The schema without the required fields that are passed on. Their parser says if they are missing. */
@@ -92,8 +95,11 @@ function parsed(schema: z.ZodObject | undefined, value: unknown): Fields {
     unchecked.has(schema.shape[name]) ? 'passed' : 'checked',
   );
   // A number that was kept as its text is an object, which zod would take for a record.
-  for (const [name, one] of checked)
-    if (isRawNumber(one) && formOf(schema.shape[name]).core instanceof z.ZodRecord)
-      throw invalid(`${name}: must be an object`);
+  for (const [name, one] of checked) {
+    const form = formOf(schema.shape[name]);
+    if (isRawNumber(one) && form.core instanceof z.ZodRecord) throw invalid(`${name}: must be an object`);
+    if (!isJson(form) && valuesIn(one, fieldValuesMax) > fieldValuesMax)
+      throw invalid(`${name}: has more than ${fieldValuesMax} values`);
+  }
   return { ...parseWith(checkedPart(schema), Object.fromEntries(checked)), ...Object.fromEntries(passed) };
 }

@@ -84,6 +84,8 @@ export interface Declaration {
   readonly body?: z.ZodObject;
   /** Default: JSON. */
   readonly bodyType?: string;
+  /** A limit below that of the settings. */
+  readonly bodyBytesMax?: number;
   /** If not set, the body is required. */
   readonly bodyOptional?: true;
   /** By status. A result with a `job` is answered with 202. Errors are the same everywhere and are not listed. */

@@ -3,7 +3,7 @@ import { fenceText } from '#core/cluster/topology/lease-names.ts';
 import type { EmbeddingView } from '#core/data/writes/embedding.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import { readJson } from './wire.ts';
+import { readJson, type SentJson } from './wire.ts';
 
 export interface EmbeddingMessage {
   readonly f32le?: Buffer;
@@ -64,9 +64,9 @@ export const given = (fields: Readonly<Record<string, unknown>>): Record<string,
 export interface ItemMessage {
   readonly id?: string;
   readonly embedding?: EmbeddingMessage | null;
-  readonly metadataJson?: string;
+  readonly metadataJson?: SentJson;
   readonly model?: string;
-  readonly crdtJson?: string;
+  readonly crdtJson?: SentJson;
 }
 
 /** Converts to the form of HTTP. `path`: text before the names of fields in errors. */
@@ -85,15 +85,15 @@ export const readItem = (
 interface CrdtOperationMessage {
   readonly increment?: string;
   readonly decrement?: string;
-  readonly addJson?: string;
-  readonly removeJson?: string;
-  readonly setJson?: string;
+  readonly addJson?: SentJson;
+  readonly removeJson?: SentJson;
+  readonly setJson?: SentJson;
 }
 
 export interface PatchMessage {
   readonly collection?: string;
   readonly id?: string;
-  readonly metadataJson?: string;
+  readonly metadataJson?: SentJson;
   readonly embedding?: EmbeddingMessage | null;
   readonly clearEmbedding?: boolean;
   readonly model?: string;
@@ -139,7 +139,7 @@ interface OperationMessage extends PatchMessage {
   readonly op?: string;
   readonly vectors?: readonly ItemMessage[];
   readonly ids?: readonly string[];
-  readonly filterJson?: string;
+  readonly filterJson?: SentJson;
   readonly all?: boolean;
   readonly forUpdate?: boolean;
   readonly exists?: boolean;

@@ -11,8 +11,8 @@
  */
 import type { FieldBase, Type } from 'protobufjs';
 import { z } from 'zod';
-import { PgquorumError } from '#core/platform/errors/error.ts';
-import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-json.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { mapInTurns } from '#core/platform/event-loop/turns.ts';
 import { fieldOfHeader, type Operation } from './operation.ts';
 
 export interface Wire<Value = never> {
@@ -146,7 +146,7 @@ function readValue(sent: unknown, form: Form, field: FieldBase): unknown {
   const convert = (): unknown => {
     if (own !== undefined) return sent;
     if (as !== undefined) return inner(sent, as);
-    if (isJson(form)) return readJson(snakeCase(field.name), sent as string);
+    if (isJson(form)) return readJson(snakeCase(field.name), sent as SentJson);
     if (core instanceof z.ZodArray) return (sent as unknown[]).map((one) => inner(one, core.element));
     if (core instanceof z.ZodRecord) return mapValues(sent as Fields, (one) => inner(one, core.valueType));
     if (shapeOf(core) !== null) return readMessage(sent as Fields, core, field.resolvedType as Type);
@@ -155,17 +155,30 @@ function readValue(sent: unknown, form: Form, field: FieldBase): unknown {
   return read(convert() as never);
 }
 
-export function readJson(field: string, text: string | undefined): unknown {
-  if (text === undefined || text === '') return undefined;
-  let value: unknown;
-  try {
-    value = parseLossless(text);
-  } catch (cause) {
-    throw new PgquorumError('malformed_json', `${field}: is not valid JSON`, { cause });
+/** Takes the place of a text of JSON in a request message, before the message reaches its method. */
+export class ParsedJson {
+  readonly #text: string;
+  /** The error, if the text is not valid. */
+  readonly value: unknown;
+
+  constructor(text: string, value: unknown) {
+    this.#text = text;
+    this.value = value;
   }
-  const repetition = field.endsWith('filter_json') ? repetitionIn(text) : null;
-  if (repetition !== null) throw new PgquorumError('invalid_request', `${field}: ${repetition}`);
-  return value;
+
+  toJSON(): string {
+    return this.#text;
+  }
+}
+
+export type SentJson = ParsedJson | '';
+
+export function readJson(field: string, sent: SentJson | undefined): unknown {
+  if (sent === undefined || sent === '') return undefined;
+  const { value } = sent;
+  if (!isPgquorumError(value)) return value;
+  // Only here is it known where the field is.
+  throw new PgquorumError(value.code, value.detail.replace(/^\w+:?/, `${field}:`), { cause: value.cause });
 }
 
 /** Converts a value from its JSON form to its form in a message. */
@@ -188,6 +201,17 @@ export function writeValue(value: unknown, schema: z.ZodType): unknown {
       writeValue((sent as Fields)[name], schema),
     ]),
   );
+}
+
+/** As `writeValue`. A page may have many large rows, so its items are converted in turns. */
+export async function writeResponse(result: object, schema: z.ZodType): Promise<object> {
+  const { items } = result as Fields;
+  const list = shapeOf(formOf(schema).core)?.['items'];
+  if (!Array.isArray(items) || !(list instanceof z.ZodArray)) return writeValue(result, schema) as object;
+  return {
+    ...(writeValue({ ...result, items: [] }, schema) as object),
+    items: await mapInTurns(items, (item) => writeValue(item, list.element as z.ZodType)),
+  };
 }
 
 const mapValues = (fields: Fields, convert: (value: unknown) => unknown): Fields =>

@@ -200,7 +200,7 @@ export class Replicator {
         after,
         types: types?.join(','),
         rights: Rights.all,
-        caller: { principal: anonymous, signal: AbortSignal.any(signals) },
+        caller: { principal: anonymous, tenant: null, signal: AbortSignal.any(signals) },
       })
       .catch((cause: unknown) => {
         // The caller gave up before the stream began.

@@ -4,6 +4,9 @@ import { operations } from '../operation.ts';
 
 const message = z.looseObject({ jsonrpc: z.literal('2.0') });
 
+/** For a message, and for the answer of a tool. Both are written as JSON again, which cannot be done in pieces. */
+export const mcpBytesMax = 4 * 1024 * 1024;
+
 export const mcpOperations = operations('operating', {
   callMcp: {
     summary: 'A message of the Model Context Protocol, if PGQUORUM_MCP allows it.',
@@ -14,6 +17,7 @@ export const mcpOperations = operations('operating', {
     needs: 'any key',
     tenants: true,
     body: message,
+    bodyBytesMax: mcpBytesMax,
     answers: {
       200: {
         description: 'The answer, as JSON or as one server-sent event.',

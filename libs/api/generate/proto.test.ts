@@ -3,7 +3,7 @@ import { z } from 'zod';
 import { parseInput } from '../input.ts';
 import { operations } from '../operation.ts';
 import { nothing } from '../schemas.ts';
-import { readRequest, writeValue } from '../wire.ts';
+import { ParsedJson, readRequest, writeValue } from '../wire.ts';
 import { protoFiles } from './proto.ts';
 import protobuf from 'protobufjs';
 
@@ -64,5 +64,7 @@ test('a value that is written into its message and read again is the same', () =
   const type = root.lookupType('PutRequest');
   const bytes = type.encode(type.fromObject(writeValue(value, operation.body) as object)).finish();
   const message = type.toObject(type.decode(bytes), { longs: String });
+  const text = message['anyValueJson'] as string;
+  message['anyValueJson'] = new ParsedJson(text, JSON.parse(text));
   expect(parseInput(operation, readRequest(operation, message, type))).toEqual(value);
 });

@@ -1,5 +1,6 @@
 /** The identity of a caller, and how long it is valid. */
-import { anonymous, type Rights } from '#core/platform/access/rights.ts';
+import type { Rights } from '#core/platform/access/rights.ts';
+import type { Claimant } from '#core/platform/requests/shares.ts';
 
 export interface Identity {
   /** `key:…`, `jwt:<subject>` or `anonymous`. It is shown in logs, and limits are counted for it. */
@@ -10,13 +11,7 @@ export interface Identity {
   readonly expiresAtMs?: number;
 }
 
-/** The name under which per-caller limits are counted. Null without keys, because all callers are anonymous then. */
-export const callerOf = (identity: Identity | undefined): string | null =>
-  identity === undefined || identity.principal === anonymous ? null : identity.principal;
-
-/** To whom idempotency keys and transactions belong. No principal begins like the owner for a tenant. */
-export const ownerOf = (principal: string, tenant: string | null): string =>
-  tenant === null ? principal : `tenant:${tenant}/${principal}`;
+export const callerOf = ({ principal, rights }: Identity): Claimant => ({ principal, tenant: rights.tenant });
 
 /** The longest time for which a timer can be set. */
 const timerMaxMs = 2 ** 31 - 1;

@@ -20,22 +20,30 @@ export type LimitSettings = Pick<
 
 export interface HeldSlot extends Slot {
   readonly leave: Leave;
+  /** Call this when the body has arrived. */
+  readonly arrived: () => void;
 }
 
 /** A request of more than this keeps its slot while it waits for another one, so that memory stays limited. */
 const small = { bytes: 512 * 1024, rows: 100 };
+
+/** After this time, a request whose body is still incomplete gives up its slot. */
+const slowBodyMs = 500;
 
 export class Limits {
   readonly #room: WaitingRoom;
   /** For requests that wait for other zones. Null if the gateway has no zone. */
   readonly #remoteRoom: WaitingRoom | null;
   readonly #transactionRoom: WaitingRoom;
+  /** For requests whose body arrives slowly. */
+  readonly #slowRoom: WaitingRoom;
   readonly #rates: CallRates | null;
 
   constructor({ rateLimitPerS: perS, rateLimitBurst, ...settings }: LimitSettings) {
     const { requestsMax, requestsWaitingMax: waitingMax, requestsWaitMs: waitMs } = settings;
     const limits = { runningMax: requestsMax, waitingMax, waitMs };
     this.#room = new WaitingRoom(limits);
+    this.#slowRoom = new WaitingRoom(limits);
     this.#remoteRoom = settings.zone === undefined ? null : new WaitingRoom(limits);
     // One caller gets half of the slots. That is enough even if each open transaction waits for a lock.
     const runningMax = requestsMax + 2 * settings.openTransactionsMax;
@@ -44,23 +52,46 @@ export class Limits {
   }
 
   get running(): number {
-    return this.#room.running + (this.#remoteRoom?.running ?? 0);
+    return this.#room.running + this.#slowRoom.running + (this.#remoteRoom?.running ?? 0);
   }
 
   get waiting(): number {
     return this.#room.waiting + (this.#remoteRoom?.waiting ?? 0);
   }
 
-  /** `first` releases the slot that the request has got in `roomOf`. */
-  hold(first: Leave, identity: Identity | undefined): HeldSlot {
+  /**
+   * `first` releases the slot that the request has got in `roomOf`. Streams have none. A request that is slow to send
+   * its body moves to other slots, so that it holds up nobody who has sent theirs. If these are taken, `refuse` is
+   * called, and must stop the reading.
+   */
+  hold(first: Leave | undefined, identity: Identity, refuse?: (error: PgquorumError) => void): HeldSlot {
+    const caller = callerOf(identity);
     let leave = first;
+    let isAside = false;
+    const onSlow = (): void => {
+      const place = this.#slowRoom.enterNow(caller);
+      if (place === null)
+        return refuse!(new PgquorumError('overloaded', 'too many bodies are arriving slowly'));
+      leave?.();
+      leave = place;
+    };
+    const timer = refuse && setTimeout(onSlow, slowBodyMs);
     return {
-      leave: () => leave(),
+      leave: () => {
+        clearTimeout(timer);
+        leave?.();
+      },
+      arrived: () => {
+        clearTimeout(timer);
+        if (first === undefined) leave?.();
+      },
       moveAside: async ({ bytes, rows }, gone) => {
-        if (this.#remoteRoom === null || leave !== first) return;
-        if (bytes <= small.bytes && rows <= small.rows) first();
-        leave = await this.#remoteRoom.enter(gone, callerOf(identity));
-        first();
+        if (this.#remoteRoom === null || first === undefined || isAside) return;
+        const before = leave!;
+        if (bytes <= small.bytes && rows <= small.rows) before();
+        leave = await this.#remoteRoom.enter(gone, caller);
+        isAside = true;
+        before();
       },
     };
   }

@@ -27,7 +27,7 @@ import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { provide, settingsToken } from '../core.module.ts';
-import type { Call } from '../serving/caller.ts';
+import { deadlineOf, type Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 
 @Controller()
@@ -158,7 +158,7 @@ const decisionCall = (
 ) => ({
   id,
   ifMatch: ifMatch ?? null,
-  deadline: deadlineIn(timeoutMs ?? call.timeoutMs ?? defaultTimeoutMs, call.signal),
+  deadline: deadlineOf(call, timeoutMs ?? call.timeoutMs ?? defaultTimeoutMs),
   level: consistency,
   onTimeout,
   fence: lease === undefined ? undefined : parseFence(lease),

@@ -8,12 +8,13 @@ import type { CallToolResult, McpHttpHandler } from '@modelcontextprotocol/serve
 import { Controller, Inject, Module, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
+import { mcpBytesMax } from '#api/features/mcp.ts';
 import { makeTools, requestOf, type Tool } from '#api/tools.ts';
 import { packageVersion } from '#core/platform/config/project-root.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { readJsonBytes, ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { allows } from '../access/guard.ts';
 import { settingsToken } from '../core.module.ts';
 import { ownAddress } from '../http/access-hooks.ts';
@@ -122,9 +123,11 @@ class McpController {
         },
         ...(payload === undefined ? {} : { payload }),
       });
+      if (body.length > mcpBytesMax)
+        throw new PgquorumError('answer_too_large', `the answer is larger than ${mcpBytesMax} bytes`);
       const isError = statusCode >= 400;
       return resultOf(
-        !isError && tool.operation === api.getVectors ? withoutEmbeddings(body) : body,
+        !isError && tool.operation === api.getVectors ? await withoutEmbeddings(body) : body,
         isError,
       );
     } catch (cause) {
@@ -147,13 +150,14 @@ const resultOf = (text: string, isError: boolean): CallToolResult => ({
 });
 
 /** An agent cannot read an embedding, and a few of them fill its context. */
-function withoutEmbeddings(body: string): string {
+async function withoutEmbeddings(body: string): Promise<string> {
   type Row = { embedding?: unknown; siblings?: Row[] };
   const without = ({ embedding: _, siblings, ...row }: Row): object => ({
     ...row,
     siblings: siblings?.map(without),
   });
-  return JSON.stringify({ items: (parseLossless(body) as { items: Row[] }).items.map(without) });
+  const answer = await readJsonBytes(Buffer.from(body), { name: 'the answer', budget: new ValueBudget() });
+  return JSON.stringify({ items: (answer as { items: Row[] }).items.map(without) });
 }
 
 @Module({ controllers: [McpController] })

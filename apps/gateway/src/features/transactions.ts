@@ -10,9 +10,11 @@ import { plainOperation, throwPlain } from '#core/data/tenants/plain.ts';
 import type { Capability, Rights } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { isObject } from '#core/platform/requests/fields.ts';
+import { valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
+import { isObject, valuesIn } from '#core/platform/requests/fields.ts';
+import { ownerOf } from '#core/platform/requests/shares.ts';
 import { denied } from '../access/guard.ts';
-import { ownerOf, type Identity } from '../access/identity.ts';
+import type { Identity } from '../access/identity.ts';
 import { settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
@@ -132,6 +134,14 @@ export class TransactionsController {
       throw new PgquorumError(
         'batch_too_large',
         `the request has ${count} items, but can have at most ${max}`,
+      );
+    // The rows are counted exactly later. But before that, the request may be hashed or passed on as JSON.
+    // A number of an embedding has 4 bytes, and 8 characters of base64 have more.
+    const valuesMax = this.settings.wholeTransactionBytesMax / 4 + valuesMaxOf(this.settings);
+    if (valuesIn(operations, valuesMax, 8) > valuesMax)
+      throw new PgquorumError(
+        'transaction_too_large',
+        `the rows of a transaction may have ${this.settings.wholeTransactionBytesMax} bytes; nothing was written`,
       );
   }
 }

@@ -23,15 +23,14 @@ import { limitMessages } from './private-parts.ts';
  * waits.
  */
 export const streamsPerConnectionMax = 1000;
-/** Limit for messages to health, which only contain the name of a service. */
+/** Limit for messages to health and reflection, which only contain a name. */
 const openMessageBytesMax = 4096;
 /** The same time limit as for a body over HTTP. */
 const messageWithinMs = 120_000;
 
 export interface Admitted {
   readonly identity: Identity;
-  /** Streams have none. They have a limit of their own. */
-  readonly slot: HeldSlot | undefined;
+  readonly slot: HeldSlot;
 }
 
 interface Waiting extends Admitted {
@@ -53,10 +52,8 @@ export class Admission {
   }
 
   readonly interceptor: ServerInterceptor = ({ path }, call) => {
-    if (path.startsWith('/grpc.health.')) {
-      limitMessages(call, openMessageBytesMax);
-      return new ServerInterceptingCall(call);
-    }
+    if (path.startsWith('/grpc.')) limitMessages(call, openMessageBytesMax);
+    if (path.startsWith('/grpc.health.')) return new ServerInterceptingCall(call);
     const gone = new AbortController();
     const refuse = (cause: unknown): void => {
       const { code, details, metadata } = this.#refuse(path.slice(1), cause);
@@ -92,17 +89,16 @@ export class Admission {
     if (operation?.inTransaction !== 'continues') limits.count(identity);
     // The library serves reflection, so no handler of ours would release the slot.
     if (path.startsWith('grpc.reflection.')) return;
-    const isStream = operation?.stream === true;
-    const slot = isStream
-      ? undefined
-      : limits.hold(await limits.roomOf(operation).enter(gone, callerOf(identity)), identity);
+    const first =
+      operation?.stream === true ? undefined : await limits.roomOf(operation).enter(gone, callerOf(identity));
+    const slot = limits.hold(first, identity, refuse);
     const timer = setTimeout(
       () => refuse(new PgquorumError('timeout', `no message arrived within ${messageWithinMs} ms`)),
       messageWithinMs,
     );
     this.#waiting.set(metadata, { identity, slot, timer });
     const onGone = (): void => {
-      if (this.#waiting.has(metadata)) this.take(metadata).slot?.leave();
+      if (this.#waiting.has(metadata)) this.take(metadata).slot.leave();
     };
     gone.addEventListener('abort', onGone, { once: true });
     if (gone.aborted) onGone();

@@ -11,8 +11,10 @@ import {
 import { EMPTY, from, of, throwError, type Observable } from 'rxjs';
 import { operationOfMethod } from '#api/catalog.ts';
 import type { Operation } from '#api/operation.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
+import { ValueBudget, valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import { deadlineIn, within } from '#core/postgres/session.pg.ts';
 import type { Access } from '../access/access.ts';
 import { isOver, whileKnown, type Identity } from '../access/identity.ts';
@@ -20,6 +22,8 @@ import { toPgquorumError } from '../http/problem.ts';
 import { type GatewayMetrics } from '../metrics.ts';
 import type { Caller } from '../serving/caller.ts';
 import { type Admission, type Admitted } from './admission.ts';
+import { parseJsonFields } from './decoding.ts';
+import { requestTypeAt } from './message-types.ts';
 import { RequestStream, type RequestCall } from './request-stream.ts';
 import { toServiceError } from './status.ts';
 
@@ -40,6 +44,7 @@ export interface CallContext {
 }
 
 export interface CallParts {
+  readonly settings: Settings;
   readonly access: Access;
   readonly admission: Admission;
   readonly metrics: GatewayMetrics;
@@ -96,12 +101,23 @@ export class RpcCall {
   /** Takes over the call's slot from the admission, and waits for the request. */
   async admitted(): Promise<Identity> {
     this.#admitted = this.#parts.admission.take(this.metadata);
-    const { identity } = this.#admitted;
+    const { identity, slot } = this.#admitted;
     if (this.operation.inTransaction === 'continues') this.#parts.access.limits.count(identity);
     if (this.others !== null)
       this.request = { ...(await within(deadlineIn(silenceMaxMs, this.#signal), this.others.next())) };
+    slot.arrived();
     if (this.#isStream) this.#signal = whileKnown(identity, this.#signal);
     return identity;
+  }
+
+  /** Parses the texts of JSON in the request. An import does that line by line. */
+  async parse(): Promise<void> {
+    if (this.others !== null) return;
+    await parseJsonFields(
+      requestTypeAt(this.#path),
+      this.request,
+      new ValueBudget(valuesMaxOf(this.#parts.settings)),
+    );
   }
 
   context(): CallContext {
@@ -172,7 +188,7 @@ export class RpcCall {
     const { metrics, access } = this.#parts;
     metrics.observeCall({ method: this.#path, code }, (performance.now() - this.#startedAt) / 1000);
     if (this.#admitted === undefined) return;
-    this.#admitted.slot?.leave();
+    this.#admitted.slot.leave();
     access.audit.write({
       operation: this.operation,
       principal: this.#admitted.identity.principal,

@@ -21,3 +21,7 @@ export const messageType = (name: 'Receipt' | 'VectorItem'): Type =>
 
 export const requestType = (service: string, method: string): Type =>
   (schema ??= load()).lookupService(`${protoPackage}.${service}`).methods[method]!.resolvedRequestType!;
+
+/** `path` is `<full service name>/<method>`. */
+export const requestTypeAt = (path: string): Type =>
+  requestType(...(path.slice(protoPackage.length + 1).split('/') as [string, string]));

@@ -7,7 +7,9 @@ import {
   ServerInterceptingCall,
   type ServerInterceptor,
 } from '@grpc/grpc-js';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
+import { decodeRequest } from './decoding.ts';
 
 /** Replaces a message that could not be decoded. Otherwise the library would answer with an internal error. */
 class Unreadable {
@@ -18,12 +20,12 @@ class Unreadable {
   }
 }
 
-export const readable = (methods: ServiceDefinition): ServiceDefinition =>
+export const readable = (methods: ServiceDefinition, valuesMax: number): ServiceDefinition =>
   Object.fromEntries(
     Object.entries(methods).map(([name, method]) => {
       const read = (bytes: Buffer): unknown => {
         try {
-          return method.requestDeserialize(bytes);
+          return decodeRequest(method, bytes, new ValueBudget(valuesMax));
         } catch (cause) {
           return new Unreadable(cause);
         }
@@ -33,8 +35,11 @@ export const readable = (methods: ServiceDefinition): ServiceDefinition =>
   );
 
 export function checkReadable(message: object): void {
-  if (message instanceof Unreadable)
-    throw new PgquorumError('invalid_request', 'the message cannot be read', { cause: message.cause });
+  if (!(message instanceof Unreadable)) return;
+  const { cause } = message;
+  throw isPgquorumError(cause)
+    ? cause
+    : new PgquorumError('invalid_request', 'the message cannot be read', { cause });
 }
 
 /**

@@ -11,7 +11,7 @@ import { ServerGrpc, type GrpcMethodStreamingType } from '@nestjs/microservices'
 import { HealthImplementation } from 'grpc-health-check';
 import protobuf from 'protobufjs';
 import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
-import type { Settings } from '#core/platform/config/settings.ts';
+import { valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import type { Access } from '../access/access.ts';
 import { Admission, streamsPerConnectionMax } from './admission.ts';
 import { refusalOf, RpcCall, type CallParts, type OpenCall } from './call.ts';
@@ -22,14 +22,12 @@ import { widenWindows } from './private-parts.ts';
 const closeTimeoutMs = 8000;
 const healthNames = ['', ...services.map((service) => `${protoPackage}.${service}`)];
 
-export interface GrpcServerOptions extends Omit<CallParts, 'admission'> {
-  readonly settings: Settings;
-}
+export type GrpcServerOptions = Omit<CallParts, 'admission'>;
 
 export class GrpcServer extends ServerGrpc {
   /** The bound port. 0 before the server listens. */
   port = 0;
-  readonly #parts: GrpcServerOptions & CallParts;
+  readonly #parts: CallParts;
   readonly #health = new HealthImplementation(
     Object.fromEntries(healthNames.map((name) => [name, 'SERVING'])),
   );
@@ -39,7 +37,7 @@ export class GrpcServer extends ServerGrpc {
     super({
       url: `${host.includes(':') ? `[${host}]` : host}:${grpcPort}`,
       package: protoPackage,
-      packageDefinition: loadDefinition(),
+      packageDefinition: loadDefinition(valuesMaxOf(options.settings)),
     });
     const admission = new Admission(options.access, (path, cause) => refusalOf(path, cause, options));
     this.#parts = { ...options, admission };
@@ -94,14 +92,17 @@ export class GrpcServer extends ServerGrpc {
   }
 }
 
-function loadDefinition(): loader.PackageDefinition {
+function loadDefinition(valuesMax: number): loader.PackageDefinition {
   const definition = loader.loadSync(services.map(protoFileOf), {
     includeDirs: [protoFolder],
     longs: String,
     enums: String,
   });
   for (const name of healthNames.slice(1))
-    definition[name] = readable(definition[name] as grpc.ServiceDefinition) as loader.ServiceDefinition;
+    definition[name] = readable(
+      definition[name] as grpc.ServiceDefinition,
+      valuesMax,
+    ) as loader.ServiceDefinition;
   return definition;
 }
 

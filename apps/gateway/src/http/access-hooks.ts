@@ -7,6 +7,7 @@ import { operationOfRoute } from '#api/catalog.ts';
 import type { Operation } from '#api/operation.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Leave, WaitingRoom } from '#core/platform/requests/waiting-room.ts';
+import type { Claimant } from '#core/platform/requests/shares.ts';
 import type { Access } from '../access/access.ts';
 import type { AuditLog } from '../access/audit.ts';
 import { nobody } from '../access/guard.ts';
@@ -58,11 +59,20 @@ export function installAccess(
     request.identity = lacksCertificate ? nobody : identity;
     const isLimited = !isOwn && request.operation?.needs !== 'no key';
     if (isLimited) limits.count(request.identity);
-    if (url === undefined) return;
+    // The framework would read the body first, without a slot.
+    if (url === undefined)
+      throw new PgquorumError(
+        'route_not_found',
+        `${request.method} ${request.url.split('?')[0]!.slice(0, 200)}`,
+      );
     if (request.operation === undefined)
       throw new PgquorumError('permission_denied', 'the route is not declared');
     await rights.checkHttp(request, request.operation);
-    if (isLimited && request.operation.stream !== true) await acquireSlot(request, reply, limits);
+    if (isLimited) await acquireSlot(request, reply, limits);
+  });
+  instance.addHook('preValidation', (request, _reply, done) => {
+    request.slot?.arrived();
+    done();
   });
   // When an answer is sent, the handler has finished.
   instance.addHook('onSend', (request, _reply, payload, done) => {
@@ -90,15 +100,21 @@ export function installAccess(
  * disconnects, the handler still works, so the request still counts.
  */
 async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits: Limits): Promise<void> {
-  const room = limits.roomOf(request.operation);
-  const caller = callerOf(request.identity);
-  const slot = limits.hold(
-    room.enterNow(caller) ?? (await waitForSlot(reply, room, caller)),
-    request.identity,
-  );
+  const { operation, identity, method } = request;
+  const hasBody = method !== 'GET' && method !== 'HEAD';
+  if (operation!.stream === true && !hasBody) return;
+  const room = limits.roomOf(operation);
+  const caller = callerOf(identity!);
+  const first =
+    operation!.stream === true
+      ? undefined
+      : (room.enterNow(caller) ?? (await waitForSlot(reply, room, caller)));
+  const refuse = (error: PgquorumError): void => void reply.header('connection', 'close').send(error);
+  const slot = limits.hold(first, identity!, hasBody ? refuse : undefined);
   request.slot = slot;
   let isHalfDone = false;
   const onPart = (): void => {
+    slot.arrived(); // or it never will
     if (isHalfDone) slot.leave();
     isHalfDone = true;
   };
@@ -108,7 +124,7 @@ async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits:
 }
 
 /** If the caller disconnects, the request stops waiting. */
-async function waitForSlot(reply: FastifyReply, room: WaitingRoom, caller: string | null): Promise<Leave> {
+async function waitForSlot(reply: FastifyReply, room: WaitingRoom, caller: Claimant): Promise<Leave> {
   const gone = new AbortController();
   const leaveRow = (): void => gone.abort();
   reply.raw.once('close', leaveRow);

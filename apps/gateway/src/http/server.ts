@@ -4,13 +4,17 @@
  */
 import { randomUUID } from 'node:crypto';
 import type { Socket } from 'node:net';
+import { Readable } from 'node:stream';
+import { callbackify } from 'node:util';
 import { FastifyAdapter } from '@nestjs/platform-fastify';
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
+import { operationOfRoute } from '#api/catalog.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
-import { writeJson } from '#core/platform/requests/json-text.ts';
-import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-json.ts';
+import { readJsonBytes, ValueBudget, valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
+import { jsonParts } from '#core/platform/requests/json-text.ts';
+import { Turn } from '#core/platform/event-loop/turns.ts';
 import type { Access } from '../access/access.ts';
 import { httpsOptions } from '../access/transport.ts';
 import type { GatewayMetrics } from '../metrics.ts';
@@ -101,54 +105,62 @@ export function createHttpAdapter(options: HttpServerOptions): {
   } as never);
   const instance = adapter.getInstance() as unknown as FastifyInstance;
   const routes: ServedRoute[] = [];
-  instance.addHook('onRoute', ({ method, url }) => {
+  instance.addHook('onRoute', (route) => {
+    const { method, url } = route;
+    const bytesMax = operationOfRoute(String(method), url)?.bodyBytesMax;
+    if (bytesMax !== undefined) route.bodyLimit = Math.min(bytesMax, settings.bodyBytesMax);
     for (const one of [method].flat()) routes.push({ method: one, path: url });
   });
   instance.decorateRequest('explain', function (this: FastifyRequest, error: unknown) {
     return explain(error, this);
   });
   // Writes vectors and metadata as Postgres sent them.
-  instance.setReplySerializer(writeJson);
-  installParser(instance);
+  instance.setReplySerializer(serialize as (answer: unknown) => string);
+  installParser(instance, valuesMaxOf(settings));
   installLineBodies(instance);
   installHooks(instance, options);
   installClosing(instance);
   instance.setErrorHandler((error, request, reply) => sendError(error, request, reply));
-  instance.setNotFoundHandler((request, reply) =>
-    sendError(
-      new PgquorumError('route_not_found', `${request.method} ${request.url.split('?')[0]!.slice(0, 200)}`),
-      request,
-      reply,
-    ),
-  );
   return { adapter, sendError, routes };
 }
 
-function installParser(instance: FastifyInstance): void {
+const largeAnswerLength = 4 * 1024 * 1024;
+const chunkLength = 256 * 1024;
+
+/** A large answer is sent in turns. Fastify takes a stream here too, although its types do not say so. */
+function serialize(answer: unknown): string | Readable {
+  const parts = jsonParts(answer);
+  const length = parts.reduce((sum, part) => sum + part.length, 0);
+  return length < largeAnswerLength ? parts.join('') : Readable.from(chunksOf(parts), { objectMode: false });
+}
+
+async function* chunksOf(parts: readonly string[]): AsyncGenerator<string, void> {
+  const turn = new Turn();
+  let chunk = '';
+  for (const part of parts) {
+    chunk += part;
+    if (chunk.length < chunkLength) continue;
+    yield chunk;
+    chunk = '';
+    if (turn.isOver) await turn.next();
+  }
+  yield chunk;
+}
+
+function installParser(instance: FastifyInstance, valuesMax: number): void {
+  const read = callbackify(readJsonBytes);
   instance.removeAllContentTypeParsers();
   instance.addContentTypeParser('application/json', { parseAs: 'buffer' }, (request, body, done) => {
+    // It was too slow, and has its answer.
+    if (request.refusal !== undefined) return;
+    request.slot?.arrived();
     const bytes = body as Buffer;
     request.rawBody = bytes;
     if (bytes.length === 0) return done(null, undefined);
-    if (isTooDeep(bytes))
-      return done(new PgquorumError('malformed_json', 'the body has too many levels of lists and objects'));
-    let text: string;
-    let parsed: unknown;
-    try {
-      text = decode(bytes);
-      parsed = parseLossless(text);
-    } catch (cause) {
-      return done(new PgquorumError('malformed_json', 'the body is not valid JSON', { cause }));
-    }
-    const repetition = request.operation?.writesByFilter ? repetitionIn(text) : null;
-    if (repetition !== null) return done(new PgquorumError('invalid_request', `the body: ${repetition}`));
-    done(null, parsed);
+    const hasUniqueNames = request.operation?.writesByFilter;
+    read(bytes, { name: 'the body', budget: new ValueBudget(valuesMax), hasUniqueNames }, done);
   });
 }
-
-const utf8 = new TextDecoder('utf-8', { fatal: true });
-/** Refuses bytes that are not UTF-8 instead of replacing them. */
-const decode = (bytes: Buffer): string => utf8.decode(bytes);
 
 function installHooks(instance: FastifyInstance, { access, rights, metrics }: HttpServerOptions): void {
   instance.addHook('onRequest', (request, reply, done) => {
@@ -212,34 +224,4 @@ function endUnusedConnections(instance: FastifyInstance): void {
     for (const socket of unused.values()) socket.destroy();
     done();
   });
-}
-
-const levelsMax = 100;
-/** Smaller bodies are parsed within milliseconds, whatever they contain. */
-const smallBytes = 64 * 1024;
-
-const quote = 0x22;
-const backslash = 0x5c;
-
-/**
- * Checks how deep a large JSON body is nested, before it is parsed. Parsing takes ten times as long if the whole body
- * is nested.
- */
-export function isTooDeep(json: Uint8Array): boolean {
-  if (json.length <= smallBytes) return false;
-  let depth = 0;
-  let inText = false;
-  for (let at = 0; at < json.length; at += 1) {
-    const byte = json[at]!;
-    if (inText) {
-      if (byte === backslash) at += 1;
-      else if (byte === quote) inText = false;
-    } else if (byte === quote) inText = true;
-    // `[` and `{` differ in one bit, and so do `]` and `}`.
-    else if ((byte | 0x20) === 0x7b) {
-      depth += 1;
-      if (depth > levelsMax) return true;
-    } else if ((byte | 0x20) === 0x7d) depth -= 1;
-  }
-  return false;
 }

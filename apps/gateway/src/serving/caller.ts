@@ -1,6 +1,8 @@
 /** The caller and the options of a call, in the same form for HTTP and gRPC. */
 import { waitMs } from '#api/schemas.ts';
-import { type Rights } from '#core/platform/access/rights.ts';
+import { anonymous, type Rights } from '#core/platform/access/rights.ts';
+import type { Deadline } from '#core/postgres/deadline.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
 
 /** The place of a request among those that the gateway works on. */
 export interface Slot {
@@ -24,6 +26,12 @@ export interface Caller {
   /** Streams have none. */
   readonly slot?: Slot | undefined;
 }
+
+/** Work with this deadline ends when the caller disconnects, and keeps to the caller's share of the connections. */
+export const deadlineOf = ({ principal, tenant, signal }: Caller, timeoutMs: number): Deadline => ({
+  ...deadlineIn(timeoutMs, signal),
+  ...(principal === anonymous && tenant === null ? {} : { caller: { principal, tenant } }),
+});
 
 /** The gateway passes this to the method that serves an operation, as its second argument. */
 export interface Call extends Caller {

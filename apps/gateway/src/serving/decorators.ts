@@ -17,11 +17,11 @@ import {
 } from '@nestjs/common';
 import { GrpcMethod, GrpcStreamCall } from '@nestjs/microservices';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { map } from 'rxjs';
+import { concatMap } from 'rxjs';
 import { patternOf } from '#api/catalog.ts';
 import { inputOfHttp, parseInput, type HttpParts } from '#api/input.ts';
 import type { InputOf, Operation, ResultOf } from '#api/operation.ts';
-import { readRequest, responseOf, writeValue } from '#api/wire.ts';
+import { readRequest, responseOf, writeResponse } from '#api/wire.ts';
 import { acceptedJob, type JobView } from '#core/jobs/job.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { whileKnown } from '../access/identity.ts';
@@ -119,11 +119,11 @@ const CallOf = createParamDecorator((operation: Operation, context: ExecutionCon
 /** Makes the answer of the transport from the result of the method. */
 function answering(operation: Operation): NestInterceptor {
   const response = responseOf(operation);
-  const show = (result: unknown, context: ExecutionContext): unknown =>
+  const show = async (result: unknown, context: ExecutionContext): Promise<unknown> =>
     context.getType() === 'http'
       ? httpAnswer(operation, result, context.switchToHttp().getResponse())
-      : RpcCall.of(context.getArgs()).answer(writeValue(result ?? {}, response) as object);
-  return { intercept: (context, next) => next.handle().pipe(map((result) => show(result, context))) };
+      : RpcCall.of(context.getArgs()).answer(await writeResponse(result ?? {}, response));
+  return { intercept: (context, next) => next.handle().pipe(concatMap((result) => show(result, context))) };
 }
 
 function httpAnswer({ toHttp, answers }: Operation, result: unknown, reply: FastifyReply): unknown {

@@ -2,14 +2,14 @@
  * Counts the streams of one kind that are open, and limits their number. A stream is open until its client disconnects
  * or the gateway stops.
  */
-import { anonymous } from '#core/platform/access/rights.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
+import { Shares } from '#core/platform/requests/shares.ts';
 import type { Caller } from './caller.ts';
 
 const streamsMax = 100;
 
 /** The caller that opens a stream. Its signal must abort eventually, to release the stream's slot. */
-export type StreamCaller = Required<Pick<Caller, 'principal' | 'signal'>>;
+export type StreamCaller = Required<Pick<Caller, 'principal' | 'tenant' | 'signal'>>;
 
 export interface StreamKind {
   /** The name of the streams, for the error when there are too many. */
@@ -20,8 +20,7 @@ export interface StreamKind {
 export class OpenStreams {
   readonly #kind: Required<StreamKind>;
   readonly #end = new AbortController();
-  /** The number of open streams of each caller. */
-  readonly #open = new Map<string, number>();
+  readonly #open = new Shares();
 
   constructor(kind: StreamKind) {
     this.#kind = { max: streamsMax, ...kind };
@@ -31,18 +30,17 @@ export class OpenStreams {
    * Opens a stream. The signal that `make` gets aborts when the client disconnects or the gateway stops. Then the place
    * of the stream is free again.
    */
-  async open<T>(
-    { principal, signal: gone }: StreamCaller,
-    make: (signal: AbortSignal) => Promise<T>,
-  ): Promise<T> {
-    this.#checkLimit(principal);
-    const signal = AbortSignal.any([gone, this.#end.signal]);
-    this.#count(principal, 1);
-    let released = false;
-    const release = (): void => {
-      if (!released) this.#count(principal, -1);
-      released = true;
-    };
+  async open<T>(caller: StreamCaller, make: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const { of, max } = this.#kind;
+    if (!this.#open.admits(caller, max))
+      throw new PgquorumError(
+        'overloaded',
+        this.#open.taken < max
+          ? `this caller already has its share of the ${max} streams of ${of}`
+          : `${max} streams of ${of} are already open`,
+      );
+    const signal = AbortSignal.any([caller.signal, this.#end.signal]);
+    const release = this.#open.take(caller);
     signal.addEventListener('abort', release, { once: true });
     if (signal.aborted) release();
     try {
@@ -55,11 +53,11 @@ export class OpenStreams {
 
   /** Counts a waiting call as a stream until its work ends. If the signal aborts, throws its reason. */
   async during<T>(
-    { principal, signal: gone }: Caller,
+    { principal, tenant, signal: gone }: Caller,
     work: (signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
     const done = new AbortController();
-    const caller = { principal, signal: gone ? AbortSignal.any([gone, done.signal]) : done.signal };
+    const caller = { principal, tenant, signal: gone ? AbortSignal.any([gone, done.signal]) : done.signal };
     try {
       return await this.open(caller, (signal) =>
         work(signal).catch((cause: unknown) => {
@@ -69,25 +67,6 @@ export class OpenStreams {
     } finally {
       done.abort();
     }
-  }
-
-  /**
-   * One caller may use half of the slots, so that some are left for others. Without keys callers cannot be told apart,
-   * so there is only the total limit.
-   */
-  #checkLimit(principal: string): void {
-    const { of, max } = this.#kind;
-    const all = [...this.#open.values()].reduce((sum, count) => sum + count, 0);
-    if (all >= max) throw new PgquorumError('overloaded', `${max} streams of ${of} are already open`);
-    const ownMax = principal === anonymous ? max : max / 2;
-    if ((this.#open.get(principal) ?? 0) >= ownMax)
-      throw new PgquorumError('overloaded', `this caller already has ${ownMax} open streams of ${of}`);
-  }
-
-  #count(principal: string, change: 1 | -1): void {
-    const count = (this.#open.get(principal) ?? 0) + change;
-    if (count === 0) this.#open.delete(principal);
-    else this.#open.set(principal, count);
   }
 
   end(): void {

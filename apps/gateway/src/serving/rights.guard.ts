@@ -76,8 +76,10 @@ export class RightsGuard implements CanActivate {
   async #checkRpc(call: RpcCall): Promise<boolean> {
     const identity = await call.admitted();
     const { operation, request, metadata } = call;
-    await this.#check(identity, { operation, path: request, query: request });
+    // A message that cannot be read names no collection, so the rights would be the wrong reason.
     checkReadable(request);
+    await this.#check(identity, { operation, path: request, query: request });
+    await call.parse();
     checkLease(identity, request['lease'] ?? (request['options'] as WriteOptionsMessage | null)?.lease);
     if (metadata.get('lease').length > 0)
       throw notSupported('lease', 'name the lease in the field lease of the request, not in the metadata');

@@ -43,7 +43,9 @@ class InvalidName(PgquorumError):
 
 
 class BodyTooLarge(PgquorumError):
-    """The body is too large. Send smaller batches, or raise PGQUORUM_BODY_BYTES_MAX."""
+    """The body is too large. Send smaller batches. PGQUORUM_BODY_BYTES_MAX limits the bytes, and
+    PGQUORUM_BATCH_ITEMS_MAX the values.
+    """
 
     code = "body_too_large"
 

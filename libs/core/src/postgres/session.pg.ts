@@ -174,7 +174,8 @@ function hasOldPlans(pool: pg.Pool, client: pg.PoolClient): boolean {
 const tooLarge = (bytes: number): PgquorumError =>
   new PgquorumError('answer_too_large', `the answer is larger than ${bytes} bytes`);
 
-const goneSilent = (): PgquorumError => new PgquorumError('node_unreachable', 'the node no longer answers');
+export const goneSilent = (): PgquorumError =>
+  new PgquorumError('node_unreachable', 'the node no longer answers');
 
 type OnWait = (giveUp: (reason: PgquorumError) => void) => void;
 

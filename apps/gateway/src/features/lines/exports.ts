@@ -11,7 +11,6 @@ import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { checkTokenOf, checkTokenTenant } from '#core/data/writes/token.ts';
 import { plainRow } from '#core/data/tenants/plain.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
-import type { Caller } from '../../serving/caller.ts';
 import { endOf, OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';
 
 const exportsMax = 16;
@@ -36,11 +35,7 @@ export class ExportOperations implements OnModuleDestroy {
   }
 
   /** Throws if something is wrong with the request. */
-  open(
-    name: string,
-    query: Readonly<Record<string, unknown>>,
-    caller: StreamCaller & Pick<Caller, 'tenant'>,
-  ): Promise<OpenExport> {
+  open(name: string, query: Readonly<Record<string, unknown>>, caller: StreamCaller): Promise<OpenExport> {
     const { tenant } = caller;
     return this.#open.open(caller, async (signal) => {
       const options = parseExportOptions(query);
@@ -51,7 +46,7 @@ export class ExportOperations implements OnModuleDestroy {
       const filter = parseRowFilter(collection, options.filter, tenant);
       this.#exporter.checkLive(collection);
       const pages = untilEnd(
-        this.#exporter.pages(collection, { ...options, after, filter, signal }),
+        this.#exporter.pages(collection, { ...options, after, filter, signal, caller }),
         tenant,
         signal,
       );

@@ -9,6 +9,7 @@ import {
   showVersion,
   type ItemMessage,
 } from '#api/own-messages.ts';
+import { readJson, type SentJson } from '#api/wire.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { floatBytes } from '#core/data/exports/line.ts';
 import type { PageRow } from '#core/data/rows/page.pg.ts';
@@ -18,8 +19,11 @@ import { parseItem } from '#core/data/writes/item.ts';
 import { modelOfRank } from '#core/data/writes/model.ts';
 import { versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
+import { mapInTurns } from '#core/platform/event-loop/turns.ts';
 import type { CallContext } from '../../grpc/call.ts';
 import { messageType } from '../../grpc/message-types.ts';
+import { parseJsonFields } from '../../grpc/decoding.ts';
 import { showItemError, type WriteOptionsMessage } from '../../grpc/messages.ts';
 import { type RequestStream } from '../../grpc/request-stream.ts';
 import { Rpc } from '../../serving/decorators.ts';
@@ -42,7 +46,7 @@ interface ExportMessage {
   readonly after?: string;
   readonly include?: readonly string[];
   readonly token?: string;
-  readonly filterJson?: string;
+  readonly filterJson?: SentJson;
 }
 
 @Controller()
@@ -83,11 +87,12 @@ export class LinesGrpcController {
 
   @Rpc(api.exportVectors)
   async *export(
-    { collection = '', after, include, token, filterJson: filter }: ExportMessage,
+    { collection = '', after, include, token, filterJson }: ExportMessage,
     { caller }: CallContext,
   ): AsyncGenerator<object> {
     const over = new AbortController();
     const nameOf = (number: number) => this.nodes.nameOf(number);
+    const filter = readJson('filter_json', filterJson);
     const query = given({ after, token, filter, include: include?.join(','), embedding: 'base64' });
     try {
       const found = await this.exports.open(collection, query, { ...caller, signal: signalOf(caller, over) });
@@ -108,13 +113,14 @@ async function* vectorsOf(
 ): AsyncGenerator<readonly Buffer[], void> {
   const type = messageType('VectorItem');
   for (let message: ImportMessage | null = first; message !== null; message = await others.next())
-    yield (message.vectors ?? []).map((vector) => type.encode(vector).finish() as Buffer);
+    yield mapInTurns(message.vectors ?? [], (vector) => type.encode(vector).finish() as Buffer);
 }
 
-const parseVector: ParseLine = (bytes, shape) => {
+const parseVector: ParseLine = async (bytes, shape) => {
   const type = messageType('VectorItem');
   const message = type.toObject(type.decode(bytes)) as ItemMessage;
   try {
+    await parseJsonFields(type, message, new ValueBudget());
     return parseItem(readItem(message), shape);
   } catch (cause) {
     if (!isPgquorumError(cause)) throw cause;

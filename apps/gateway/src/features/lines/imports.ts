@@ -181,7 +181,7 @@ export class ImportOperations implements OnModuleDestroy {
     const { collection } = await context();
     const { writer } = this.#parts;
     const { tenant } = call.caller;
-    const { ids, write } = readyBlock({ writer, collection, tenant, block, parse, from, contextOf });
+    const { ids, write } = await readyBlock({ writer, collection, tenant, block, parse, from, contextOf });
     return { ids, write: async () => this.#count(collection, tenant, await write()) };
   }
 

@@ -88,6 +88,7 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
       const { position, steps } = await this.#streams.open({
         from,
         signal,
+        caller,
         until: until === undefined ? undefined : () => this.#marks(signal),
       });
       return { position, steps: ofCollection(steps, found, caller.tenant, checkName), textOf, signal };

@@ -4,7 +4,7 @@ import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
 import type { ClusterEvent } from '#core/jobs/events/event.ts';
 import { unknownField } from '#core/platform/requests/fields.ts';
-import { whileKnown } from '../../access/identity.ts';
+import { callerOf, whileKnown } from '../../access/identity.ts';
 import type { CallContext } from '../../grpc/call.ts';
 import { identityOf } from '../../http/call.ts';
 import { beginEvents } from '../../http/event-answer.ts';
@@ -34,7 +34,7 @@ export class EventsController {
       after: typeof after === 'string' ? after : '',
       types,
       rights: identity.rights,
-      caller: { principal: identity.principal, signal: whileKnown(identity, gone.signal) },
+      caller: { ...callerOf(identity), signal: whileKnown(identity, gone.signal) },
     });
     const write = beginEvents(reply, stream);
     try {

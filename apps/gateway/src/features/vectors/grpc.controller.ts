@@ -1,4 +1,5 @@
 /** Serves vectors and searches over gRPC. Messages get the form of HTTP, so that both use the same checks. */
+import { createHash } from 'node:crypto';
 import { Controller, Inject } from '@nestjs/common';
 import { api } from '#api/catalog.ts';
 import {
@@ -14,11 +15,12 @@ import {
   type PatchMessage,
 } from '#api/own-messages.ts';
 import { job } from '#api/schemas.ts';
-import { readJson, writeValue } from '#api/wire.ts';
+import { readJson, writeValue, type SentJson } from '#api/wire.ts';
 import type { SearchResult } from '#core/data/search/result.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
+import { mapInTurns, Turn } from '#core/platform/event-loop/turns.ts';
 import type { CallContext } from '../../grpc/call.ts';
 import {
   receiptOf,
@@ -39,7 +41,11 @@ export class VectorsGrpcController {
   async upsert(request: UpsertMessage, context: CallContext): Promise<object> {
     const items = (request.vectors ?? []).map((item, at) => readItem(item, `vectors.${at}.`));
     return showWrite(
-      await this.vectors.upsert(request.collection ?? '', { vectors: items }, writeCall(request, context)),
+      await this.vectors.upsert(
+        request.collection ?? '',
+        { vectors: items },
+        await writeCall(request, context),
+      ),
     );
   }
 
@@ -50,7 +56,7 @@ export class VectorsGrpcController {
   ): Promise<object> {
     const { collection = '', id = '', ifMatch = '' } = request;
     const result = await this.vectors.patch(collection, id, readPatch(request), {
-      ...writeCall(request, context),
+      ...(await writeCall(request, context)),
       ifMatch: ifMatch === '' ? null : ifMatch,
     });
     return showWrite({ results: [result], ...result });
@@ -61,7 +67,7 @@ export class VectorsGrpcController {
     const { collection = '', ids = [], filterJson, all } = request;
     const chosen = given({ filter: readJson('filter_json', filterJson), all });
     const body = ids.length === 0 && Object.keys(chosen).length > 0 ? chosen : { ids, ...chosen };
-    const answer = await this.vectors.removeAll(collection, body, writeCall(request, context));
+    const answer = await this.vectors.removeAll(collection, body, await writeCall(request, context));
     if ('results' in answer) return showWrite(answer);
     return 'job' in answer ? { job: writeValue(answer.job, job) } : { ...answer, token: answer.token ?? '' };
   }
@@ -82,7 +88,7 @@ export class VectorsGrpcController {
       },
     );
     return {
-      results: results.map((result) =>
+      results: await mapInTurns(results, (result) =>
         'error' in result ? { id: result.id ?? '', error: showItemError(result.error) } : showStored(result),
       ),
     };
@@ -113,11 +119,13 @@ export class VectorsGrpcController {
       { searches: body },
       { caller, options: given({ timeoutMs }) },
     );
-    return {
-      results: outcomes.map((one) =>
-        isPgquorumError(one) ? { error: showItemError(one) } : { found: showFound(one) },
-      ),
-    };
+    const results: object[] = [];
+    const turn = new Turn();
+    for (const one of outcomes) {
+      if (turn.isOver) await turn.next();
+      results.push(isPgquorumError(one) ? { error: showItemError(one) } : { found: await showFound(one) });
+    }
+    return { results };
   }
 }
 
@@ -125,10 +133,22 @@ export class VectorsGrpcController {
 const inOneOrder = (map: object): object =>
   Object.fromEntries(Object.entries(map).toSorted(([a], [b]) => (a < b ? -1 : 1)));
 
-function writeCall(
-  request: { readonly options?: WriteOptionsMessage | null; readonly crdt?: object | null },
-  { caller, timeoutMs }: CallContext,
-): WriteCall {
+interface WriteMessage
+  extends Pick<PatchMessage, 'embedding' | 'crdt'>, Pick<UpsertMessage, 'vectors' | 'options'> {}
+
+/** Stands for the request, without its options. */
+async function digestOf({ vectors = [], crdt, ...rest }: WriteMessage): Promise<string> {
+  const hash = createHash('sha256');
+  const parts = [{ ...rest, options: null, crdt: inOneOrder(crdt ?? {}) }, ...vectors];
+  await mapInTurns(parts, ({ embedding, ...part }) => {
+    const { f32le, ...other } = embedding ?? {};
+    // JSON would have a number for each byte.
+    hash.update(JSON.stringify([part, embedding && other, f32le?.length])).update(f32le ?? '');
+  });
+  return hash.digest('hex');
+}
+
+async function writeCall(request: WriteMessage, { caller, timeoutMs }: CallContext): Promise<WriteCall> {
   const { consistency, coordinator, idempotencyKey, idempotencyRetry, onTimeout, lease } =
     request.options ?? {};
   const key = idempotencyKey === undefined || idempotencyKey === '' ? null : idempotencyKey;
@@ -138,14 +158,7 @@ function writeCall(
     idempotencyKey: key,
     isRetry: idempotencyRetry,
     lease: readFence(lease),
-    body:
-      key === null
-        ? ''
-        : JSON.stringify({
-            ...request,
-            options: null,
-            ...(request.crdt == null ? {} : { crdt: inOneOrder(request.crdt) }),
-          }),
+    body: key === null ? '' : await digestOf(request),
   };
 }
 
@@ -194,7 +207,7 @@ interface IdsMessage {
 }
 
 interface DeleteMessage extends IdsMessage {
-  readonly filterJson?: string;
+  readonly filterJson?: SentJson;
   readonly all?: boolean;
 }
 
@@ -203,7 +216,7 @@ interface SearchMessage {
   readonly embedding?: EmbeddingMessage | null;
   readonly id?: string;
   readonly k?: number;
-  readonly filterJson?: string;
+  readonly filterJson?: SentJson;
   readonly exact?: boolean;
   readonly efSearch?: number;
   readonly probes?: number;
@@ -233,7 +246,7 @@ function readSearch(message: Omit<SearchMessage, 'collection'>, path = ''): obje
   });
 }
 
-const showFound = ({ matches, explain, ...found }: SearchResult): object => ({
+const showFound = async ({ matches, explain, ...found }: SearchResult): Promise<object> => ({
   ...found,
   ...(explain === undefined
     ? {}
@@ -243,7 +256,7 @@ const showFound = ({ matches, explain, ...found }: SearchResult): object => ({
           ...(rowsMatching === null ? {} : { rowsMatching }),
         })),
       }),
-  matches: matches.map(({ embedding, metadata, version, crdt, group, ...match }) => ({
+  matches: await mapInTurns(matches, ({ embedding, metadata, version, crdt, group, ...match }) => ({
     ...match,
     distance: match.distance ?? NaN,
     ...(group === undefined ? {} : { groupJson: group.text }),

@@ -9,8 +9,7 @@ import { parseRowFilter } from '#core/data/search/filter-sql.ts';
 import { defaultTimeoutMs, parseToken } from '#core/data/writes/options.ts';
 import { checkTokenOf, checkTokenTenant } from '#core/data/writes/token.ts';
 import { limitDefault } from '#core/platform/requests/list-query.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
-import type { Call } from '../../serving/caller.ts';
+import { deadlineOf, type Call } from '../../serving/caller.ts';
 import { Serves } from '../../serving/decorators.ts';
 import { VectorOperations } from './vectors.ts';
 
@@ -57,7 +56,7 @@ export class RowsController {
   }
 
   async #scan(input: Input<'countVectors'>, call: Call): Promise<Scan> {
-    const deadline = deadlineIn(input.timeoutMs ?? call.timeoutMs ?? defaultTimeoutMs, call.signal);
+    const deadline = deadlineOf(call, input.timeoutMs ?? call.timeoutMs ?? defaultTimeoutMs);
     const collection = await this.router.directory.get(input.collection, deadline);
     const token = parseToken(input.token);
     if (token !== null) checkTokenOf(token, collection.name);

@@ -30,9 +30,8 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { checkFields, invalid, isObject, unknownField } from '#core/platform/requests/fields.ts';
 import type { Deadline } from '#core/postgres/deadline.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { type GatewayMetrics } from '../../metrics.ts';
-import type { PatchCall, ReadCall, WriteCall } from '../../serving/caller.ts';
+import { deadlineOf, type PatchCall, type ReadCall, type WriteCall } from '../../serving/caller.ts';
 import { writeContextOf, type ContextParts } from './write-context.ts';
 
 export interface WriteAnswer {
@@ -90,7 +89,7 @@ export class VectorOperations {
   async upsert(name: string, body: unknown, call: WriteCall): Promise<WriteAnswer> {
     const vectors = this.#batch(body, 'vectors');
     const context = await writeContextOf(this.#where, name, 'upsert', { ...call, rows: vectors.length });
-    const parsed = parseItems(vectors, shapeOf(context.collection, call.caller.tenant));
+    const parsed = await parseItems(vectors, shapeOf(context.collection, call.caller.tenant));
     return this.#answer(context, plainWrite(call, parsed, await this.#writer.upsert(context, parsed)));
   }
 
@@ -255,7 +254,7 @@ export class VectorOperations {
     { options, caller }: ReadCall,
   ): Promise<{ collection: CollectionRow; deadline: Deadline }> {
     for (const field of Object.keys(options)) if (field !== 'timeoutMs') throw unknownField(field);
-    const deadline = deadlineIn(parseTimeout(options['timeoutMs']), caller.signal);
+    const deadline = deadlineOf(caller, parseTimeout(options['timeoutMs']));
     const collection = await this.#collection(name, deadline, 'search');
     checkTenant(collection, caller.tenant);
     return { collection, deadline };
@@ -296,7 +295,7 @@ async function beginRead({ options, caller }: ReadCall, rows: number) {
   const { timeoutMs, ...read } = parseReadOptions(options);
   checkTokenTenant(read.token, caller.tenant);
   if (read.level !== 'one') await caller.slot?.moveAside({ bytes: 0, rows }, caller.signal);
-  return { ...read, deadline: deadlineIn(timeoutMs, caller.signal) };
+  return { ...read, deadline: deadlineOf(caller, timeoutMs) };
 }
 
 function storedSearch(

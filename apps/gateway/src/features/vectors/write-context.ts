@@ -7,9 +7,8 @@ import { checkVerb } from '#core/data/writes/attached.ts';
 import { checkIdempotencyKey, parseWriteOptions } from '#core/data/writes/options.ts';
 import type { WriteContext } from '#core/data/writes/writer.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { ownerOf } from '../../access/identity.ts';
-import type { WriteCall } from '../../serving/caller.ts';
+import { ownerOf } from '#core/platform/requests/shares.ts';
+import { deadlineOf, type WriteCall } from '../../serving/caller.ts';
 
 export interface ContextParts {
   readonly settings: Pick<Settings, 'consistencyLevel'>;
@@ -23,7 +22,7 @@ export async function writeContextOf(
   { options, caller, idempotencyKey, isRetry, lease, body, rows = 1 }: WriteCall & { readonly rows?: number },
 ): Promise<WriteContext> {
   const { timeoutMs, coordinator: chosen, level: asked, onTimeout } = parseWriteOptions(options);
-  let deadline = deadlineIn(timeoutMs, caller.signal);
+  let deadline = deadlineOf(caller, timeoutMs);
   checkIdempotencyKey(idempotencyKey);
   const collection = await directory.getToWrite(name, deadline);
   checkTenant(collection, caller.tenant);
@@ -36,7 +35,7 @@ export async function writeContextOf(
   const mayAskAll = idempotencyKey !== null && (verb === 'by filter' || (isRetry ?? verb === 'patch'));
   if (level !== 'one' || coordinator === 'primary' || collection.writers !== undefined || mayAskAll) {
     await caller.slot?.moveAside({ bytes: body.length, rows }, caller.signal);
-    deadline = deadlineIn(timeoutMs, caller.signal);
+    deadline = deadlineOf(caller, timeoutMs);
   }
   return {
     collection,

@@ -10,6 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { ChangeLogReader, Positions } from '../port.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { Shares, type Claimant } from '../../platform/requests/shares.ts';
 import type { OriginPosition } from './position.ts';
 import type { ChangeSource } from './source.ts';
 import { TailBuffer, type TailCursor } from './tail-buffer.ts';
@@ -36,7 +37,7 @@ export class ChangeChannel {
   readonly #slowMs: number;
   readonly #running = new Set<Promise<void>>();
   #tail: Tail | null = null;
-  #own = 0;
+  readonly #own = new Shares();
 
   constructor(source: ChangeSource, options: ChannelOptions = {}) {
     this.source = source;
@@ -50,18 +51,23 @@ export class ChangeChannel {
 
   /** The number of open readers: the shared one, and those of followers that are catching up. */
   get readings(): number {
-    return this.#own + (this.#tail === null ? 0 : 1);
+    return this.#own.taken + (this.#tail === null ? 0 : 1);
   }
 
   /**
    * Returns all batches after `place`, at least once and in the order of the log, until the signal aborts. Throws if
    * reading fails, and may be called again.
    */
-  async *follow(place: OriginPosition, signal: AbortSignal): AsyncGenerator<LogBatch, void> {
+  async *follow(
+    place: OriginPosition,
+    signal: AbortSignal,
+    caller?: Claimant,
+  ): AsyncGenerator<LogBatch, void> {
     const held = new Map<number, Position>(place.positions);
     for (let near = await this.#isNear(held); !signal.aborted; near = true) {
       const cursor = this.#join({ generation: place.generation, positions: held }, near);
-      const batches = cursor === null ? this.#catchUp(place, held, signal) : this.#shared(cursor, signal);
+      const batches =
+        cursor === null ? this.#catchUp(place, held, signal, caller) : this.#shared(cursor, signal);
       for await (const batch of batches) {
         if (batch.position !== null) held.set(batch.stream, batch.position);
         yield batch;
@@ -152,13 +158,14 @@ export class ChangeChannel {
     place: OriginPosition,
     held: Positions,
     signal: AbortSignal,
+    caller: Claimant | undefined,
   ): AsyncGenerator<LogBatch, void> {
-    if (this.#own >= this.source.readingsMax)
+    if (!this.#own.admits(caller, this.source.readingsMax))
       throw new PgquorumError(
         'overloaded',
-        `${this.#own} streams are already catching up with the changes of ${this.origin}`,
+        `${this.#own.taken} streams are already catching up with the changes of ${this.origin}`,
       );
-    this.#own += 1;
+    const leave = this.#own.take(caller);
     let askedMs = performance.now();
     const stop = new AbortController();
     let reader: ChangeLogReader | null = null;
@@ -177,7 +184,7 @@ export class ChangeChannel {
         } else if (this.#covers(this.#tail, place.generation, held)) return;
       }
     } finally {
-      this.#own -= 1;
+      leave();
       stop.abort();
       await reader?.close();
     }

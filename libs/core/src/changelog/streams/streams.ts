@@ -16,6 +16,7 @@ import {
   type StreamPosition,
 } from './position.ts';
 import { pause } from '../../platform/loops.ts';
+import type { Claimant } from '../../platform/requests/shares.ts';
 
 export interface ChangeStep {
   /** Null if there was nothing new for a while. */
@@ -34,6 +35,8 @@ export interface OpenOptions {
   /** The text of a position, `now` or `earliest`. */
   readonly from: string;
   readonly signal: AbortSignal;
+  /** Callers share the readers for catching up. */
+  readonly caller?: Claimant | undefined;
   /**
    * Returns a position in the WAL of each origin. The stream ends when it has all commits before these marks. Something
    * that is committed after a mark must reach every part of the log, such as a heartbeat.
@@ -86,13 +89,13 @@ export class ChangeStreams {
   }
 
   /** Throws `position_expired` if the position is known to have expired. */
-  async open({ from, signal, until }: OpenOptions): Promise<OpenChanges> {
+  async open({ from, signal, until, caller }: OpenOptions): Promise<OpenChanges> {
     const position =
       from === 'now' || from === 'earliest'
         ? await this.#positionNow(from)
         : await this.#positionAgain(parsePosition(from));
     const unreached = until === undefined ? null : await this.#unreached(until);
-    return { position, steps: this.#steps(position, unreached, signal) };
+    return { position, steps: this.#steps(position, unreached, { signal, caller }) };
   }
 
   async #unreached(until: NonNullable<OpenOptions['until']>): Promise<Unreached[]> {
@@ -146,7 +149,7 @@ export class ChangeStreams {
   async *#steps(
     begin: StreamPosition,
     until: readonly Unreached[] | null,
-    signal: AbortSignal,
+    { signal, caller }: Pick<OpenOptions, 'signal' | 'caller'>,
   ): AsyncGenerator<ChangeStep, void> {
     const queue = new FetchQueue<{ origin: string; batch: LogBatch | null }>(1);
     this.#open.add(queue);
@@ -157,7 +160,7 @@ export class ChangeStreams {
     either.addEventListener('abort', end, { once: true });
     if (either.aborted) end();
     const pumps = this.#channels.map((channel) =>
-      pump({ channel, position: begin.get(channel.origin)!, queue, waiting, signal: either }),
+      pump({ channel, position: begin.get(channel.origin)!, queue, waiting, signal: either, caller }),
     );
     const silence = setInterval(() => {
       if (queue.bytes === 0) queue.put({ origin: '', batch: null }, 1);
@@ -203,16 +206,15 @@ const advanced = (
   position: Position,
 ): ReadonlyMap<number, Position> => new Map(positions).set(stream, position);
 
-interface Pump {
+interface Pump extends Pick<OpenOptions, 'signal' | 'caller'> {
   readonly channel: ChangeChannel;
   readonly position: OriginPosition;
   readonly queue: FetchQueue<{ origin: string; batch: LogBatch | null }>;
   readonly waiting: Map<string, string>;
-  readonly signal: AbortSignal;
 }
 
 /** Never rejects. A permanent error ends the stream. */
-async function pump({ channel, position, queue, waiting, signal }: Pump): Promise<void> {
+async function pump({ channel, position, queue, waiting, signal, caller }: Pump): Promise<void> {
   const { origin } = channel;
   const held = new Map(position.positions);
   while (!signal.aborted) {
@@ -221,6 +223,7 @@ async function pump({ channel, position, queue, waiting, signal }: Pump): Promis
       for await (const batch of channel.follow(
         { generation: position.generation, positions: held },
         signal,
+        caller,
       )) {
         waiting.delete(origin);
         await queue.waitForCapacity();

@@ -14,16 +14,25 @@ import { sentTypes, typeSql, type SentType } from '../../collections/definition.
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { toCommonMoment } from '../../platform/common-moment.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { largeShare } from '../../platform/requests/shares.ts';
+import { WaitingRoom, type Leave } from '../../platform/requests/waiting-room.ts';
 import { connectionProblem, createPool, type Server } from '../../postgres/connect.pg.ts';
 import { ConnectionBudget, detectLostClient } from '../../postgres/connection-budget.pg.ts';
 import { statusConnections } from '../../postgres/connection-shares.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
-import { destroySocket } from '../../postgres/driver/fields.pg.ts';
+import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { destroySocket, poolMax as poolMaxOf } from '../../postgres/driver/fields.pg.ts';
 import type { Prepared, Querying } from '../../postgres/driver/statements.pg.ts';
 import type { Loan } from '../../postgres/sessions.pg.ts';
 import type { LentConnection, StatusSession } from '../../postgres/status-session.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
-import { deadlineIn, remainingMs, withSession, type SessionOptions } from '../../postgres/session.pg.ts';
+import {
+  deadlineIn,
+  goneSilent,
+  isOver,
+  remainingMs,
+  withSession,
+  type SessionOptions,
+} from '../../postgres/session.pg.ts';
 import { isConnectionError, isStalePlan, isTimeout, hasCondition } from '../../postgres/sqlstate.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { BorrowedSession } from './borrowed-session.pg.ts';
@@ -32,7 +41,7 @@ import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Probe, type ProbeAnswer, type Probed } from './probe.pg.ts';
 import { StalledCommits } from './stalled-commits.pg.ts';
-import { answerTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import { answerTimeoutMs, connectTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { TableLocks, type TableUse } from './table-locks.pg.ts';
 import { isDiskFull, type Unwritable } from '../../postgres/unwritable.pg.ts';
 
@@ -133,6 +142,7 @@ export class Node implements StatusSession {
   readonly statusPool: pg.Pool;
   readonly commits: StalledCommits;
   readonly locks: TableLocks;
+  readonly #callers: WaitingRoom;
   readonly #inflight = new Set<() => void>();
   readonly #breaker = new Breaker();
   #asking: Promise<void> | null = null;
@@ -181,6 +191,7 @@ export class Node implements StatusSession {
       patience: 'brief',
     });
     this.connections = new ConnectionBudget({ pool: this.pool, othersMax });
+    this.#callers = callersOf(this.pool, node.address);
     this.address = othersMax === 0 ? node.address : { ...node.address, places: this.connections };
     this.statusPool = createPool(node.address, {
       application: `${application} status`,
@@ -361,6 +372,7 @@ export class Node implements StatusSession {
       onCut: () => this.connections.cutOff(),
       bytesMax,
     };
+    const leave = deadline.caller === undefined ? undefined : await this.#enter(deadline, options.onLost);
     try {
       return await withSession(options, work).catch((cause: unknown) => {
         // A table was altered. The server refused the statement before it did anything, so run it again on another
@@ -376,6 +388,26 @@ export class Node implements StatusSession {
           untilMs: performance.now() + diskFullForMs,
         };
       throw cause;
+    } finally {
+      leave?.();
+    }
+  }
+
+  /** Waits until the caller may ask the pool for a connection. The pool itself serves in the order of arrival. */
+  async #enter(deadline: Deadline, onLost: (cut: () => void) => () => void): Promise<Leave> {
+    const leave = this.#callers.enterNow(deadline.caller);
+    if (leave !== null) return leave;
+    const over = new AbortController();
+    const stop = onLost(() => over.abort(goneSilent()));
+    const timer = setTimeout(() => over.abort(timeOver(deadline)), remainingMs(deadline));
+    try {
+      const signal = AbortSignal.any([over.signal, ...(deadline.signal ? [deadline.signal] : [])]);
+      return await this.#callers.enter(signal, deadline.caller);
+    } catch {
+      throw over.signal.reason ?? (isOver(deadline) ? timeOver(deadline) : this.allBusy());
+    } finally {
+      clearTimeout(timer);
+      stop();
     }
   }
 
@@ -394,10 +426,10 @@ export class Node implements StatusSession {
     this.#hasLoan = client !== null;
     if (client === null) return null;
     const stop = this.whenLost(() => destroySocket(client));
-    let isOver = false;
+    let isBack = false;
     const giveBack = (): void => {
-      if (isOver) return;
-      [isOver, this.#hasLoan] = [true, false];
+      if (isBack) return;
+      [isBack, this.#hasLoan] = [true, false];
       stop();
       client.off('end', giveBack);
       client.release();
@@ -612,6 +644,17 @@ export class Node implements StatusSession {
     await Promise.all([this.pool.end(), this.statusPool.end()]);
   }
 }
+
+/** Callers wait here as long as they would for the pool. The gateway limits their number. */
+const callersOf = (pool: pg.Pool, server: Server): WaitingRoom =>
+  new WaitingRoom({
+    get runningMax() {
+      return Math.max(1, poolMaxOf(pool));
+    },
+    share: largeShare,
+    waitingMax: Infinity,
+    waitMs: connectTimeoutMs(server, 'brief'),
+  });
 
 type Use = StatusSession['useStatus'];
 

@@ -22,6 +22,7 @@ import { readWhole } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { deadlineIn, patiently } from '../../postgres/session.pg.ts';
+import type { Claimant } from '../../platform/requests/shares.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { Page, PageRow } from '../rows/page.pg.ts';
 import { RowScanner, shardsFrom } from '../rows/scanner.pg.ts';
@@ -43,6 +44,7 @@ export interface ExportRequest extends ExportWanted {
   /** The export includes the writes that this token names. */
   readonly token: Token | null;
   readonly signal: AbortSignal;
+  readonly caller?: Claimant;
 }
 
 interface Place {
@@ -105,7 +107,7 @@ export class Exporter {
 
   #page(name: string, { shard, after }: Place, request: ExportRequest): Promise<Page> {
     const { embedding, crdt, filter, token } = request;
-    const deadline = deadlineIn(pageTimeoutMs, request.signal);
+    const deadline = { ...deadlineIn(pageTimeoutMs, request.signal), caller: request.caller };
     const wanted = {
       columns: { embedding, crdt, metadata: true },
       limit: pageRows,
@@ -117,8 +119,8 @@ export class Exporter {
     });
   }
 
-  async #checkVersioned(collection: CollectionRow, { signal, filter }: ExportRequest): Promise<void> {
-    const deadline = deadlineIn(countTimeoutMs, signal);
+  async #checkVersioned(collection: CollectionRow, { signal, filter, caller }: ExportRequest): Promise<void> {
+    const deadline = { ...deadlineIn(countTimeoutMs, signal), caller };
     const found = await Promise.all(
       this.#router.nodes.live.map((node) =>
         node

@@ -4,7 +4,7 @@
  */
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import { versionView, type NameOfNode } from '../../model/versioning/version-view.ts';
-import { checkFields, invalid, oneOf } from '../../platform/requests/fields.ts';
+import { checkFields, invalid, isObject, oneOf } from '../../platform/requests/fields.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import type { PageRow } from '../rows/page.pg.ts';
 import { jsonOfEmbedding } from '../writes/embedding.ts';
@@ -45,7 +45,9 @@ export function parseExportOptions(query: Readonly<Record<string, unknown>>): Ex
   };
 }
 
+/** Over gRPC it arrives parsed. */
 function parseFilterText(text: unknown): unknown {
+  if (isObject(text)) return text;
   if (text === undefined) return null;
   try {
     if (typeof text === 'string') return parseLossless(text);

@@ -1,10 +1,10 @@
 /**
  * Parses a line of an import: an item as POST …/vectors accepts it, possibly with the fields that an export adds. Any
- * error concerns only that line. Pure.
+ * error concerns only that line.
  */
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isObject } from '../../platform/requests/fields.ts';
-import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import { readJsonBytes, ValueBudget } from '../../platform/event-loop/bounded-json.ts';
 import { parseItem, type ItemShape, type ParsedItem, type WriteItem } from '../writes/item.ts';
 import { lineBytesMax } from './blocks.ts';
 
@@ -13,11 +13,10 @@ export type Line =
   /** Nothing to write: the line is empty, or it is the last line of a complete export. */
   | null;
 
-const utf8 = new TextDecoder('utf-8', { fatal: true });
-const blank = /^\s*$/;
+const isBlank = (bytes: Buffer): boolean => bytes[0] !== 0x7b && bytes.toString().trim() === '';
 
 /** Parses a line in the format of its body. */
-export type ParseLine = (bytes: Buffer, shape: ItemShape) => Line;
+export type ParseLine = (bytes: Buffer, shape: ItemShape) => Promise<Line>;
 
 const failed = (error: PgquorumError): Line => ({ ok: false, id: null, error });
 
@@ -25,14 +24,14 @@ export const tooLong = (): Line =>
   failed(new PgquorumError('body_too_large', `a line must have at most ${lineBytesMax} bytes`));
 
 /** Parses a line of JSON. */
-export const parseLine: ParseLine = (bytes, shape) => {
+export const parseLine: ParseLine = async (bytes, shape) => {
+  if (isBlank(bytes)) return null;
   let value: unknown;
   try {
-    const text = utf8.decode(bytes);
-    if (blank.test(text)) return null;
-    value = parseLossless(text);
+    value = await readJsonBytes(bytes, { name: 'the line', budget: new ValueBudget() });
   } catch (cause) {
-    return failed(new PgquorumError('malformed_json', 'the line is not valid JSON', { cause }));
+    if (!isPgquorumError(cause)) throw cause;
+    return failed(cause);
   }
   if (isObject(value) && isObject(value['export'])) return endOfExport(value['export']);
   return parseItem(withoutVersion(value), shape);

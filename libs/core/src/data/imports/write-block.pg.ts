@@ -3,6 +3,7 @@
  * has time. Errors of single lines are recorded. Any other error ends the import.
  */
 import type { PgquorumError } from '../../platform/errors/error.ts';
+import { Turn } from '../../platform/event-loop/turns.ts';
 import { patiently } from '../../postgres/session.pg.ts';
 import { shapeOf } from '../writes/attached.ts';
 import type { ParsedItem, WriteItem } from '../writes/item.ts';
@@ -35,15 +36,17 @@ interface Numbered {
   readonly item: ParsedItem<WriteItem> & { readonly ok: true };
 }
 
-export function readyBlock(options: BlockOptions): ReadyBlock {
+export async function readyBlock(options: BlockOptions): Promise<ReadyBlock> {
   const { block, collection, from, parse } = options;
   const shape = shapeOf(collection, options.tenant);
   const failures: FailedLine[] = [];
   const rounds: Numbered[][] = [];
   const times = new Map<string, number>();
+  const turn = new Turn();
   for (const [at, bytes] of block.lines.entries()) {
+    if (turn.isOver) await turn.next();
     const line = block.before + at + 1;
-    const parsed = bytes === null ? tooLong() : parse(bytes, shape);
+    const parsed = bytes === null ? tooLong() : await parse(bytes, shape);
     if (parsed === null) continue;
     if (!parsed.ok) {
       if (line > from) failures.push({ line, id: parsed.id, error: parsed.error });

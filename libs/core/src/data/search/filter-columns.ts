@@ -32,7 +32,7 @@ const numberText = (value: unknown): string | null =>
   typeof value === 'number' || isRawNumber(value) ? JSON.stringify(value) : null;
 
 const isBigint = (text: string): boolean =>
-  /^-?\d+$/.test(text) && BigInt.asIntN(64, BigInt(text)) === BigInt(text);
+  /^-?\d{1,100}$/.test(text) && BigInt.asIntN(64, BigInt(text)) === BigInt(text);
 
 const typed = (type: string, takes: string, textOf: ColumnType['textOf']): ColumnType => ({
   kind: type === 'text' ? 'text' : 'typed',

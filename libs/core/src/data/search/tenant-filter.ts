@@ -4,9 +4,13 @@
  */
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { checkTenant } from '../../collections/tenants.ts';
-import { invalid, isObject, unknownField } from '../../platform/requests/fields.ts';
+import { invalid, isObject, unknownField, valuesIn } from '../../platform/requests/fields.ts';
 import { isRawNumber } from '../../platform/requests/lossless-json.ts';
 import type { Filter } from './filter.ts';
+
+/** A request reads its filter several times. */
+const filterValuesMax = 100_000;
+const charactersPerValue = 64;
 
 /** `filter` is as the caller has sent it. Only this function may add `$tenant`. */
 export function tenantFilter(
@@ -16,6 +20,10 @@ export function tenantFilter(
 ): unknown {
   checkTenant(collection, tenant);
   if (isObject(filter) && Object.hasOwn(filter, '$tenant')) throw unknownField('filter.$tenant');
+  if (valuesIn(filter, filterValuesMax, charactersPerValue) > filterValuesMax)
+    throw invalid(
+      `filter: has more than ${filterValuesMax} values; ${charactersPerValue} characters count as one more`,
+    );
   if (tenant === null) return filter;
   if (filter == null) return { $tenant: tenant };
   if (!isObject(filter) || isRawNumber(filter)) throw invalid('filter: must be an object');

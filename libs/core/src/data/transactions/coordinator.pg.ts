@@ -16,6 +16,7 @@ import type { Consistency } from '../../platform/config/levels.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { jittered, pause, until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import { claimantOf, largeShare, Shares } from '../../platform/requests/shares.ts';
 import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
 import { runsAtOnce, transactionsAtOnce } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
@@ -171,7 +172,7 @@ export class Coordinator {
   readonly #onEnd: (end: TransactionEnd) => void;
   readonly #open = new Map<string, Open>();
   readonly #ended = new Map<string, Ended>();
-  readonly #runs = new WaitingRoom({ runningMax: runsAtOnce, ...runsWaiting });
+  readonly #runs = new WaitingRoom({ runningMax: runsAtOnce, share: largeShare, ...runsWaiting });
   #isDraining = false;
   #isClosed = false;
 
@@ -218,7 +219,7 @@ export class Coordinator {
     consistency,
     timeoutMs = this.#parts.settings.transactionTimeoutMs,
   }: BeginCall): Begun {
-    this.#admit(principal);
+    this.#admit(principal, tenant);
     if (timeoutMs > transactionMsMax) throw invalid(`timeoutMs: must be at most ${transactionMsMax}`);
     const id = this.#newId(principal);
     const expire = () =>
@@ -295,7 +296,7 @@ export class Coordinator {
     // Reads may simply run again. Otherwise a caller who cannot write could fill the nodes with stored answers.
     const key = operations.every(isRead) ? null : keyOf(call, () => call.body ?? JSON.stringify(operations));
     await this.#checkFence(options);
-    const leave = await this.#runs.enter(call.signal);
+    const leave = await this.#runs.enter(call.signal, claimantOf(call.principal, tenant));
     const committed = await retrying(deadline, () => {
       if (this.#isClosed) throw shuttingDown();
       const id = this.#newId(call.principal);
@@ -334,15 +335,17 @@ export class Coordinator {
     return `${newUuid(principal)}.${this.owner}`;
   }
 
-  #admit(principal: string): void {
+  #admit(principal: string, tenant: string | null): void {
     if (this.#isDraining) throw shuttingDown();
     const { openTransactionsMax: max, openTransactionsPerCallerMax: ownMax } = this.#parts.settings;
     const own = [...this.#open.values()].filter((open) => open.principal === principal).length;
-    if (own >= ownMax || this.#open.size >= max)
+    const shares = new Shares(ownMax / max);
+    for (const open of this.#open.values()) shares.take(claimantOf(open.principal, open.tenant));
+    if (own >= ownMax || !shares.admits(claimantOf(principal, tenant), max))
       throw new PgquorumError(
         'too_many_transactions',
-        own >= ownMax
-          ? `the caller has ${own} open transactions`
+        shares.taken < max
+          ? `the caller has its share of the gateway's ${max} open transactions`
           : `the gateway has ${max} open transactions`,
       );
   }

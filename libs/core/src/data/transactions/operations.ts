@@ -89,7 +89,11 @@ export function headOf(given: unknown): { readonly op: OperationName; readonly c
 type Fields = Readonly<Record<string, unknown>>;
 
 /** In contrast to a batch, one wrong item refuses the whole operation. */
-export function parseOperation(given: unknown, collection: CollectionRow, tenant: string | null): Operation {
+export async function parseOperation(
+  given: unknown,
+  collection: CollectionRow,
+  tenant: string | null,
+): Promise<Operation> {
   const { op } = headOf(given);
   const fields = given as Fields;
   const storedIdOf = storedIds(collection, tenant);
@@ -104,7 +108,7 @@ export function parseOperation(given: unknown, collection: CollectionRow, tenant
       return {
         kind: op,
         collection,
-        items: allOf('vectors', parseItems(fields['vectors'], shapeOf(collection, tenant))),
+        items: allOf('vectors', await parseItems(fields['vectors'], shapeOf(collection, tenant))),
       };
     case 'patch': {
       const { op: _op, collection: _name, id: _id, ifMatch: _ifMatch, ...body } = fields;

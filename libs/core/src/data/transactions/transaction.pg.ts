@@ -106,6 +106,9 @@ export const levelOf = (
   settings: TransactionSettings,
 ) => level ?? definition.consistency ?? settings.consistencyLevel;
 
+/** As text. The rows are parsed and written again, which holds up all other requests. */
+const readBytesMax = 8 * 1024 * 1024;
+
 export class Transaction {
   readonly #parts: TransactionParts;
   readonly #plan: TransactionPlan;
@@ -120,6 +123,7 @@ export class Transaction {
   readonly #lockTimeoutMs: number;
   #bytes = 0;
   #isFenced = false;
+  #readBytes = 0;
 
   constructor(parts: TransactionParts, plan: TransactionPlan) {
     this.#parts = parts;
@@ -140,6 +144,7 @@ export class Transaction {
 
   /** Runs the operations in their order on each node. If one fails, the transaction is rolled back. */
   async execute(given: readonly unknown[], deadline: Deadline, shard?: number): Promise<OperationResult[]> {
+    this.#readBytes = 0;
     const where: { at?: number | undefined; node?: string; collection?: string } = {};
     try {
       return await this.until(deadline, async () => {
@@ -242,7 +247,7 @@ export class Transaction {
     const { collection: name } = headOf(given);
     if (!this.#collections.has(name))
       this.#collections.set(name, await this.#parts.router.directory.get(name, deadline));
-    const operation = parseOperation(given, this.#collections.get(name)!, this.#plan.tenant);
+    const operation = await parseOperation(given, this.#collections.get(name)!, this.#plan.tenant);
     if (isWrite(operation)) this.#parts.router.nodes.checkTables(name);
     this.#count(operation.items.reduce((sum, item) => sum + bytesOf(item), 0));
     return operation;
@@ -503,6 +508,12 @@ export class Transaction {
     const vectors = rows.flatMap((row): TransactionVector[] => {
       const found = resultOf(row, { node: node.name, collection, nameOf: this.#nameOf });
       if ('error' in found) return [];
+      this.#readBytes += (found.embedding?.text.length ?? 0) + (found.metadata?.text.length ?? 0);
+      if (this.#readBytes > readBytesMax)
+        throw new PgquorumError(
+          'answer_too_large',
+          `one request of a transaction may read ${readBytesMax} bytes`,
+        );
       return [
         { ...found, embedding: found.embedding?.parse() ?? null, metadata: found.metadata?.parse() ?? null },
       ];

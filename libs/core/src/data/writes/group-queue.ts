@@ -14,6 +14,7 @@
 import type { PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver, remainingMs } from '../../postgres/session.pg.ts';
+import { Shares } from '../../platform/requests/shares.ts';
 
 export interface Grouped {
   /** The keys of the request, without duplicates. */
@@ -85,7 +86,8 @@ const isLarge = ({ keys, bytes }: Grouped): boolean =>
 interface SoloQueue<W, R> {
   readonly waiting: Entry<W, R>[];
   readonly runningMax: number;
-  running: number;
+  /** Only orders the callers. Node.run keeps each of them to its share of the connections. */
+  readonly running: Shares;
 }
 
 /** The time that a request would wait for a connection without this queue. */
@@ -109,8 +111,8 @@ export class GroupQueue<W extends Grouped, R> {
 
   constructor(options: GroupQueueOptions<W, R>) {
     this.#options = options;
-    this.#alone = { waiting: [], running: 0, runningMax: options.aloneMax };
-    this.#locked = { waiting: [], running: 0, runningMax: Math.ceil(options.aloneMax / 2) };
+    this.#alone = { waiting: [], running: new Shares(1), runningMax: options.aloneMax };
+    this.#locked = { waiting: [], running: new Shares(1), runningMax: Math.ceil(options.aloneMax / 2) };
   }
 
   get isIdle(): boolean {
@@ -210,9 +212,10 @@ export class GroupQueue<W extends Grouped, R> {
   }
 
   #startAlone(line: SoloQueue<W, R>): void {
-    while (line.running < line.runningMax) {
-      const entry = line.waiting.shift();
+    for (;;) {
+      const entry = line.running.next(line.waiting, ({ work }) => work.deadline.caller, line.runningMax);
       if (entry === undefined) break;
+      line.waiting.splice(line.waiting.indexOf(entry), 1);
       if (!this.#isLeft(entry)) void this.#runAlone(entry, line);
     }
   }
@@ -294,7 +297,7 @@ export class GroupQueue<W extends Grouped, R> {
     const waitMs = line === this.#locked || isLarge(entry.work) ? lockTimeoutMs.long : lockTimeoutMs.short;
     const beganMs = performance.now();
     entry.state = 'single';
-    line.running += 1;
+    const leave = line.running.take(entry.work.deadline.caller);
     try {
       const result = await runAlone(entry.work, waitMs);
       this.#end(entry, () => entry.done(result));
@@ -304,7 +307,7 @@ export class GroupQueue<W extends Grouped, R> {
         this.#locked.waiting.push(...this.#waitAgain([entry]));
       else this.#end(entry, () => entry.failed(cause));
     } finally {
-      line.running -= 1;
+      leave();
       this.#start();
     }
   }

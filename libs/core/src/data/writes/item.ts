@@ -1,6 +1,5 @@
 /**
  * Parses the items of a write. An invalid item carries its own error. An unknown field makes the whole request fail.
- * Pure.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { withTenantField } from '../../collections/tenants.ts';
@@ -9,6 +8,7 @@ import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { shardOf, type Partitioned } from '../../model/placement/partitioning.ts';
 import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
 import { isRawNumber } from '../../platform/requests/lossless-json.ts';
+import { mapInTurns } from '../../platform/event-loop/turns.ts';
 import type { CrdtFields } from '../../model/crdt/field.ts';
 import { valuesProblem } from '../../model/crdt/operation.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -87,12 +87,12 @@ const laterFields = {
   crdt: 'to change CRDT fields, send PATCH for each vector',
 };
 
-export function parseItems(values: unknown, shape: ItemShape): ParsedItem<WriteItem>[] {
+export async function parseItems(values: unknown, shape: ItemShape): Promise<ParsedItem<WriteItem>[]> {
   if (!Array.isArray(values)) throw invalid('vectors: must be an array');
   values.forEach((value, at) => checkItemFields(value, `vectors.${at}`));
   const repeated = repeatedIds(values.map((value: { id?: unknown }) => value.id));
   const room = new VectorArena(values.length);
-  return (values as Record<string, unknown>[]).map((value) =>
+  return mapInTurns(values as Record<string, unknown>[], (value) =>
     attempt(value['id'], () => itemOf(value, shape, repeated, room)),
   );
 }
@@ -161,7 +161,9 @@ function attempt<T>(given: unknown, parse: () => T): ParsedItem<T> {
 function repeatedIds(ids: readonly unknown[]): ReadonlySet<unknown> {
   const once = new Set<unknown>();
   const twice = new Set<unknown>();
-  for (const id of ids.map(idText)) (once.has(id) ? twice : once).add(id);
+  // Ids that are too long fail anyway, and a set is slow to tell them apart.
+  for (const id of ids.map(idText))
+    if (typeof id === 'string' && id.length <= keyBytesMax) (once.has(id) ? twice : once).add(id);
   return twice;
 }
 
@@ -222,10 +224,12 @@ export function checkJson(value: unknown, level: number): void {
   if (isRawNumber(value)) return checkRange(value.rawJSON);
   if (level > metadataLevelsMax)
     throw new PgquorumError('invalid_metadata', `metadata: has more than ${metadataLevelsMax} levels`);
-  for (const [key, inner] of Object.entries(value)) {
-    checkJsonText(key);
-    checkJson(inner, level + 1);
-  }
+  if (Array.isArray(value)) for (const inner of value) checkJson(inner, level + 1);
+  else
+    for (const key of Object.keys(value)) {
+      checkJsonText(key);
+      checkJson((value as Record<string, unknown>)[key], level + 1);
+    }
 }
 
 function checkJsonText(text: string): void {

@@ -832,7 +832,7 @@ export const settingsTable = {
     'PGQUORUM_BATCH_ITEMS_MAX',
     integer(1, 100_000),
     5000,
-    'Largest number of vectors in one request.',
+    'Largest number of vectors in one request. Above the default, it also raises the limit on values in a request.',
   ),
   openTransactionsMax: setting(
     'PGQUORUM_OPEN_TRANSACTIONS_MAX',
@@ -845,7 +845,7 @@ export const settingsTable = {
     'PGQUORUM_OPEN_TRANSACTIONS_PER_CALLER_MAX',
     integer(1, 10_000),
     16,
-    'How many of those transactions one API key or token may have.',
+    'How many of those transactions one API key, token or tenant may have. It gets fewer while others have some.',
   ),
   transactionTimeoutMs: setting(
     'PGQUORUM_TRANSACTION_TIMEOUT_MS',

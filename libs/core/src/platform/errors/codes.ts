@@ -75,7 +75,7 @@ export const errorCodes = {
     'RESOURCE_EXHAUSTED',
     false,
     'The body is too large',
-    'Send smaller batches, or raise PGQUORUM_BODY_BYTES_MAX.',
+    'Send smaller batches. PGQUORUM_BODY_BYTES_MAX limits the bytes, and PGQUORUM_BATCH_ITEMS_MAX the values.',
   ),
   answer_too_large: entry(
     400,

@@ -37,7 +37,10 @@ export class JsonText<T = unknown> {
 }
 
 /** As `JSON.stringify`, but does not parse the texts. */
-export function writeJson(value: unknown): string {
+export const writeJson = (value: unknown): string => jsonParts(value).join('');
+
+/** The same in parts, so that a large answer need not become one string. */
+export function jsonParts(value: unknown): string[] {
   const found: string[] = [];
   texts = found;
   let written: string;
@@ -46,7 +49,6 @@ export function writeJson(value: unknown): string {
   } finally {
     texts = null;
   }
-  if (found.length === 0) return written;
-  const [first, ...rest] = written.split(place);
-  return rest.reduce((all, part, at) => all + found[at]! + part, first!);
+  if (found.length === 0) return [written];
+  return written.split(place).flatMap((part, at) => (at === 0 ? part : [found[at - 1]!, part]));
 }

@@ -123,13 +123,15 @@ export function repetitionIn(text: string): string | null {
       last = text.slice(at, marks.lastIndex);
     } else {
       const name = JSON.parse(last) as string;
-      if (open.at(-1)!.has(name))
-        return `an object has ${JSON.stringify(name.slice(0, 100))} twice; write it once, or use $and`;
+      if (open.at(-1)!.has(name)) return twice(name);
       open.at(-1)!.add(name);
     }
   }
   return null;
 }
+
+export const twice = (name: string): string =>
+  `an object has ${JSON.stringify(name.slice(0, 100))} twice; write it once, or use $and`;
 
 /** The position behind the string that begins at `start`. */
 function endOfString(text: string, start: number): number {

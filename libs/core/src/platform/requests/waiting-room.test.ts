@@ -35,11 +35,11 @@ test('as many as there are places go in, the others in the order in which they c
 
 test('one caller gets half of the places, also of those to wait in, and others pass it', async () => {
   const room = new WaitingRoom({ runningMax: 4, waitingMax: 4, waitMs: 60_000 });
-  const greedy = () => room.enter(here(), 'greedy');
+  const greedy = () => room.enter(here(), { principal: 'greedy', tenant: null });
   const [first] = [await greedy(), await greedy()];
   const waiting = [greedy(), greedy()];
   await expect(greedy()).rejects.toMatchObject({ code: 'overloaded' });
-  const other = await room.enter(here(), 'other');
+  const other = await room.enter(here(), { principal: 'other', tenant: null });
   expect([room.running, room.waiting]).toEqual([3, 2]);
   other();
   expect([room.running, room.waiting]).toEqual([2, 2]);

@@ -1,107 +1,92 @@
 /**
- * Limits how many requests run at once. Further requests wait for their turn, in the order of arrival. Their number and
- * their waiting time are limited too. All others are refused at once, because a server that accepts everything answers
- * nobody in time. One caller gets at most half of the places, so that the others are always served.
+ * Limits how many requests run at once. Further requests wait for their turn. Their number and their waiting time are
+ * limited too. All others are refused at once, because a server that accepts everything answers nobody in time. Callers
+ * share the places and the queue (shares.ts). The requests of one caller run in the order of arrival.
  */
 import { PgquorumError } from '../errors/error.ts';
+import { Shares, type Claimant } from './shares.ts';
 
 export interface RoomLimits {
+  /** Read at each use, so it may be a getter. */
   readonly runningMax: number;
   readonly waitingMax: number;
   readonly waitMs: number;
+  /** Of the places to run in. Default: half. */
+  readonly share?: number;
 }
 
 /** Releases the place. Further calls have no effect. */
 export type Leave = () => void;
 
 interface Waiting {
-  readonly caller: string | null;
+  readonly caller: Claimant | undefined;
   /** Called when the request may run. */
-  readonly go: () => void;
+  readonly go: (leave: Leave) => void;
 }
 
 export class WaitingRoom {
   readonly #limits: RoomLimits;
+  readonly #places: Shares;
+  readonly #queue = new Shares();
   /** In the order of arrival. */
   readonly #waiting = new Set<Waiting>();
-  /** Number of running requests for each caller. */
-  readonly #callers = new Map<string, number>();
-  #running = 0;
 
   constructor(limits: RoomLimits) {
     this.#limits = limits;
+    this.#places = new Shares(limits.share);
   }
 
   get running(): number {
-    return this.#running;
+    return this.#places.taken;
   }
 
   get waiting(): number {
     return this.#waiting.size;
   }
 
-  /**
-   * Waits for a place. Throws `overloaded`. If `gone` aborts first, the request stops waiting. `caller` is null if
-   * callers cannot be told apart.
-   */
-  async enter(gone?: AbortSignal, caller: string | null = null): Promise<Leave> {
-    const leave = this.enterNow(caller);
-    if (leave !== null) return leave;
-    await this.#enqueue(gone, caller);
-    return this.#placeOf(caller);
+  /** Waits for a place. Throws `overloaded`. If `gone` aborts first, the request stops waiting. */
+  async enter(gone?: AbortSignal, caller?: Claimant): Promise<Leave> {
+    return this.enterNow(caller) ?? this.#enqueue(gone, caller);
   }
 
   /** Returns null if the request has to wait. */
-  enterNow(caller: string | null): Leave | null {
-    if (this.#running >= this.#limits.runningMax || !this.#mayRun(caller)) return null;
-    this.#running += 1;
-    return this.#placeOf(caller);
+  enterNow(caller?: Claimant): Leave | null {
+    return this.#places.admits(caller, this.#limits.runningMax) ? this.#placeOf(caller) : null;
   }
 
-  #placeOf(caller: string | null): Leave {
-    this.#count(caller, 1);
-    let left = false;
+  #placeOf(caller: Claimant | undefined): Leave {
+    const release = this.#places.take(caller);
     return () => {
-      if (left) return;
-      left = true;
-      this.#count(caller, -1);
-      const next = this.#waiting.values().find((one) => this.#mayRun(one.caller));
-      // Passes the place on directly. If it were released first, a request that has just arrived could take it.
-      if (next === undefined) this.#running -= 1;
-      else next.go();
+      release();
+      // Passes places on at once. Otherwise a request that has just arrived could take them.
+      for (;;) {
+        const next = this.#places.next(this.#waiting, (one) => one.caller, this.#limits.runningMax);
+        if (next === undefined) return;
+        next.go(this.#placeOf(next.caller));
+      }
     };
   }
 
-  #mayRun(caller: string | null): boolean {
-    return caller === null || (this.#callers.get(caller) ?? 0) < Math.ceil(this.#limits.runningMax / 2);
-  }
-
-  #count(caller: string | null, change: 1 | -1): void {
-    if (caller === null) return;
-    const count = (this.#callers.get(caller) ?? 0) + change;
-    if (count === 0) this.#callers.delete(caller);
-    else this.#callers.set(caller, count);
-  }
-
-  #enqueue(gone: AbortSignal | undefined, caller: string | null): Promise<void> {
-    const { waitingMax, waitMs, runningMax } = this.#limits;
-    if (this.#waiting.size >= waitingMax)
+  #enqueue(gone: AbortSignal | undefined, caller: Claimant | undefined): Promise<Leave> {
+    const { waitingMax, waitMs } = this.#limits;
+    if (!this.#queue.admits(caller, waitingMax))
       throw overloaded(
-        `${runningMax} requests are in progress, and ${this.#waiting.size} are waiting`,
+        this.waiting < waitingMax
+          ? 'too many requests of this caller are waiting'
+          : `${this.running} requests are in progress, and ${this.waiting} are waiting`,
         waitMs,
       );
-    const own = caller === null ? 0 : [...this.#waiting].filter((one) => one.caller === caller).length;
-    if (own > 0 && own >= Math.ceil(waitingMax / 2))
-      throw overloaded(`${own} requests of this caller are waiting`, waitMs);
+    const leaveQueue = this.#queue.take(caller);
     return new Promise((resolve, reject) => {
       const end = (): void => {
+        leaveQueue();
         this.#waiting.delete(waiting);
         clearTimeout(timer);
         gone?.removeEventListener('abort', leave);
       };
-      const go = (): void => {
+      const go = (place: Leave): void => {
         end();
-        resolve();
+        resolve(place);
       };
       const waiting = { caller, go };
       const leave = (): void => {

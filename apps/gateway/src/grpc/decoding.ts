@@ -1,0 +1,118 @@
+/**
+ * Keeps the cost of a request message within bounds. Its fields are counted before the library decodes them: an empty
+ * message has two bytes, and becomes an object. The texts of JSON in it are parsed like a body of HTTP.
+ */
+import type { MethodDefinition } from '@grpc/grpc-js';
+import protobuf, { type Field, type Reader, type Type } from 'protobufjs';
+import { ParsedJson, snakeCase } from '#api/wire.ts';
+import type { PgquorumError } from '#core/platform/errors/error.ts';
+import { readJsonBytes, sparseWeight, type ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
+import { Turn } from '#core/platform/event-loop/turns.ts';
+import { requestTypeAt } from './message-types.ts';
+
+const delimited = 2;
+const startOfGroup = 3;
+const valueOfEntry = 2;
+
+/** Messages whose decoding has used up a turn. */
+const large = new WeakSet<object>();
+const largeBytes = 1024 * 1024;
+
+/** Throws if the message has too many values, or is malformed. May change `bytes`: see `floatsAsBytes`. */
+export function decodeRequest(
+  method: MethodDefinition<object, unknown>,
+  bytes: Buffer,
+  budget: ValueBudget,
+): object {
+  countIn(requestTypeAt(method.path.slice(1)), protobuf.Reader.create(bytes), bytes.length, budget);
+  const message = method.requestDeserialize(bytes);
+  if (bytes.length > largeBytes) large.add(message);
+  return message;
+}
+
+/** No message contains itself, so the depth is limited. For an entry of a map, `type` is the map's field. */
+function countIn(type: Type | Field, reader: Reader, end: number, budget: ValueBudget): void {
+  if (type instanceof protobuf.Type && type.name === 'Embedding') floatsAsBytes(type, reader, end);
+  while (reader.pos < end) {
+    const tag = reader.uint32();
+    const [id, form] = [tag >>> 3, tag & 7];
+    budget.take(1);
+    if (form === startOfGroup) throw new RangeError('the message has a group');
+    if (form !== delimited) {
+      reader.skipType(form);
+      continue;
+    }
+    const length = reader.uint32();
+    const start = reader.pos;
+    if (start + length > end) throw new RangeError('a field is longer than its message');
+    if (type instanceof protobuf.Type) countField(type.fieldsById[id], reader, start + length, budget);
+    else if (id === valueOfEntry && type.resolvedType instanceof protobuf.Type)
+      countIn(type.resolvedType, reader, start + length, budget);
+    reader.pos = start + length;
+  }
+}
+
+function countField(field: Field | undefined, reader: Reader, end: number, budget: ValueBudget): void {
+  if (field === undefined) return;
+  if (field.map) return countIn(field, reader, end, budget);
+  if (field.resolvedType instanceof protobuf.Type) return countIn(field.resolvedType, reader, end, budget);
+  if (!field.repeated || field.type === 'string' || field.type === 'bytes') return;
+  const weight = field.parent!.name === 'SparseVector' ? sparseWeight : 1;
+  budget.take(weight * numbersIn(field, reader.buf.subarray(reader.pos, end)));
+}
+
+function numbersIn({ type }: Field, packed: Uint8Array): number {
+  if (type === 'float') return packed.length / 4;
+  let count = 0;
+  for (let at = 0; at < packed.length; at += 1) count += Number(packed[at]! < 0x80);
+  return count;
+}
+
+/**
+ * A packed list of floats has the same bytes as the field `f32le`. If an embedding has nothing else, it gets the tag of
+ * that field. Then the library need not make a number of each element.
+ */
+function floatsAsBytes({ fields }: Type, reader: Reader, end: number): void {
+  const start = reader.pos;
+  if (start === end || reader.buf[start] !== ((fields['values']!.id << 3) | delimited)) return;
+  const length = reader.skip(1).uint32();
+  if (reader.pos + length === end) reader.buf[start] = (fields['f32le']!.id << 3) | delimited;
+  reader.pos = start;
+}
+
+type Message = Record<string, unknown>;
+
+/** Replaces each text of JSON in a decoded message by its value. Errors wait until the field is read. */
+export async function parseJsonFields(type: Type, message: object, budget: ValueBudget): Promise<void> {
+  const turn = new Turn();
+  if (large.has(message)) await turn.next();
+  for (const [owner, field] of jsonFieldsOf(type, message as Message)) {
+    if (turn.isOver) await turn.next();
+    const text = owner[field] as string;
+    const options = {
+      name: snakeCase(field),
+      hasUniqueNames: field === 'filterJson',
+      isData: true,
+      budget,
+      turn,
+    };
+    owner[field] = await readJsonBytes(Buffer.from(text), options).then(
+      (value) => new ParsedJson(text, value),
+      (error: unknown) => {
+        if ((error as PgquorumError).code === 'body_too_large') throw error;
+        return new ParsedJson(text, error);
+      },
+    );
+  }
+}
+
+function* jsonFieldsOf(type: Type, message: Message): Generator<[Message, string]> {
+  for (const { name, resolvedType, repeated, map } of type.fieldsArray) {
+    const value = message[name];
+    if (value == null || value === '') continue;
+    if (name.endsWith('Json') && typeof value === 'string') yield [message, name];
+    else if (resolvedType instanceof protobuf.Type)
+      for (const one of (repeated || map ? Object.values(value) : [value]) as (Message | null)[])
+        if (one !== null) yield* jsonFieldsOf(resolvedType, one);
+  }
+}

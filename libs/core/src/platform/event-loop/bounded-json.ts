@@ -1,0 +1,284 @@
+/**
+ * Parses JSON that a caller has sent. Its bytes say little about the cost: 32 MiB of `{},` take gigabytes. So values
+ * are counted before they are parsed. And a large text is parsed in pieces, between which other requests are served.
+ *
+ * The scan only finds where to cut. `JSON.parse` reads every piece, and decides whether it is valid.
+ */
+import { PgquorumError } from '../errors/error.ts';
+import { invalid } from '../requests/fields.ts';
+import { parseLossless, repetitionIn, twice } from '../requests/lossless-json.ts';
+import { Turn } from './turns.ts';
+
+const valuesPerItem = 50;
+const valuesMaxDefault = 5000 * valuesPerItem;
+export const valuesMaxOf = ({ batchItemsMax }: { readonly batchItemsMax: number }): number =>
+  Math.max(valuesMaxDefault, valuesPerItem * batchItemsMax);
+
+/** What a number of a sparse embedding counts. Those of a dense one count nothing. */
+export const sparseWeight = 1 / 16;
+/** The largest dimension. In a longer list, every number counts. */
+const embeddingLengthMax = 16_000;
+const levelsMax = 100;
+/** Work on all fields of an object cannot be done in pieces. */
+const fieldsMax = 50_000;
+/** V8 hashes strings of more than 16,383 characters by their length alone. */
+const nameBytesMax = 8192;
+const pieceBytes = 64 * 1024;
+/** With an embedding at its end. */
+const pieceBytesMax = 2 * 1024 * 1024;
+
+/** The values that one request may still have. */
+export class ValueBudget {
+  readonly #max: number;
+  #taken = 0;
+
+  constructor(max = valuesMaxDefault) {
+    this.#max = max;
+  }
+
+  take(count: number): void {
+    this.#taken += count;
+    if (this.#taken > this.#max)
+      throw new PgquorumError(
+        'body_too_large',
+        `the request has more than ${this.#max} values, without the numbers of dense embeddings`,
+      );
+  }
+}
+
+export interface JsonOptions {
+  /** What the text is, for errors: `the body`. */
+  readonly name: string;
+  readonly budget: ValueBudget;
+  /** The text is data, such as metadata. No list in it is an embedding. */
+  readonly isData?: boolean;
+  /** Refuses an object that has a name twice. */
+  readonly hasUniqueNames?: boolean | undefined;
+  readonly turn?: Turn;
+}
+
+/** Throws `malformed_json`, `body_too_large`, or `invalid_request` for a repeated name. */
+export async function readJsonBytes(bytes: Buffer, options: JsonOptions): Promise<unknown> {
+  const { name, turn = new Turn() } = options;
+  try {
+    const scan = new Scan(bytes, options);
+    while (scan.step()) if (turn.isOver) await turn.next();
+    return scan.result();
+  } catch (cause) {
+    if (cause instanceof PgquorumError) throw cause;
+    throw new PgquorumError('malformed_json', `${name} is not valid JSON`, { cause });
+  }
+}
+
+/** The fields through which a request reaches its embeddings. A field `embedding` in metadata is none. */
+const ways = new Set(['params', 'arguments', 'operations', 'searches', 'vectors', 'items', 'embedding']);
+const weights = new Map([
+  ['embedding', 0],
+  ['indices', sparseWeight],
+  ['values', sparseWeight],
+]);
+
+const [quote, comma, colon, backslash] = [0x22, 0x2c, 0x3a, 0x5c];
+const [openList, closeList, openObject, closeObject] = [0x5b, 0x5d, 0x7b, 0x7d];
+/** Refuses bytes that are not UTF-8 instead of replacing them. */
+const utf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
+const inNumbers = new Uint8Array(256);
+for (const byte of Buffer.from('0123456789+-.eE, \t\r\n')) inNumbers[byte] = 1;
+
+type Container = unknown[] | Record<string, unknown>;
+
+/** A list or an object that is open. The whole text counts as a list of one value. */
+interface Level {
+  readonly isList: boolean;
+  readonly start: number;
+  readonly mayHaveEmbeddings: boolean;
+  /** Where the members begin that are not parsed yet. */
+  from: number;
+  /** The members before that. Null as long as it is small enough to be a part of a piece. */
+  value: Container | null;
+  /** The last member was parsed by itself, so only a comma or the end may follow. */
+  isAfterMember: boolean;
+  fields: number;
+  /** Where the last name is, with its quotes. */
+  nameStart: number;
+  nameEnd: number;
+}
+
+const levelAt = (start: number, isList: boolean, mayHaveEmbeddings: boolean): Level => ({
+  isList,
+  start,
+  mayHaveEmbeddings,
+  from: start + 1,
+  value: null,
+  isAfterMember: false,
+  fields: 0,
+  nameStart: 0,
+  nameEnd: 0,
+});
+
+class Scan {
+  readonly #bytes: Buffer;
+  readonly #options: JsonOptions;
+  readonly #levels: Level[];
+  #at: number;
+  /** Where the last string is. */
+  #text = { start: 0, end: 0 };
+
+  constructor(bytes: Buffer, options: JsonOptions) {
+    this.#bytes = bytes;
+    this.#options = options;
+    const hasByteOrderMark = bytes[0] === 0xef && bytes[1] === 0xbb && bytes[2] === 0xbf;
+    this.#at = hasByteOrderMark ? 3 : 0;
+    this.#levels = [levelAt(this.#at - 1, true, options.isData !== true)];
+    // A whole request of this size cannot have too many values.
+    if (options.isData !== true && bytes.length <= pieceBytes) this.#at = bytes.length;
+  }
+
+  /** Reads about one piece. Returns false at the end of the text. */
+  step(): boolean {
+    const bytes = this.#bytes;
+    const end = Math.min(bytes.length, this.#at + pieceBytes);
+    let at = this.#at;
+    while (at < end) {
+      const byte = bytes[at]!;
+      if (byte === quote) at = this.#string(at);
+      else if (byte === openList || byte === openObject) at = this.#open(at, byte === openList);
+      else {
+        if (byte === comma) this.#comma(at);
+        else if (byte === colon) this.#name();
+        else if (byte === closeList || byte === closeObject) this.#close(at, byte === closeList);
+        at += 1;
+      }
+    }
+    this.#at = at;
+    return at < bytes.length;
+  }
+
+  result(): unknown {
+    if (this.#levels.length > 1) throw new SyntaxError('a list or an object is not closed');
+    const values = this.#cut(this.#levels[0]!, this.#bytes.length) as unknown[];
+    if (values.length > 1) throw new SyntaxError('there is more than one value');
+    return values[0];
+  }
+
+  /** Returns the position behind the string. */
+  #string(start: number): number {
+    const bytes = this.#bytes;
+    let end = start + 1;
+    while (end < bytes.length && bytes[end] !== quote) end += bytes[end] === backslash ? 2 : 1;
+    end += 1;
+    const level = this.#levels.at(-1)!;
+    // A long value is no part of a piece, where it would be searched for numbers.
+    const isValue = level.isList || level.nameEnd > level.from;
+    if (end - start > pieceBytes && isValue)
+      this.#member(level, start, end, JSON.parse(utf8.decode(bytes.subarray(start, end))));
+    this.#text = { start, end };
+    return end;
+  }
+
+  #name(): void {
+    const level = this.#levels.at(-1)!;
+    ({ start: level.nameStart, end: level.nameEnd } = this.#text);
+    if (level.nameEnd - level.nameStart > nameBytesMax)
+      throw this.#tooLarge(`a name of more than ${nameBytesMax} bytes`);
+    if (++level.fields > fieldsMax) throw this.#tooLarge(`an object with more than ${fieldsMax} fields`);
+  }
+
+  /** Returns where the scan goes on. */
+  #open(at: number, isList: boolean): number {
+    const outer = this.#levels.at(-1)!;
+    this.#options.budget.take(1);
+    const isNamed = outer.mayHaveEmbeddings && !outer.isList;
+    const name = isNamed ? this.#bytes.toString('latin1', outer.nameStart + 1, outer.nameEnd - 1) : '';
+    const weight = isList ? weights.get(name) : undefined;
+    const end = weight === undefined ? null : this.#embeddingEnd(at, weight);
+    if (end !== null) return end;
+    const depth =
+      this.#levels.push(levelAt(at, isList, isNamed ? ways.has(name) : outer.mayHaveEmbeddings)) - 1;
+    // A small text does no harm, and its fields have better errors.
+    if (depth > levelsMax && this.#bytes.length > pieceBytes)
+      throw new PgquorumError(
+        'malformed_json',
+        `${this.#options.name} has too many levels of lists and objects`,
+      );
+    return at + 1;
+  }
+
+  /** The position behind a list that can be an embedding. Null for any other list. */
+  #embeddingEnd(start: number, weight: number): number | null {
+    const bytes = this.#bytes;
+    const end = Math.min(bytes.length, start + 64 * embeddingLengthMax);
+    let [at, commas] = [start + 1, 0];
+    for (; at < end && inNumbers[bytes[at]!] === 1; at += 1) commas += Number(bytes[at] === comma);
+    if (bytes[at] !== closeList || commas >= embeddingLengthMax) return null;
+    this.#options.budget.take(weight * commas);
+    return at + 1;
+  }
+
+  #comma(at: number): void {
+    const level = this.#levels.at(-1)!;
+    this.#options.budget.take(1);
+    level.nameEnd = 0;
+    if (level.isAfterMember || at - level.from > pieceBytes) this.#cut(level, at);
+  }
+
+  #close(at: number, isList: boolean): void {
+    const level = this.#levels.pop()!;
+    const outer = this.#levels.at(-1);
+    if (outer === undefined || level.isList !== isList) throw new SyntaxError('the brackets do not match');
+    if (level.value !== null) this.#member(outer, level.start, at + 1, this.#cut(level, at));
+    else if (at - level.start > pieceBytes)
+      this.#member(outer, level.start, at + 1, this.#add(level, this.#decode(level.from, at)));
+  }
+
+  /** Parses the members up to a comma or the end. */
+  #cut(level: Level, at: number): Container {
+    const text = this.#decode(level.from, at);
+    if (!/[^ \t\r\n]/.test(text) !== level.isAfterMember)
+      throw new SyntaxError('a member or a comma is missing');
+    if (!level.isAfterMember) this.#add(level, text);
+    level.isAfterMember = false;
+    level.from = at + 1;
+    return level.value!;
+  }
+
+  /** Adds a member that was parsed by itself, after those before it. `null` stands in for it there. */
+  #member(level: Level, start: number, end: number, value: unknown): void {
+    if (level.isAfterMember) throw new SyntaxError('a comma is missing');
+    const all = this.#add(level, `${this.#decode(level.from, start)} null`);
+    if (Array.isArray(all)) all[all.length - 1] = value;
+    else put(all, JSON.parse(this.#decode(level.nameStart, level.nameEnd)) as string, value);
+    level.isAfterMember = true;
+    level.from = end;
+  }
+
+  #add(level: Level, members: string): Container {
+    const { name, hasUniqueNames } = this.#options;
+    const text = level.isList ? `[${members}]` : `{${members}}`;
+    const piece = parseLossless(text) as Container;
+    const repetition = hasUniqueNames === true ? repetitionIn(text) : null;
+    if (repetition !== null) throw invalid(`${name}: ${repetition}`);
+    const all = level.value;
+    if (all === null) return (level.value = piece);
+    if (Array.isArray(all)) for (const value of piece as unknown[]) all.push(value);
+    else
+      for (const [field, value] of Object.entries(piece)) {
+        if (hasUniqueNames === true && Object.hasOwn(all, field)) throw invalid(`${name}: ${twice(field)}`);
+        put(all, field, value);
+      }
+    return all;
+  }
+
+  #decode(start: number, end: number): string {
+    if (end - start > pieceBytesMax) throw this.#tooLarge('a name, a number or a space that is too long');
+    return utf8.decode(this.#bytes.subarray(start, end));
+  }
+
+  #tooLarge(what: string): PgquorumError {
+    return new PgquorumError('body_too_large', `${this.#options.name} has ${what}`);
+  }
+}
+
+/** An assignment to `__proto__` would set the prototype. */
+const put = (object: object, name: string, value: unknown): object =>
+  Object.defineProperty(object, name, { value, enumerable: true, writable: true, configurable: true });

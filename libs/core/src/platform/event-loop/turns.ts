@@ -1,0 +1,32 @@
+/**
+ * Lets long work share the event loop. Work that has run for a while waits for its next turn, and only one such work
+ * runs between two rounds of I/O. So short requests are served meanwhile, however many long ones there are.
+ */
+import { setImmediate as nextRound } from 'node:timers/promises';
+
+const turnMs = 15;
+let last: Promise<void> = Promise.resolve();
+
+export class Turn {
+  #beganMs = performance.now();
+
+  get isOver(): boolean {
+    return performance.now() - this.#beganMs > turnMs;
+  }
+
+  async next(): Promise<void> {
+    await (last = last.then(() => nextRound()));
+    this.#beganMs = performance.now();
+  }
+}
+
+/** As `Array.map`. Each item must be quick. */
+export async function mapInTurns<T, R>(items: readonly T[], map: (item: T, at: number) => R): Promise<R[]> {
+  const turn = new Turn();
+  const results: R[] = [];
+  for (const item of items) {
+    if (turn.isOver) await turn.next();
+    results.push(map(item, results.length));
+  }
+  return results;
+}

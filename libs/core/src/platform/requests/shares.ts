@@ -1,0 +1,93 @@
+/**
+ * Divides a limit between callers. Every limit that callers share uses this rule: a caller may take only a share of the
+ * places that the others leave, and the last free place only if it has none. So it takes many callers to fill a limit,
+ * and one that has nothing is served as long as a place is free. Pure.
+ *
+ * A tenant is one caller, however many keys and tokens it has. A key that names tenants in its requests could invent
+ * any number of them, so all of them together have a share too, which is larger.
+ */
+
+export interface Claimant {
+  /** `key:…`, `jwt:…`, or `anonymous`. Anonymous callers cannot be told apart, so they have no share to keep to. */
+  readonly principal: string;
+  readonly tenant: string | null;
+}
+
+/** For limits that decide how much work gets done. Half would slow down a gateway that has only one caller. */
+export const largeShare = 3 / 4;
+
+export class Shares {
+  readonly #share: number;
+  readonly #byTenant = new Map<string, number>();
+  readonly #byPrincipal = new Map<string, number>();
+  #taken = 0;
+
+  constructor(share = 1 / 2) {
+    this.#share = share;
+  }
+
+  get taken(): number {
+    return this.#taken;
+  }
+
+  /** Whether the caller may take another one of `max` places. Work of the process itself has no caller. */
+  admits(caller: Claimant | undefined, max: number): boolean {
+    const free = max - this.#taken;
+    if (free <= 0 || caller === undefined || this.#share >= 1) return free > 0;
+    const fits = (held: number, share: number) => held === 0 || (free > 1 && held < share * (held + free));
+    const ofPrincipal = this.#byPrincipal.get(caller.principal) ?? 0;
+    return fits(this.#heldBy(caller), this.#share) && fits(ofPrincipal, (1 + this.#share) / 2);
+  }
+
+  /** Of the waiting callers that may take a place, the one that has the fewest. Among equals, the first. */
+  next<T>(waiting: Iterable<T>, callerOf: (one: T) => Claimant | undefined, max: number): T | undefined {
+    if (this.#taken >= max) return undefined;
+    let [next, fewest] = [undefined as T | undefined, Infinity];
+    for (const one of waiting) {
+      const caller = callerOf(one);
+      const held = this.#heldBy(caller);
+      if (held < fewest && this.admits(caller, max)) [next, fewest] = [one, held];
+      if (fewest === 0) break;
+    }
+    return next;
+  }
+
+  /** Returns a function that releases the place. Further calls of it have no effect. */
+  take(caller: Claimant | undefined): () => void {
+    this.#count(caller, 1);
+    let isHeld = true;
+    return () => {
+      if (isHeld) this.#count(caller, -1);
+      isHeld = false;
+    };
+  }
+
+  #heldBy(caller: Claimant | undefined): number {
+    if (caller === undefined) return 0;
+    const { principal, tenant } = caller;
+    return (tenant === null ? this.#byPrincipal.get(principal) : this.#byTenant.get(tenant)) ?? 0;
+  }
+
+  #count(caller: Claimant | undefined, change: 1 | -1): void {
+    this.#taken += change;
+    if (caller === undefined) return;
+    if (caller.tenant !== null) add(this.#byTenant, caller.tenant, change);
+    if (caller.principal !== 'anonymous') add(this.#byPrincipal, caller.principal, change);
+  }
+}
+
+function add(counts: Map<string, number>, name: string, change: number): void {
+  const count = (counts.get(name) ?? 0) + change;
+  if (count === 0) counts.delete(name);
+  else counts.set(name, count);
+}
+
+/** To whom idempotency keys and transactions belong. No principal begins like the owner for a tenant. */
+export const ownerOf = (principal: string, tenant: string | null): string =>
+  tenant === null ? principal : `tenant:${tenant}/${principal}`;
+
+/** The reverse of `ownerOf`. */
+export const claimantOf = (owner: string, tenant: string | null): Claimant => ({
+  principal: owner.replace(/^tenant:[^/]*\//, ''),
+  tenant,
+});

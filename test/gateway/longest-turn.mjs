@@ -1,0 +1,19 @@
+/** Loaded into a process under test. Reports the most processor time that passed between two rounds of timers. */
+const usedMs = () => {
+  const { user, system } = process.threadCpuUsage();
+  return (user + system) / 1000;
+};
+
+let [lastMs, longestMs] = [usedMs(), 0];
+function note() {
+  const nowMs = usedMs();
+  [lastMs, longestMs] = [nowMs, Math.max(longestMs, nowMs - lastMs)];
+}
+
+setInterval(note, 2).unref();
+process.on('message', ({ kind }) => {
+  if (kind !== 'longest turn') return;
+  note();
+  process.send({ kind, longestMs });
+  longestMs = 0;
+});
