@@ -194,6 +194,17 @@ create table pgquorum.commit_gate ();
 comment on table pgquorum.commit_gate is
   'Always empty. A transaction shares its lock while it commits. A backup takes it alone while it takes its snapshots.';
 
+-- Not a logical message: every role can emit one, with any content and of any size.
+create table pgquorum.transaction_writers (
+  id text collate "C" not null,
+  nodes text collate "C" not null,
+  constraint transaction_writers_pkey primary key (id)
+);
+comment on table pgquorum.transaction_writers is
+  'Always empty. Each part of a transaction inserts and deletes a row, which the archive of a backup reads in the WAL.';
+comment on column pgquorum.transaction_writers.nodes is 'The nodes of all parts, with a space between them.';
+alter publication pgquorum add table pgquorum.transaction_writers;
+
 create function pgquorum.mark_transaction(
   id uuid, request uuid, body_hash text, answer text, kept_ms float8, confirmed_as smallint, writers text[]
 ) returns bigint language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
@@ -210,8 +221,8 @@ begin
   if own.name = writers[1] then
     lock table pgquorum.commit_gate in row share mode;
   end if;
-  -- Only the archive of a backup reads this message.
-  perform pg_logical_emit_message(true, 'pgquorum transaction', id || ' ' || array_to_string(writers, ' '));
+  insert into pgquorum.transaction_writers (id, nodes) values (id, array_to_string(writers, ' '));
+  delete from pgquorum.transaction_writers w where w.id = mark_transaction.id::text;
   insert into pgquorum.transaction_marker (id, node, is_committed, request, body_hash, answer, expires_at)
     values (id, own.name, true, request, body_hash, answer, clock_timestamp() + kept_ms * interval '1 ms')
     on conflict do nothing;

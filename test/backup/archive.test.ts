@@ -1,9 +1,11 @@
 /** The archive of one node, and its replay. archive-ends.slow.test.ts has the ways in which an archive ends. */
+import { randomUUID } from 'node:crypto';
 import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { gunzipSync } from 'node:zlib';
 import { expect, test } from '@jest/globals';
-import { archiveReach, checkArchive, listArchive, markBefore } from '#core/backup/archive/read.ts';
+import { partOf } from '#core/backup/archive/files.ts';
+import { archiveReach, checkArchive, listArchive, markBefore, readArchive } from '#core/backup/archive/read.ts';
 import { eventually } from '#testing/wait.ts';
 import { Archiving, largeText, type Moment } from './archiving.ts';
 
@@ -88,4 +90,33 @@ test('a damaged or missing file is an error for readers, and a missing one needs
   expect(await archiving.replayed(backup, first!.timeMs)).toEqual([]);
   expect(await archiving.untilBackupNeeded()).toMatch(/a file of the archive is missing/);
   expect(await archiving.slots()).toEqual([]);
+});
+
+test('only pgquorum makes a commit a part of a transaction: no reader gets a logical message', async () => {
+  await using archiving = await Archiving.open(2);
+  const { cluster } = archiving;
+  const backup = await archiving.backUp();
+  archiving.start();
+  cluster.replicate();
+  const [forged, real] = [randomUUID(), randomUUID()];
+  for (const isTransactional of [true, false])
+    await archiving.query(`select pg_logical_emit_message(${isTransactional}, 'pgquorum transaction',
+      '${forged} n1 n2' || repeat(' ', 1000000)); insert into docs values ('${isTransactional}', '[1,2,3]')`);
+  await archiving.query(`select pgquorum.mark_transaction($1, null, null, '{}', 60000, null, '{n1,n2}')`, [
+    real,
+  ]);
+  await archiving.untilReached(backup, await archiving.moment());
+
+  const parts = [];
+  for await (const entries of readArchive(backup, await markBefore(backup, Infinity)))
+    parts.push(...entries.flatMap((entry) => (entry.kind === 'row' ? (partOf(entry) ?? []) : [])));
+  expect(parts.map(({ id }) => id)).toEqual([real]);
+  expect(parts[0]!.nodes).toEqual(['n1', 'n2']);
+  await cluster.caughtUp();
+  expect(await cluster.query(1, 'select from docs')).toHaveLength(2);
+  const table = 'pgquorum.transaction_writers';
+  expect(
+    await archiving.query(`select count(*)::int as rows,
+      has_table_privilege('public', '${table}', 'insert, update') as "isOpen" from ${table}`),
+  ).toEqual([{ rows: 0, isOpen: false }]);
 });

@@ -4,7 +4,7 @@ import { Tuple, type Relation } from '../../changelog/wal/pgoutput.ts';
 import { readKeyText } from '../../changelog/wal/values.ts';
 import type { TableImage } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { conflictsLabel, versionsLabel, type ArchiveEntry } from './files.ts';
+import { conflictsLabel, partEntry, versionsLabel, type ArchiveEntry } from './files.ts';
 import type { ArchivedTable } from './shape.pg.ts';
 
 interface Followed {
@@ -15,6 +15,11 @@ interface Followed {
   readonly showsFormerKey: boolean;
   readonly hasNamed: boolean;
 }
+
+/** The tables of pgquorum whose rows describe the commit that has them. Only pgquorum's role can write them. */
+const notes = new Map<string, (tuple: Tuple) => ArchiveEntry | null>([
+  ['transaction_writers', (tuple) => partEntry(tuple.at(0) as Buffer, tuple.at(1) as Buffer)],
+]);
 
 const namesMax = 10_000;
 
@@ -27,6 +32,7 @@ export class RowDecoder {
   readonly #client: pg.Client;
   readonly #tables: readonly ArchivedTable[];
   readonly #followed = new Map<number, Followed>();
+  readonly #notes = new Map<number, (tuple: Tuple) => ArchiveEntry | null>();
   /** The names of catalog objects, by type and oid. */
   readonly #names = new Map<string, Buffer>();
   /** Collections for which the current transaction has a row of unknown former key, and those with a tombstone. */
@@ -40,6 +46,8 @@ export class RowDecoder {
 
   /** Tables that the snapshot did not have are left out, also if they have the name of one that it had. */
   describe(relation: Relation): void {
+    const note = relation.schema === 'pgquorum' ? notes.get(relation.name) : undefined;
+    if (note !== undefined) this.#notes.set(relation.id, note);
     const table = this.#tables.find(({ oid }) => oid === relation.id);
     if (table === undefined) return;
     const names = ({ columns }: Relation | ArchivedTable) => JSON.stringify(columns.map(({ name }) => name));
@@ -58,7 +66,7 @@ export class RowDecoder {
   /** Returns null for a row that is not archived. Waits only if it must ask the node for a name. */
   decode(relationId: number, tuple: Tuple): ArchiveEntry | Promise<ArchiveEntry> | null {
     const followed = this.#followed.get(relationId);
-    if (followed === undefined) return null;
+    if (followed === undefined) return this.#notes.get(relationId)?.(tuple) ?? null;
     const { table, image, keyAt, showsFormerKey } = followed;
     const values = tuple.values();
     if (values === null) throw cannot(`a column of ${image.collection} has a type without a binary format`);

@@ -117,16 +117,12 @@ const partsTable: TableImage = {
   ],
 };
 
-/**
- * The entry that makes a commit a part of a transaction, from the message of pgquorum.mark_transaction. Returns null
- * for the messages of others.
- */
-export function partEntry({ prefix, content }: { prefix: string; content: Buffer }): ArchiveEntry | null {
-  const found = prefix === 'pgquorum transaction' && /^([\da-f-]{36}) (.+)$/.exec(content.toString('utf8'));
-  if (!found) return null;
-  const values = found.slice(1).map((text) => Buffer.from(text, 'utf8'));
-  return { kind: 'row', row: { table: partsTable, values }, formerKey: [found[1]!] };
-}
+/** The entry that makes a commit a part of a transaction, from a row of pgquorum.transaction_writers. */
+export const partEntry = (id: Buffer, nodes: Buffer): ArchiveEntry => ({
+  kind: 'row',
+  row: { table: partsTable, values: [id, nodes] },
+  formerKey: [id.toString('utf8')],
+});
 
 /** The id of the transaction, and all nodes on which it has written. Null for other rows. */
 export const partOf = ({

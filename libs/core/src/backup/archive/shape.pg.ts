@@ -54,7 +54,7 @@ const labelsSql = `(select coalesce(string_agg(e.enumlabel, ',' order by e.oid),
 
 export const marksSql = `jsonb_build_object(
   'publication', (select concat_ws(' ', p.oid, p.pubinsert, p.pubupdate, p.pubviaroot,
-    ${memberSql(`'pgquorum.conflict'::regclass`)},
+    ${memberSql(`'pgquorum.conflict'::regclass`)}, ${memberSql(`'pgquorum.transaction_writers'::regclass`)},
     ${memberSql(`'pgquorum.heartbeat'::regclass`)}, ${columnsMarkSql(`'pgquorum.conflict'::regclass`)})
     from pg_publication p where p.pubname = '${publicationName}'),
   'collections', (select coalesce(jsonb_object_agg(c.name, jsonb_build_object(

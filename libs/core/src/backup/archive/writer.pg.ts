@@ -24,7 +24,6 @@ import {
   chainOf,
   encodeEntry,
   fileName,
-  partEntry,
   reachedName,
   type Cursor,
   type Mark,
@@ -160,7 +159,6 @@ export class ArchiveWriter {
       sole: true,
       confirmed: node,
       withApplied: true,
-      withMessages: true,
       statusIntervalMs: 2000,
     });
   }
@@ -209,12 +207,7 @@ export class ArchiveWriter {
     if (message.kind === 'relation') this.#decoder.describe(message.relation);
     if (message.kind === 'commit') return this.#commit(message.endLsn, message.commitTimeMs);
     if (this.#mark.position < this.#archived.position) return undefined;
-    const entry =
-      message.kind === 'row'
-        ? this.#decoder.decode(message.relationId, message.tuple)
-        : message.kind === 'message'
-          ? partEntry(message)
-          : null;
+    const entry = message.kind === 'row' ? this.#decoder.decode(message.relationId, message.tuple) : null;
     if (entry instanceof Promise) return entry.then((named) => this.#open.add(encodeEntry(named)));
     if (entry !== null) this.#open.add(encodeEntry(entry));
     return undefined;

@@ -273,7 +273,6 @@ class Reading {
       case 'type':
         this.types.set(message.oid, message.name);
         return null;
-      case 'message':
       case 'ignored':
         return null;
     }

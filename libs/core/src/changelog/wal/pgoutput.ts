@@ -103,7 +103,6 @@ export type PgoutputMessage =
   | { readonly kind: 'relation'; readonly relation: Relation }
   | { readonly kind: 'type'; readonly oid: number; readonly name: string }
   | { readonly kind: 'row'; readonly relationId: number; readonly tuple: Tuple }
-  | { readonly kind: 'message'; readonly prefix: string; readonly content: Buffer }
   | { readonly kind: 'ignored' };
 
 /** Milliseconds from 1970 to 2000, where Postgres's timestamps start. */
@@ -133,8 +132,6 @@ export function parsePgoutput(message: Buffer): PgoutputMessage {
       return { kind: 'relation', relation: parseRelation(message) };
     case 0x59: // Y
       return parseType(message);
-    case 0x4d: // M: flags, LSN, prefix, length, content
-      return message[1] === 1 ? parseTransactional(message) : ignored;
     case 0x44: // D: deletes are not published; tombstones replace them
     case 0x54: // T: truncates are not published either
     case 0x4f: // O: origin
@@ -142,11 +139,6 @@ export function parsePgoutput(message: Buffer): PgoutputMessage {
     default:
       throw new PgquorumError('invariant_broken', `unknown pgoutput message ${message[0]}`);
   }
-}
-
-function parseTransactional(message: Buffer): PgoutputMessage {
-  const end = message.indexOf(0, 10);
-  return { kind: 'message', prefix: message.toString('utf8', 10, end), content: message.subarray(end + 5) };
 }
 
 /**

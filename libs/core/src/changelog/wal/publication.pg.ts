@@ -10,7 +10,7 @@
 import type pg from 'pg';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { publishedTablesSql } from '../../collections/install.ts';
-import { publicationName } from '../../model/names.ts';
+import { ownPublishedTables, publicationName } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
@@ -74,7 +74,7 @@ const publishedSql = `select p.oid::text as publication, p.pubinsert and p.pubup
   t.relname as relation, r.oid::text as member, ${foreignMarksSql} as foreign
   from pg_class t left join pg_publication p on p.pubname = '${publicationName}'
   left join pg_publication_rel r on r.prpubid = p.oid and r.prrelid = t.oid
-  where t.relnamespace = 'pgquorum'::regnamespace and t.relname in ('heartbeat', 'conflict', 'gap', 'schema_change')`;
+  where t.relnamespace = 'pgquorum'::regnamespace and t.relname = any ('{${ownPublishedTables.join()}}')`;
 
 /** SQL: changes whenever `PublicationCheck` would read something else. Probes ask for it. */
 export const publishedMarkSql = `(select sum(hashtextextended(p::text, 0)) from (${publishedSql}) p)`;

@@ -56,8 +56,6 @@ export interface SlotOptions {
   readonly keepsBefore?: boolean | undefined;
   /** If set, the stream also has the writes that replication applied. */
   readonly withApplied?: boolean | undefined;
-  /** If set, it also has the messages of `pg_logical_emit_message`. */
-  readonly withMessages?: boolean | undefined;
   readonly aheadBytesMax?: number;
   readonly statusIntervalMs?: number;
   readonly beginsWithinMs?: number;
@@ -189,11 +187,11 @@ export class SlotStream {
     await this.lock(client);
     await this.checkSlot(client);
     this.skipsMarked = this.options.withApplied !== true && (await maySkipMarked(client));
+    // Never ask for `messages`. Every role can emit a logical message, with any content and of up to 1 GB.
     const options = [`proto_version '1'`, `publication_names '${publicationName}'`, `binary 'true'`];
     // If appliers may mark their writes, the server need not send what replication applied. This only saves bytes: the
     // versions of such writes have `applied` set anyway.
     if (this.skipsMarked) options.push(`origin 'none'`);
-    if (this.options.withMessages === true) options.push(`messages 'true'`);
     const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${lsnText(from)} (${options.join(', ')})`;
     await startReplication(
       client,

@@ -21,13 +21,13 @@ import {
   type NewSlot,
   type SlotWait,
 } from '../../changelog/wal/create-slot.pg.ts';
-import { publicationName } from '../../model/names.ts';
+import { ownPublishedTables, publicationName } from '../../model/names.ts';
 
 export interface RecreatedSlot extends NewSlot {
   readonly publication: number;
 }
 
-const ownTables = 'pgquorum.heartbeat, pgquorum.conflict, pgquorum.gap, pgquorum.schema_change';
+const ownTables = ownPublishedTables.map((name) => `pgquorum.${name}`).join(', ');
 const runningPollMs = 20;
 
 export async function recreateSlot(
