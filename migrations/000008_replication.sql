@@ -54,11 +54,14 @@ comment on column pgquorum.progress.commit_time is 'The time of that commit, by 
 create table pgquorum.heartbeat (
   number smallint not null,
   at timestamptz not null,
+  received jsonb,
   constraint heartbeat_pkey primary key (number)
 ) with (fillfactor = 50);
 comment on table pgquorum.heartbeat is
   'This node updates its row all the time. The row is published, so other nodes see how late changes arrive even when'
   ' nobody writes.';
+comment on column pgquorum.heartbeat.received is
+  'While this node has an archive: the result of pgquorum.received, which the archive reads in the WAL.';
 
 create table pgquorum.pulse (
   position bigint not null,
@@ -162,9 +165,11 @@ create table pgquorum.parked (
   at timestamptz not null default clock_timestamp(),
   transaction bigint not null default 0,
   behind bigint not null default 0,
+  commit_time timestamptz,
   constraint parked_pkey primary key (id)
 );
 create index parked_collection on pgquorum.parked (collection, origin, transaction, id);
+create index parked_oldest on pgquorum.parked (collection, origin, commit_time nulls first);
 create index parked_transaction on pgquorum.parked (transaction);
 create index parked_key on pgquorum.parked (collection, origin, hashtextextended(key, 0), transaction)
   where transaction > 0;
@@ -174,6 +179,7 @@ comment on table pgquorum.parked is
 comment on column pgquorum.parked.transaction is
   'The same for all changes of one transaction of the origin, and greater for later ones. 0: the change is applied on'
   ' its own, and nothing waits behind it.';
+comment on column pgquorum.parked.commit_time is 'By the clock of the origin. Null for a state that was copied.';
 comment on column pgquorum.parked.behind is
   'The transaction is not tried while this earlier one is parked. 0: it has failed itself, and is tried again.';
 
@@ -199,6 +205,7 @@ create table pgquorum.dead_letter (
 -- With the payload: a whole state that was read later has more in it than the write of the same name.
 create unique index dead_letter_change on pgquorum.dead_letter (origin, change, sha256(payload));
 create index dead_letter_listing on pgquorum.dead_letter (at desc, id desc);
+create index dead_letter_oldest on pgquorum.dead_letter (collection, origin, position nulls first);
 create index dead_letter_by_key on pgquorum.dead_letter (collection, key, at desc);
 comment on table pgquorum.dead_letter is
   'Changes that cannot be applied here. An operator can read them, and replay them once the cause is gone.';

@@ -19,6 +19,7 @@ create table pgquorum.archive (
   outdated text collate "C",
   ended text collate "C",
   error text collate "C",
+  received jsonb,
   constraint archive_pkey primary key (slot)
 );
 comment on table pgquorum.archive is
@@ -36,3 +37,67 @@ comment on column pgquorum.archive.nodes is 'All nodes that the backup has dumpe
 comment on column pgquorum.archive.outdated is 'Why a new backup is needed, although this archive may continue.';
 comment on column pgquorum.archive.ended is 'Why this archive cannot continue. Its slot is dropped.';
 comment on column pgquorum.archive.error is 'The last failure, until a file is written again.';
+comment on column pgquorum.archive.received is 'pgquorum.heartbeat.received, as the target has it last.';
+
+-- Each heartbeat calls this. It costs one index probe for each collection and origin that has something waiting.
+-- An edge stores its position only after it has applied, parked or buried the changes before it. A state that was
+-- copied, or that is still to be copied, has no time. It keeps the result where the previous heartbeat had it.
+create function pgquorum.received(previous jsonb) returns jsonb
+  language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off as $$
+begin
+  return (
+    with recursive parked as (
+      (select p.collection, p.origin, p.commit_time as at from pgquorum.parked p
+        order by p.collection, p.origin, p.commit_time nulls first limit 1)
+      union all
+      select n.* from parked f cross join lateral (
+        select p.collection, p.origin, p.commit_time from pgquorum.parked p
+        where (p.collection, p.origin) > (f.collection, f.origin)
+        order by p.collection, p.origin, p.commit_time nulls first limit 1) n
+    ), dead as (
+      (select d.collection, d.origin, d.position, d.commit_time from pgquorum.dead_letter d
+        order by d.collection, d.origin, d.position nulls first limit 1)
+      union all
+      select n.* from dead f cross join lateral (
+        select d.collection, d.origin, d.position, d.commit_time from pgquorum.dead_letter d
+        where (d.collection, d.origin) > (f.collection, f.origin)
+        order by d.collection, d.origin, d.position nulls first limit 1) n
+    ), facts (origin, collection, obstacle, at) as (
+      select s.origin, null::text collate "C", case when s.state = 'resync' then 'resync' end,
+        (select min(g.commit_time) from pgquorum.progress g where g.origin = s.origin and g.log = s.log
+          having s.state = 'ready' and count(g.commit_time) = count(*))
+      from pgquorum.source s where s.log <> 'capture'
+      union all
+      select p.origin, p.collection, 'parked', p.at - interval '1 ms' from parked p
+      union all
+      select d.origin, d.collection, 'dead_letter',
+        case when d.position is not null then d.commit_time - interval '1 ms' end from dead d
+      union all
+      select u.origin, u.collection, 'missed', null from pgquorum.pause u where u.missed
+    ), timed as (
+      select o.name, f.collection, f.obstacle, coalesce(floor(extract(epoch from f.at) * 1000), (
+          select (e ->> case when f.collection is null then 'readMs' else 'appliedMs' end)::numeric
+          from jsonb_array_elements(previous -> 'origins') e where e ->> 'origin' = o.name
+        ), (previous ->> 'atMs')::numeric, 0) as ms
+      from facts f left join pgquorum.member m on m.number = f.origin,
+        coalesce(m.name, 'node ' || f.origin) o(name)
+    ), clock as (
+      select ceil(extract(epoch from clock_timestamp()) * 1000) as ms
+    )
+    select jsonb_build_object('atMs', (select c.ms from clock c), 'origins', coalesce(jsonb_agg(x.origin), '[]'))
+    from (
+      select jsonb_build_object('origin', t.name, 'appliedMs', min(t.ms),
+        'readMs', coalesce(min(t.ms) filter (where t.collection is null), (select c.ms from clock c)),
+        'obstacle', (array_agg(t.obstacle order by t.ms, t.collection nulls last))[1],
+        -- Heartbeats go to all peers, so they must stay small.
+        'collections', case when count(distinct t.collection) <= 10
+            and not bool_or(t.obstacle is not distinct from 'resync')
+          then array_agg(distinct t.collection) filter (where t.collection is not null) end) as origin
+      from timed t group by t.name order by t.name
+    ) x
+  );
+end
+$$;
+comment on function pgquorum.received(jsonb) is
+  'For each origin: up to which time this node has all its writes, and what it has not applied.';
+revoke execute on function pgquorum.received(jsonb) from public;

@@ -1638,6 +1638,8 @@ export interface RestoreRequest {
   readonly as?: string;
   /** Reports what the restore would change, and changes nothing. */
   readonly dryRun?: boolean;
+  /** Overwrites rows also if writes from before the moment may be missing. A dry run names them. */
+  readonly allowIncomplete?: boolean;
 }
 
 export interface RestoreMoment {
@@ -1870,6 +1872,10 @@ export interface ArchiveStatus {
   readonly reachedAt: string;
   /** The age of that moment. */
   readonly lagMs: number;
+  /** The archive has all that any node had committed by then. Absent while that is not known. */
+  readonly completeAt?: string;
+  /** The age of `completeAt`. */
+  readonly completeLagMs?: number;
 }
 
 export interface InDoubtSummary {

@@ -5,7 +5,13 @@ import { join } from 'node:path';
 import { gunzipSync } from 'node:zlib';
 import { expect, test } from '@jest/globals';
 import { partOf } from '#core/backup/archive/files.ts';
-import { archiveReach, checkArchive, listArchive, markBefore, readArchive } from '#core/backup/archive/read.ts';
+import {
+  archiveReach,
+  checkArchive,
+  listArchive,
+  markBefore,
+  readArchive,
+} from '#core/backup/archive/read.ts';
 import { eventually } from '#testing/wait.ts';
 import { Archiving, largeText, type Moment } from './archiving.ts';
 

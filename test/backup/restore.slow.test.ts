@@ -311,7 +311,7 @@ test('a bad backup changes nothing, and its SQL has only the rights of pgquorum'
   await refused({}, 'backup_damaged', /another checksum/);
   writeFileSync(versions, good);
   await refused({ to: '2020-01-01T00:00:00Z' }, 'backup_not_found', /the earliest moment is/);
-  await refused({ to: new Date().toISOString() }, 'restore_refused', /reaches only to/);
+  await refused({ to: new Date().toISOString() }, 'restore_incomplete', /reaches only to/);
   await refused({ collections: ['other'] }, 'backup_not_found', /with other/);
   await refused({ as: 'two' }, 'invalid_request', /only one collection/);
   await cluster.query(0, 'create table b_dropped (mine text)');

@@ -33,6 +33,10 @@ function fewOf(title: string, all: readonly string[]): string {
   return all.length === 0 ? '' : `${title}: ${all.slice(0, namesMax).join(', ')}${more}`;
 }
 
+const archiveText = ({ lagMs, completeAt }: NonNullable<Health['archive']>): string =>
+  `the archive is ${Math.round(lagMs / 1000)} s behind, and ` +
+  (completeAt === undefined ? 'may be incomplete' : `is complete up to ${completeAt}`);
+
 const unavailableLinesMax = 3;
 
 function unavailableLines({ unavailable = [] }: Health, most: number): string[] {
@@ -60,9 +64,7 @@ function heading({ health, nodes, lagMs, aliases = [], readOnly = [] }: Status, 
     `${bold(stateText(status))}: ${healthyNodes} of ${totalNodes} nodes are alive`,
     ...unavailableLines(health, most),
     [...(lagMs === null ? [] : [`lag ${durationText(lagMs)}`]), ...byStatus].join('; '),
-    ...(archive
-      ? [`the archive reaches to ${archive.reachedAt}, ${Math.round(archive.lagMs / 1000)} s ago`]
-      : []),
+    ...(archive ? [archiveText(archive)] : []),
     doubted
       ? `${counted(doubted.count, 'transaction')} in doubt, the oldest for ${durationText(doubted.oldestMs)}: ` +
         'pgquorum transactions'

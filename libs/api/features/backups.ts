@@ -98,7 +98,10 @@ export const backupOperations = operations('backups', {
     rpc: 'Backups/RestoreBackup',
     client: 'backups.restore',
     needs: ['cluster:admin'],
-    audit: { action: 'backups.restore', fields: ['backup', 'target', 'to', 'collections', 'as', 'dryRun'] },
+    audit: {
+      action: 'backups.restore',
+      fields: ['backup', 'target', 'to', 'collections', 'as', 'dryRun', 'allowIncomplete'],
+    },
     body: z
       .strictObject({
         backup: backupId.optional().describe('Default: the backup that comes closest to the moment.'),
@@ -121,6 +124,12 @@ export const backupOperations = operations('backups', {
           .boolean()
           .optional()
           .describe('Reports what the restore would change, and changes nothing.'),
+        allowIncomplete: z
+          .boolean()
+          .optional()
+          .describe(
+            'Overwrites rows also if writes from before the moment may be missing. A dry run names them.',
+          ),
       })
       .meta({ id: 'RestoreRequest' }),
     answers: accepted,

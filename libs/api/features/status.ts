@@ -110,6 +110,12 @@ export const health = shows<Health>()(
           backup: z.string(),
           reachedAt: time.describe('The newest moment that can be restored.'),
           lagMs: z.number().describe('The age of that moment.'),
+          completeAt: time
+            .optional()
+            .describe(
+              'The archive has all that any node had committed by then. Absent while that is not known.',
+            ),
+          completeLagMs: z.number().optional().describe('The age of `completeAt`.'),
         })
         .meta({ id: 'ArchiveStatus' })
         .optional()

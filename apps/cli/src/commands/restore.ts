@@ -19,6 +19,7 @@ export const restore = command({
     backup: text('id', 'The backup (default: the newest that fits)'),
     target,
     dryRun: flag('Show what would change, and change nothing'),
+    allowIncomplete: flag('Overwrite also if writes from before the moment may be missing'),
   },
   destroys: true,
   startsJob: true,
@@ -26,7 +27,7 @@ export const restore = command({
     "pgquorum restore --to '10 minutes ago' --dry-run",
     'pgquorum restore --collection docs --as docs_old',
   ],
-  run: async ({ to, collection: collections, as, backup, target, dryRun }, cli) => {
+  run: async ({ to, collection: collections, as, backup, target, dryRun, allowIncomplete }, cli) => {
     // The time is read at once, so that `10 minutes ago` does not move while the user thinks.
     const moment =
       to === undefined
@@ -34,7 +35,7 @@ export const restore = command({
         : to === 'snapshot'
           ? { snapshot: true as const }
           : { time: await timeOf(to) };
-    let request: RestoreRequest = { to: moment, collections, as, backup, target, dryRun };
+    let request: RestoreRequest = { to: moment, collections, as, backup, target, dryRun, allowIncomplete };
     const { client } = cli;
     if (cli.options.yes !== true && !dryRun && (await mayOverwrite(client, request))) {
       const preview = await cli.resultOf<RestoreResult>(
@@ -43,7 +44,13 @@ export const restore = command({
       if (preview.collections.some(({ how }) => how === 'overwritten')) {
         for (const warning of preview.warnings) cli.warn(warning);
         cli.note(resultText(preview, request, cli));
-        await cli.confirm('This undoes ALL writes to these collections since that moment.');
+        await cli.confirm(
+          'This undoes ALL writes to these collections since that moment.' +
+            (preview.complete
+              ? ''
+              : ' It may also undo EARLIER writes, as the warnings say (--allow-incomplete).'),
+        );
+        if (!preview.complete) request = { ...request, allowIncomplete: true };
       }
       request = { ...request, backup: preview.backup, to: request.to ?? { time: preview.reached } };
     }
@@ -78,7 +85,7 @@ const resultText = (result: RestoreResult, { to }: RestoreRequest, cli: Cli): st
   [
     `${result.dryRun ? 'would restore' : 'restored'} backup ${result.backup} from ${result.target}`,
     ...(to?.time === undefined ? [] : [`asked for: ${momentText(to.time)}`]),
-    `reached:   ${momentText(result.reached)}`,
+    `reached:   ${momentText(result.reached)}${result.complete ? '' : ', but earlier writes may be missing'}`,
     cli.table(result.collections, {
       COLLECTION: (one) => one.name,
       HOW: (one) => one.how,

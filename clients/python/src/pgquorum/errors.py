@@ -161,6 +161,15 @@ class CollectionHasAlias(PgquorumError):
     code = "collection_has_alias"
 
 
+class RestoreIncomplete(PgquorumError):
+    """The restore would overwrite rows, and may lack writes that were committed before its moment. Nothing was
+    changed. Choose another moment, or restore under another name with `as`. To accept the loss, set
+    `allowIncomplete` (`--allow-incomplete`).
+    """
+
+    code = "restore_incomplete"
+
+
 class RestoreRefused(PgquorumError):
     """The backup cannot be restored into this cluster as it was asked. Restore under another name, with `as`: that
     changes no existing row. Or remove the cause and repeat the restore. See docs/operating/restore.md.

@@ -552,17 +552,17 @@ class ItemProblem(TypedDict):
         "body_too_large", "answer_too_large", "batch_too_large", "route_not_found", "host_not_allowed",
         "unauthenticated", "permission_denied", "rate_limited", "identity_unavailable", "collection_not_found",
         "collection_exists", "collection_read_only", "name_taken", "alias_mismatch", "collection_has_alias",
-        "restore_refused", "table_exists", "collection_attached", "not_attached", "table_changed", "rows_differ",
-        "conflicts_open", "attach_refused", "attach_incomplete", "detach_refused", "schema_change_refused",
-        "pg_upgrade_refused", "uninstall_refused", "uninstalled", "table_busy", "resolver_missing",
-        "models_not_extended", "crdt_field_fixed", "dimension_not_indexable", "not_supported", "node_not_found",
-        "node_exists", "node_reachable", "node_answers", "node_removed", "discovery_failed", "last_node",
-        "rebalance_running", "membership_busy", "vector_not_found", "invalid_vector", "dimension_mismatch",
-        "invalid_key", "invalid_metadata", "duplicate_key", "consistency_not_met", "invalid_token",
-        "not_yet_visible", "constraint_violated", "version_mismatch", "idempotency_key_reused", "model_unknown",
-        "model_required", "model_outdated", "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value",
-        "crdt_overflow", "shard_elsewhere", "version_missing", "dead_letter_not_found", "replay_failed",
-        "clash_not_found", "clash_not_resolvable", "conflict_not_found", "position_expired",
+        "restore_incomplete", "restore_refused", "table_exists", "collection_attached", "not_attached",
+        "table_changed", "rows_differ", "conflicts_open", "attach_refused", "attach_incomplete", "detach_refused",
+        "schema_change_refused", "pg_upgrade_refused", "uninstall_refused", "uninstalled", "table_busy",
+        "resolver_missing", "models_not_extended", "crdt_field_fixed", "dimension_not_indexable", "not_supported",
+        "node_not_found", "node_exists", "node_reachable", "node_answers", "node_removed", "discovery_failed",
+        "last_node", "rebalance_running", "membership_busy", "vector_not_found", "invalid_vector",
+        "dimension_mismatch", "invalid_key", "invalid_metadata", "duplicate_key", "consistency_not_met",
+        "invalid_token", "not_yet_visible", "constraint_violated", "version_mismatch", "idempotency_key_reused",
+        "model_unknown", "model_required", "model_outdated", "crdt_unknown_field", "crdt_wrong_operation",
+        "crdt_bad_value", "crdt_overflow", "shard_elsewhere", "version_missing", "dead_letter_not_found",
+        "replay_failed", "clash_not_found", "clash_not_resolvable", "conflict_not_found", "position_expired",
         "conflict_not_resolvable", "conflict_not_restorable", "ddl_refused", "ddl_failed", "job_not_found",
         "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_finished", "job_cancelled", "job_irrevocable",
         "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown", "lease_ttl_too_short",
@@ -1978,6 +1978,7 @@ RestoreRequest = TypedDict(
         "collections": NotRequired[Sequence[str]],
         "as": NotRequired[str],
         "dryRun": NotRequired[bool],
+        "allowIncomplete": NotRequired[bool],
     },
 )
 
@@ -2155,6 +2156,10 @@ class ArchiveStatus(TypedDict):
     """The newest moment that can be restored."""
     lagMs: float
     """The age of that moment."""
+    completeAt: NotRequired[str]
+    """The archive has all that any node had committed by then. Absent while that is not known."""
+    completeLagMs: NotRequired[float]
+    """The age of `completeAt`."""
 
 
 @final

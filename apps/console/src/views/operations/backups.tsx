@@ -181,7 +181,9 @@ function ArchiveReach({ isScheduled }: { readonly isScheduled: boolean }) {
             <Facts
               of={{
                 'Restores up to': <strong>{timeText(archive.reachedAt)}</strong>,
-                'Behind by': durationText(archive.lagMs),
+                'Complete up to':
+                  archive.completeAt === undefined ? 'not known' : timeText(archive.completeAt),
+                'Behind by': durationText(archive.completeLagMs ?? archive.lagMs),
                 'Follows the backup': <code>{archive.backup || dash}</code>,
               }}
             />

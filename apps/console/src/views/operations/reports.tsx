@@ -225,16 +225,17 @@ const Completed = ({ ids }: { readonly ids: readonly string[] }) =>
   );
 
 const Restored = ({
-  of: { dryRun, reached, backup, collections, completedTransactions, warnings },
+  of: { dryRun, reached, complete, backup, collections, completedTransactions, warnings },
 }: {
   of: RestoreResult;
 }) => (
   <>
     <Notice
-      tone={dryRun ? 'accent' : 'good'}
+      tone={complete ? (dryRun ? 'accent' : 'good') : 'warn'}
       title={`${dryRun ? 'Nothing was changed. A restore would reach' : 'Restored to'} ${timeText(reached)}.`}
     >
       From the backup <code>{backup}</code>
+      {!complete && '. Earlier writes may be missing, as the warnings say.'}
     </Notice>
     <div class="card">
       <Table

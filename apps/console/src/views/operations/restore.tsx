@@ -100,7 +100,7 @@ function withZone(text: string): string {
 }
 
 function askToRestore(request: RestoreRequest, dryRun: Job, onStarted: () => void): false {
-  const { backup, reached, collections } = dryRun.result as RestoreResult;
+  const { backup, reached, complete, collections, warnings } = dryRun.result as RestoreResult;
   const overwritten = collections.filter(({ how }) => how === 'overwritten').map(({ name }) => name);
   // "10 minutes ago" is another moment by now. The job has the moment that the dry run has shown.
   const to = request.to?.time === undefined ? request.to : { time: (dryRun.arguments as { to: string }).to };
@@ -109,11 +109,12 @@ function askToRestore(request: RestoreRequest, dryRun: Job, onStarted: () => voi
     text:
       overwritten.length === 0
         ? `This creates ${collections.map(({ name }) => name).join(', ')}. No existing row changes.`
-        : `This undoes all writes to ${overwritten.join(', ')} since that moment, on every node.`,
-    action: 'Restore now',
+        : `This undoes all writes to ${overwritten.join(', ')} since that moment, on every node.` +
+          (complete ? '' : ` It may also undo earlier writes: ${warnings.join('; ')}.`),
+    action: complete ? 'Restore now' : 'Restore anyway',
     typed: overwritten.length > 1 ? 'restore' : overwritten[0],
     run: async () => {
-      showJob(await client.backups.restore({ ...request, backup, to }));
+      showJob(await client.backups.restore({ ...request, backup, to, allowIncomplete: !complete }));
       onStarted();
     },
   });

@@ -2041,6 +2041,7 @@ class AsyncBackupsCalls(AsyncCalls):
         collections: Sequence[str] | None = None,
         as_: str | None = None,
         dry_run: bool | None = None,
+        allow_incomplete: bool | None = None,
     ) -> api.StartedJob:
         """Restores a backup, to its newest state or to a moment.
 
@@ -2051,6 +2052,8 @@ class AsyncBackupsCalls(AsyncCalls):
             collections: Default: all of the backup.
             as_: Restores one collection under this name.
             dry_run: Reports what the restore would change, and changes nothing.
+            allow_incomplete: Overwrites rows also if writes from before the moment may be missing. A dry run
+                names them.
         """
         request = Request(
             "POST",
@@ -2062,6 +2065,7 @@ class AsyncBackupsCalls(AsyncCalls):
                 "collections": collections,
                 "as": as_,
                 "dryRun": dry_run,
+                "allowIncomplete": allow_incomplete,
             },
         )
         return cast(api.StartedJob, await self._transport.json(request))

@@ -4,7 +4,7 @@ import { Tuple, type Relation } from '../../changelog/wal/pgoutput.ts';
 import { readKeyText } from '../../changelog/wal/values.ts';
 import type { TableImage } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { conflictsLabel, partEntry, versionsLabel, type ArchiveEntry } from './files.ts';
+import { conflictsLabel, partEntry, receivedEntry, versionsLabel, type ArchiveEntry } from './files.ts';
 import type { ArchivedTable } from './shape.pg.ts';
 
 interface Followed {
@@ -19,6 +19,7 @@ interface Followed {
 /** The tables of pgquorum whose rows describe the commit that has them. Only pgquorum's role can write them. */
 const notes = new Map<string, (tuple: Tuple) => ArchiveEntry | null>([
   ['transaction_writers', (tuple) => partEntry(tuple.at(0) as Buffer, tuple.at(1) as Buffer)],
+  ['heartbeat', (tuple) => (tuple.has(2) ? receivedEntry(tuple.at(2) as Buffer) : null)],
 ]);
 
 const namesMax = 10_000;

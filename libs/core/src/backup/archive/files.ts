@@ -13,6 +13,7 @@ import type { Change, KeyTexts, Position, RowDelta, TableImage } from '../../mod
 import { isWholeRow } from '../../model/changes/delta.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
+import type { Received } from './received.ts';
 
 /** A commit of the archived node, or its snapshot. A restore can stop there. */
 export interface Mark {
@@ -102,12 +103,35 @@ export const versionsLabel = (collection: string): string => `pgquorum.version_$
 export type ArchiveEntry =
   | {
       readonly kind: 'row';
-      /** `row.table.collection` names a collection, a `versionsLabel`, or `conflictsLabel`; or see `partOf`. */
+      /** `row.table.collection` names a collection, a `versionsLabel`, or `conflictsLabel`; or see below. */
       readonly row: RowDelta;
       /** The key that the row had before this write. Values that are left out are those of the row with that key. */
       readonly formerKey: KeyTexts;
     }
   | { readonly kind: 'commit'; readonly mark: Mark };
+
+export type ArchiveRow = ArchiveEntry & { readonly kind: 'row' };
+
+export const valueOf = ({ row }: ArchiveRow, column: string): Buffer | null | undefined =>
+  row.values[row.table.columns.findIndex(({ name }) => name === column)];
+
+const receivedTable: TableImage = {
+  collection: 'pgquorum.heartbeat',
+  columns: [{ name: 'received', type: 'jsonb', isKey: false }],
+};
+
+/** From the column `received` of a heartbeat. */
+export const receivedEntry = (value: Buffer): ArchiveEntry => ({
+  kind: 'row',
+  row: { table: receivedTable, values: [value] },
+  formerKey: [],
+});
+
+/** Null for other rows. A jsonb value begins with the version of its format. */
+export const receivedOf = ({ row }: ArchiveRow): Received | null =>
+  row.table.collection === receivedTable.collection
+    ? (JSON.parse(row.values[0]!.toString('utf8', 1)) as Received)
+    : null;
 
 const partsTable: TableImage = {
   collection: 'pgquorum.transaction',
@@ -125,10 +149,7 @@ export const partEntry = (id: Buffer, nodes: Buffer): ArchiveEntry => ({
 });
 
 /** The id of the transaction, and all nodes on which it has written. Null for other rows. */
-export const partOf = ({
-  row,
-  formerKey,
-}: ArchiveEntry & { kind: 'row' }): { id: string; nodes: string[] } | null =>
+export const partOf = ({ row, formerKey }: ArchiveRow): { id: string; nodes: string[] } | null =>
   row.table.collection === partsTable.collection
     ? { id: formerKey[0]!, nodes: row.values[1]!.toString('utf8').split(' ') }
     : null;
@@ -147,7 +168,7 @@ const noVersion: Version = {
 const noCommit = { origin: 0 as NodeNumber, commitLsn: 0n, commitTimeMs: 0 };
 const lengthBytes = 4;
 
-function changeOf({ row, formerKey }: ArchiveEntry & { kind: 'row' }): Change {
+function changeOf({ row, formerKey }: ArchiveRow): Change {
   return {
     kind: 'write',
     collection: row.table.collection,

@@ -15,12 +15,14 @@ import {
   isBefore,
   parseFileName,
   reachedName,
+  receivedOf,
   type ArchiveEntry,
   type ArchiveFile,
   type Chain,
   type Cursor,
   type Mark,
 } from './files.ts';
+import type { Received } from './received.ts';
 
 export interface ArchiveSource {
   readonly target: BackupTarget;
@@ -145,6 +147,21 @@ export async function* readAfter(source: ArchiveSource, mark: Mark): AsyncGenera
     yield* readFile(source, file, reached);
     reached = file.to;
   }
+}
+
+/** What the last heartbeat up to the mark says. Null if there is none. */
+export async function receivedBefore(source: ArchiveSource, mark: Mark): Promise<Received | null> {
+  if (mark.position === snapshotOf(source).position) return null;
+  const { files } = await readChain(source);
+  for (const file of files.filter(({ from }) => from.position < mark.position).toReversed()) {
+    let [found, position]: [Received | null, bigint] = [null, file.from.position];
+    for await (const entries of readFile(source, file, file.from))
+      for (const entry of entries)
+        if (entry.kind === 'commit') position = entry.mark.position;
+        else if (position < mark.position) found = receivedOf(entry) ?? found;
+    if (found !== null) return found;
+  }
+  return null;
 }
 
 /** Reads every file. Throws `backup_file_missing`, `backup_damaged` or `backup_key_missing`. */

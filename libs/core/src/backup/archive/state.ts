@@ -1,5 +1,6 @@
 /** The archives of the cluster as the rows of pgquorum.archive describe them, and what follows from that. Pure. */
 import { msSql } from '../../postgres/time.ts';
+import type { Received } from './received.ts';
 
 /** The comments of the table explain the fields. Times are in ms since 1970, by the clock of the node. */
 export interface ArchiveFacts {
@@ -14,6 +15,7 @@ export interface ArchiveFacts {
   readonly outdated: string | null;
   readonly ended: string | null;
   readonly error: string | null;
+  readonly received: Received | null;
   /** Whether a process reads the slot. */
   readonly isRead: boolean;
   /** The WAL that the node has written after the last archived commit. Null without a slot. */
@@ -24,7 +26,7 @@ export interface ArchiveFacts {
 /** SQL: the fields of ArchiveFacts, from `archiveTablesSql`. */
 export const archiveColumnsSql = `a.slot, a.backup, a.place, ${msSql('a.reached_at')} as "reachedMs",
   ${msSql('a.whole_at')} as "wholeMs", ${msSql('a.until_at')} as "untilMs", a.nodes, a.in_parts as "inParts",
-  a.outdated, a.ended, a.error, coalesce(s.active, false) as "isRead",
+  a.outdated, a.ended, a.error, a.received, coalesce(s.active, false) as "isRead",
   case when not pg_is_in_recovery() then (pg_current_wal_lsn() - s.confirmed_flush_lsn)::float8 end as "walBytes",
   ${msSql('clock_timestamp()')} as "nowMs"`;
 export const archiveTablesSql = 'pgquorum.archive a left join pg_replication_slots s on s.slot_name = a.slot';

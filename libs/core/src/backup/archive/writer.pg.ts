@@ -25,10 +25,12 @@ import {
   encodeEntry,
   fileName,
   reachedName,
+  receivedOf,
   type Cursor,
   type Mark,
 } from './files.ts';
 import { listArchive } from './read.ts';
+import type { Received } from './received.ts';
 import type { ArchivedTable } from './shape.pg.ts';
 
 /** A moment at which the tables were found to be as in the backup. */
@@ -142,6 +144,9 @@ export class ArchiveWriter {
   /** Whole transactions that are in no file yet, and the rows of the open one. */
   #committed = new Frames();
   #open = new Frames();
+  /** What the last heartbeat has said: of those that are committed, and with the open transaction. */
+  #received: Received | null = null;
+  #openReceived: Received | null = null;
   #writtenAtMs = performance.now();
   #checkedAtMs = performance.now();
 
@@ -209,6 +214,7 @@ export class ArchiveWriter {
     if (this.#mark.position < this.#archived.position) return undefined;
     const entry = message.kind === 'row' ? this.#decoder.decode(message.relationId, message.tuple) : null;
     if (entry instanceof Promise) return entry.then((named) => this.#open.add(encodeEntry(named)));
+    if (entry?.kind === 'row') this.#openReceived = receivedOf(entry) ?? this.#openReceived;
     if (entry !== null) this.#open.add(encodeEntry(entry));
     return undefined;
   }
@@ -219,6 +225,7 @@ export class ArchiveWriter {
     const timeMs = Math.max(this.#mark.timeMs, Math.round(commitTimeMs * 1000) / 1000);
     this.#mark = { position, timeMs };
     if (isArchived) return position < this.#archived.position ? undefined : this.#rejoin();
+    this.#received = this.#openReceived;
     for (const frame of this.#open.list) this.#committed.add(frame);
     this.#committed.add(encodeEntry({ kind: 'commit', mark: this.#mark }));
     this.#open = new Frames();
@@ -282,9 +289,9 @@ export class ArchiveWriter {
     const { position, timeMs } = this.#mark;
     failpoint('archive-file-written');
     await client.query(
-      `update pgquorum.archive set position = $2, error = null,
+      `update pgquorum.archive set position = $2, error = null, received = coalesce($4, received),
         reached_at = timestamptz 'epoch' + $3::float8 * interval '1 microsecond' where slot = $1 and position < $2`,
-      [slot, String(position), Math.round(timeMs * 1000)],
+      [slot, String(position), Math.round(timeMs * 1000), this.#received],
     );
     failpoint('archive-position-stored');
     this.#stream.confirm(position);

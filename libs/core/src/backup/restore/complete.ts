@@ -10,7 +10,14 @@
 import { keyText, type KeyTexts } from '../../model/changes/change.ts';
 import { join, type Clock } from '../../model/clocks/clock.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { conflictsLabel, partOf, versionsLabel, type ArchiveEntry, type Mark } from '../archive/files.ts';
+import {
+  conflictsLabel,
+  partOf,
+  valueOf,
+  versionsLabel,
+  type ArchiveRow,
+  type Mark,
+} from '../archive/files.ts';
 import { readAfter, readArchive, type ArchiveSource } from '../archive/read.ts';
 import type { BackupCollection, BackupNode, Manifest } from '../format/manifest.ts';
 import type { BackupTarget } from '../targets/target.ts';
@@ -43,8 +50,6 @@ const keysAheadMax = 300_000;
 export const keyOf = (collection: string, key: KeyTexts): string =>
   `${versionsLabel(collection)} ${keyText(key)}`;
 
-type Row = ArchiveEntry & { readonly kind: 'row' };
-
 /** One commit after the mark of a node. */
 interface Commit {
   readonly node: BackupNode;
@@ -57,11 +62,8 @@ interface Commit {
   readonly needs: Commit[];
 }
 
-const valueOf = ({ row }: Row, column: string): Buffer | null | undefined =>
-  row.values[row.table.columns.findIndex(({ name }) => name === column)];
-
 /** A jsonb value begins with the version of its format. */
-const seenBy = (version: Row): Clock =>
+const seenBy = (version: ArchiveRow): Clock =>
   JSON.parse((valueOf(version, 'seen') ?? valueOf(version, 'clock'))?.toString('utf8', 1) ?? '{}') as Clock;
 
 function append(lists: Map<string, Commit[]>, key: string, commit: Commit): void {
@@ -164,7 +166,7 @@ class Completer {
     }
   }
 
-  #note(row: Row, node: BackupNode): void {
+  #note(row: ArchiveRow, node: BackupNode): void {
     const part = partOf(row);
     if (part !== null) {
       this.#hasTransactions = true;
@@ -205,7 +207,7 @@ class Completer {
   }
 
   /** Each write of a row also writes its version. Returns the number of keys that the row adds. */
-  #take(commit: Commit, row: Row): number {
+  #take(commit: Commit, row: ArchiveRow): number {
     const label = row.row.table.collection;
     commit.part ??= partOf(row);
     if (label !== conflictsLabel && !this.#versionLabels.has(label)) return 0;

@@ -15,6 +15,7 @@ import { idsText } from '../format/ids-text.ts';
 import { isSpread, type BackupCollection, type BackupNode, type Manifest } from '../format/manifest.ts';
 import type { BackupTarget } from '../targets/target.ts';
 import { completeCut, readAheadMs, type Completion } from './complete.ts';
+import { findMissing } from './missing.ts';
 import type { PlannedCollection, RestorePlan, RestoreRequest } from './restore-job.ts';
 
 export interface Planning {
@@ -52,25 +53,44 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
     throw invalid('as: only one collection can get another name: name it in collections');
   const warnings = [...manifest.warnings];
   const collections = chosen.collections.map((one) => planCollection(one, request, planning, warnings));
-  const destroys = request.backup === undefined && collections.some(({ created }) => created === null);
-  const { marks, completion } = await wholeCut(
-    chosen,
-    request.to === 'snapshot' ? -Infinity : wantedMs,
-    planning,
+  const cut = await wholeCut(chosen, request.to === 'snapshot' ? -Infinity : wantedMs, planning);
+  const { marks, completion } = cut;
+  const { lastMs, isOpen } = chosen;
+  const missing = await findMissing(
+    { ...planning, ...chosen, marks: cut.found },
+    wantedMs < lastMs ? wantedMs : null,
   );
-  if (wantedMs !== Infinity && wantedMs > Math.ceil(chosen.lastMs))
-    warnings.push(fallsShort(chosen, wantedMs, destroys));
-  if (completion !== null) {
-    if (!isWhole(completion) && destroys && chosen.isOpen && Math.abs(chosen.lastMs - wantedMs) < readAheadMs)
-      throw jobWaits(`the archive does not have the end of all transactions of ${timeText(wantedMs)} yet`);
-    warnings.push(...splitWarnings(completion));
-    planning.onCompletion?.(completion);
+  const fallsShort = wantedMs !== Infinity && wantedMs > Math.ceil(lastMs);
+  const isSplit = completion !== null && !isWhole(completion);
+  const lacks = [
+    ...(fallsShort
+      ? [`backup ${manifest.id} reaches only to ${timeText(lastMs)}, not to ${timeText(wantedMs)}`]
+      : []),
+    ...missing.warnings,
+    ...(isSplit ? splitWarnings(completion) : []),
+  ];
+  warnings.push(...lacks);
+  if (missing.isAtSnapshot) lacks.push(...manifest.warnings);
+  // To overwrite rows with less than the caller has asked for would undo more writes.
+  if (
+    lacks.length > 0 &&
+    request.allowIncomplete !== true &&
+    collections.some(({ created }) => created === null)
+  ) {
+    if (
+      isOpen &&
+      (fallsShort || missing.isUndecided || (isSplit && Math.abs(lastMs - wantedMs) < readAheadMs))
+    )
+      throw jobWaits(`the archive does not have all writes up to ${timeText(wantedMs)} yet`);
+    if (request.dryRun !== true) throw new PgquorumError('restore_incomplete', lacks.join('; '));
   }
+  if (completion !== null) planning.onCompletion?.(completion);
   const completed = completion?.completed ?? null;
   const isEmpty = [...topology.collections.values()].every(({ live }) => live === null);
   // A cluster that has dropped these collections is most likely the one that made the backup.
   const isOther = manifest.collections.every(({ name }) => !topology.collections.has(name));
-  return { backup: manifest.id, marks, completed, collections, takesNumbers: isEmpty && isOther, warnings };
+  const [isComplete, takesNumbers] = [lacks.length === 0, isEmpty && isOther];
+  return { backup: manifest.id, marks, completed, collections, takesNumbers, isComplete, warnings };
 }
 
 /** The backup that comes closest to the moment. That may be an older one, if only that one has an archive. */
@@ -165,7 +185,7 @@ async function wholeCut(chosen: Candidate, wantedMs: number, planning: Planning)
         { ...mark, position: String(mark.position), later: completion?.later[name] },
       ]),
     );
-    return { marks, completion };
+    return { found, marks, completion };
   };
   const cut = await cutAt(wantedMs);
   if (cut.completion === null || isWhole(cut.completion) || wantedMs !== Infinity) return cut;
@@ -203,17 +223,6 @@ async function marksOf(
     marks.set(node, mark);
   }
   return marks;
-}
-
-/** Returns a warning. To overwrite rows with an older state than the caller has asked for would undo more writes. */
-function fallsShort({ manifest, lastMs, isOpen }: Candidate, wantedMs: number, destroys: boolean): string {
-  const short = `backup ${manifest.id} reaches only to ${timeText(lastMs)}, not to ${timeText(wantedMs)}`;
-  if (!destroys) return short;
-  if (isOpen) throw jobWaits(`the archive does not reach ${timeText(wantedMs)} yet`);
-  throw new PgquorumError(
-    'restore_refused',
-    `${short}. To undo all writes since then, restore to that moment. To look first, restore under another name`,
-  );
 }
 
 function planCollection(

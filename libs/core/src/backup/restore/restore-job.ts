@@ -12,6 +12,8 @@ export interface RestoreRequest {
   /** The name under which the only collection is restored. */
   readonly as?: string | undefined;
   readonly dryRun?: boolean | undefined;
+  /** Overwrites rows also if writes from before the moment may be missing. */
+  readonly allowIncomplete?: boolean | undefined;
 }
 
 export interface RowCounts {
@@ -33,6 +35,8 @@ export interface RestoreResult {
   readonly target: string;
   /** The moment that was really reached: the time of the last commit that is restored, or of the snapshot. */
   readonly reached: string;
+  /** False if writes that were committed before the moment may be missing. The warnings say which. */
+  readonly complete: boolean;
   readonly dryRun: boolean;
   readonly collections: readonly RestoredCollection[];
   /** The ids of transactions that were under way at that moment, and are restored whole. */
@@ -49,6 +53,7 @@ export interface RestorePlan {
   readonly completed: readonly string[] | null;
   readonly collections: readonly PlannedCollection[];
   readonly takesNumbers: boolean;
+  readonly isComplete: boolean;
   readonly warnings: readonly string[];
 }
 

@@ -169,7 +169,7 @@ class Restore {
     const completedTransactions = plan.completed ?? [];
     if (!isDry)
       logger.warn(
-        { backup: plan.backup, reached, collections, completedTransactions },
+        { backup: plan.backup, reached, complete: plan.isComplete, collections, completedTransactions },
         'a backup was restored',
       );
     const warnings = [...this.#warnings];
@@ -177,6 +177,7 @@ class Restore {
       backup: plan.backup,
       target: target.place,
       reached,
+      complete: plan.isComplete,
       dryRun: isDry,
       collections,
       completedTransactions,

@@ -122,7 +122,7 @@ const factsSql = `select n.joining_since is not null as "isJoining",
   (select jsonb_object_agg(t.collection, t.change) from pgquorum.changed_table t
    where t.change in ('dropped', 'renamed', 'replaced')) as changed,
   array(select p.collection from pgquorum.pause p union select d.collection from pgquorum.dead_letter d
-    union select k.collection from pgquorum.parked k where k.at < clock_timestamp() - interval '10 seconds') as waiting
+    union select k.collection from pgquorum.parked k where k.at < clock_timestamp() - interval '1 second') as waiting
   from pgquorum.node n`;
 
 async function survey(

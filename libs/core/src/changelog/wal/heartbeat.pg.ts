@@ -19,7 +19,9 @@ export const testPages = { usual: 1, afterFull: 512, kept: 256 };
  * Records that are more than one hour in the future exist if the clock was set back.
  */
 const beatSql = `with beat as (
-    update pgquorum.heartbeat h set at = clock_timestamp() from pgquorum.node n where h.number = n.number
+    update pgquorum.heartbeat h set at = clock_timestamp(),
+      received = case when exists (select from pgquorum.archive) then pgquorum.received(h.received) end
+    from pgquorum.node n where h.number = n.number
   ), pulse as (
     insert into pgquorum.pulse (position, at, dot) select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint,
     clock_timestamp(), d.last_value from pgquorum.dot d on conflict do nothing

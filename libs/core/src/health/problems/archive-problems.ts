@@ -1,4 +1,5 @@
 /** Finds out how far the archive of changes reaches, and whether it continues. Pure. */
+import { limitsOf, obstacleText, writesText, type Limit } from '../../backup/archive/received.ts';
 import { backupArchives, type BackupArchive, type NodeArchive } from '../../backup/archive/state.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
@@ -15,18 +16,46 @@ const wholeArchives = ({ nodes }: Evidence): BackupArchive[] =>
 
 const lagOf = ({ nowMs, reachedMs }: NodeArchive): number => Math.max(0, Math.round(nowMs - reachedMs!));
 
-/** A backup reaches as far as its slowest node. Returns that node's archive, of the backup that reaches furthest. */
-const furthest = (archives: readonly BackupArchive[]): NodeArchive | undefined =>
-  archives
-    .map(({ parts }) => parts.toSorted((a, b) => lagOf(b) - lagOf(a))[0]!)
-    .toSorted((a, b) => lagOf(a) - lagOf(b))[0];
+interface Reach {
+  /** A backup reaches as far as its slowest node. This is that node's archive. */
+  readonly slowest: NodeArchive;
+  /** The origin whose writes are archived least far, if that is before the end of `slowest`. */
+  readonly limit: Limit | undefined;
+  /** 0 if it is not known. */
+  readonly completeMs: number;
+}
+
+function reachOf({ parts, wholeMs }: BackupArchive): Reach {
+  const slowest = parts.toSorted((a, b) => lagOf(b) - lagOf(a))[0]!;
+  const scope = {
+    nodes: parts.map(({ node }) => node),
+    inPartsSinceMs: parts.some(({ inParts }) => inParts) ? wholeMs : null,
+  };
+  const [limit] = parts
+    .flatMap(({ node, received }) => (received === null ? [] : limitsOf(node, received, scope)))
+    .filter(({ completeMs }) => completeMs < slowest.reachedMs!)
+    .toSorted((a, b) => a.completeMs - b.completeMs);
+  const isKnown = parts.every(({ received }) => received !== null);
+  return { slowest, limit, completeMs: isKnown ? (limit?.completeMs ?? slowest.reachedMs!) : 0 };
+}
+
+const furthest = (archives: readonly BackupArchive[]): Reach | undefined =>
+  archives.map(reachOf).toSorted((a, b) => lagOf(a.slowest) - lagOf(b.slowest))[0];
 
 /** Undefined if no node that answers knows it. */
 export function archiveStatus(evidence: Evidence): ArchiveStatus | undefined {
   const best = furthest(wholeArchives(evidence).filter(({ away }) => away.length === 0));
-  return (
-    best && { backup: best.backup, reachedAt: new Date(best.reachedMs!).toISOString(), lagMs: lagOf(best) }
-  );
+  if (best === undefined) return undefined;
+  const { slowest, completeMs } = best;
+  return {
+    backup: slowest.backup,
+    reachedAt: new Date(slowest.reachedMs!).toISOString(),
+    lagMs: lagOf(slowest),
+    ...(completeMs > 0 && {
+      completeAt: new Date(completeMs).toISOString(),
+      completeLagMs: lagOf({ ...slowest, reachedMs: completeMs }),
+    }),
+  };
 }
 
 export function archiveFindings(evidence: Evidence): Finding[] {
@@ -57,9 +86,31 @@ export function archiveFindings(evidence: Evidence): Finding[] {
   ];
 }
 
-function behind(archive: NodeArchive): Finding[] {
+/** The archive is written, but its node lacks writes of a peer. */
+function incomplete({ slowest, limit }: Reach): Finding[] {
+  if (limit === undefined || slowest.nowMs - limit.completeMs <= lagMaxMs) return [];
+  // A node that has never heard of a peer gives it as long as any other.
+  if (limit.completeMs === 0 && slowest.nowMs - slowest.wholeMs! <= lagMaxMs) return [];
+  return [
+    {
+      code: 'archive_behind',
+      node: limit.node,
+      what: `the archive of backup ${slowest.backup} may lack ${writesText(limit)}, so later moments are incomplete`,
+      ...(limit.completeMs > 0 && { sinceMs: limit.completeMs }),
+      ...otherwise(
+        obstacleText(limit),
+        limit.obstacle === 'not_archived'
+          ? advise`wait for the new backup that the schedule begins by itself; ${actions.backupSchedule()} shows it`
+          : `solve the other problems of ${limit.origin} and ${limit.node}; the archive then catches up by itself`,
+      ),
+    },
+  ];
+}
+
+function behind(reach: Reach): Finding[] {
+  const archive = reach.slowest;
   const { node, backup, place, error, reachedMs, walBytes } = archive;
-  if (error === null && lagOf(archive) <= lagMaxMs) return [];
+  if (error === null && lagOf(archive) <= lagMaxMs) return incomplete(reach);
   return [
     {
       code: 'archive_behind',

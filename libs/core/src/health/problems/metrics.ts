@@ -9,6 +9,7 @@ export class HealthMetrics {
   readonly #unavailableShards: Gauge<'collection' | 'requests'>;
   readonly #lostWrites: Gauge<'collection' | 'tolerated'>;
   readonly #archiveLag: Gauge<'backup'>;
+  readonly #archiveCompleteLag: Gauge<'backup'>;
   readonly #clusterVersion: Gauge;
   readonly #upgrade: Gauge;
 
@@ -50,6 +51,12 @@ export class HealthMetrics {
       labelNames: ['backup'],
       registers,
     });
+    this.#archiveCompleteLag = new Gauge({
+      name: 'pgquorum_archive_complete_lag_seconds',
+      help: 'The age of the newest moment up to which the archive has the writes of all nodes. No value if none is known.',
+      labelNames: ['backup'],
+      registers,
+    });
     this.#clusterVersion = new Gauge({
       name: 'pgquorum_cluster_version',
       help: 'The cluster version, which says which commands and formats may be written. 0 until a node has answered.',
@@ -67,6 +74,9 @@ export class HealthMetrics {
     this.#upgrade.set(Number(health.upgrade !== undefined));
     this.#archiveLag.reset();
     if (health.archive) this.#archiveLag.set({ backup: health.archive.backup }, health.archive.lagMs / 1000);
+    this.#archiveCompleteLag.reset();
+    if (health.archive?.completeLagMs !== undefined)
+      this.#archiveCompleteLag.set({ backup: health.archive.backup }, health.archive.completeLagMs / 1000);
     for (const status of healthStatuses) this.#health.set({ status }, Number(status === health.status));
     for (const code of problemCodes)
       this.#problems.set({ code }, health.problems.filter((problem) => problem.code === code).length);

@@ -103,6 +103,9 @@ export interface ArchiveStatus {
   /** The newest moment that can be restored, and its age. */
   readonly reachedAt: string;
   readonly lagMs: number;
+  /** The archive has all that any node had committed by then. Absent while no such moment is known. */
+  readonly completeAt?: string | undefined;
+  readonly completeLagMs?: number | undefined;
 }
 
 /** `current_reads`: reads succeed, but may return old rows. */

@@ -180,6 +180,14 @@ export const errorCodes = {
     'An alias points to the collection',
     'Point the alias to another collection, or remove it with `pgquorum aliases remove <alias>`.',
   ),
+  restore_incomplete: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The restore would overwrite rows, and may lack writes that were committed before its moment',
+    'Nothing was changed. Choose another moment, or restore under another name with `as`. To accept the loss, set ' +
+      '`allowIncomplete` (`--allow-incomplete`).',
+  ),
   restore_refused: entry(
     409,
     'FAILED_PRECONDITION',

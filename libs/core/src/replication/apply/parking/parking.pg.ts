@@ -44,8 +44,10 @@ export async function park(
 ): Promise<void> {
   await session.run(
     'park',
-    'insert into pgquorum.parked (origin, collection, key, payload, transaction, behind) select * from ' +
-      'unnest($1::smallint[], $2::text[], $3::text[], $4::bytea[], $5::bigint[], $6::bigint[])',
+    `insert into pgquorum.parked (origin, collection, key, payload, transaction, behind, commit_time)
+      select u.origin, u.collection, u.key, u.payload, u.transaction, u.behind, to_timestamp(nullif(u.ms, 0) / 1000.0)
+      from unnest($1::smallint[], $2::text[], $3::text[], $4::bytea[], $5::bigint[], $6::bigint[], $7::bigint[])
+      u(origin, collection, key, payload, transaction, behind, ms)`,
     [
       int2Array(items.map(() => origin)),
       textArray(items.map((item) => item.change.collection)),
@@ -53,6 +55,7 @@ export async function park(
       arrayOf(byteaOid, items.map(encode)),
       int8Array(items.map((item) => item.transaction ?? 0)),
       int8Array(items.map((item) => item.behind ?? 0)),
+      int8Array(items.map(({ commit }) => (commit.commitLsn === 0n ? 0 : Math.floor(commit.commitTimeMs)))),
     ],
   );
 }

@@ -1,0 +1,69 @@
+/**
+ * How complete an archive is. An archive has the commits of one node, and that node may lack writes of its peers. So
+ * each of its heartbeats says what it has received (pgquorum.received in migrations/000014_archive.sql). The heartbeat
+ * commits after those writes, so an archive that has the heartbeat has them too. Health and restores judge by it. Pure.
+ */
+
+/** Times are in ms since 1970, by the clock of the origin. 0 means that nothing is known. */
+export interface ReceivedFrom {
+  readonly origin: string;
+  /** The node has read all that the origin had committed by then. */
+  readonly readMs: number;
+  /** It has also applied all of that up to this time. */
+  readonly appliedMs: number;
+  /** What the node has not applied. Null if it only waits for the change log. */
+  readonly obstacle: 'parked' | 'dead_letter' | 'missed' | 'resync' | null;
+  /** The collections that the obstacle concerns. Null: all. The others are complete up to `readMs`. */
+  readonly collections: readonly string[] | null;
+}
+
+export interface Received {
+  /** By the clock of the archived node. */
+  readonly atMs: number;
+  readonly origins: readonly ReceivedFrom[];
+}
+
+/** The archive of `node` has all writes of `origin` up to `completeMs`, and may lack later ones. */
+export interface Limit {
+  readonly node: string;
+  readonly origin: string;
+  readonly completeMs: number;
+  readonly obstacle: ReceivedFrom['obstacle'] | 'not_archived';
+}
+
+export interface Scope {
+  /** The nodes whose archives are read together. Each of them has all its own writes. */
+  readonly nodes: readonly string[];
+  /** Undefined: all. */
+  readonly collections?: readonly string[];
+  /**
+   * The time of the snapshot, if a collection is held in parts. A node skips the changes of shards that it does not
+   * hold, so a later write of a node that is not archived may be in no archive.
+   */
+  readonly inPartsSinceMs: number | null;
+}
+
+export const limitsOf = (node: string, { origins }: Received, scope: Scope): Limit[] =>
+  origins
+    .filter(({ origin }) => !scope.nodes.includes(origin))
+    .map(({ origin, readMs, appliedMs, obstacle, collections }) => {
+      const isConcerned =
+        collections === null || (scope.collections?.some((one) => collections.includes(one)) ?? true);
+      const completeMs = isConcerned ? appliedMs : readMs;
+      return completeMs > (scope.inPartsSinceMs ?? Infinity)
+        ? { node, origin, completeMs: scope.inPartsSinceMs!, obstacle: 'not_archived' }
+        : { node, origin, completeMs, obstacle: isConcerned ? obstacle : null };
+    });
+
+export const writesText = ({ origin, completeMs }: Limit): string =>
+  `writes that ${origin} committed${completeMs > 0 ? ` after ${new Date(completeMs).toISOString()}` : ''}`;
+
+export const obstacleText = ({ node, origin, obstacle }: Limit): string =>
+  ({
+    parked: `changes of ${origin} are parked on ${node}`,
+    dead_letter: `changes of ${origin} are dead letters on ${node}`,
+    missed: `${node} has missed changes of ${origin}`,
+    resync: `${node} is being resynced from ${origin}`,
+    not_archived: `${origin} may hold shards, and is not archived`,
+    none: `${origin} or its replicator is down, or replication from it to ${node} is behind`,
+  })[obstacle ?? 'none'];

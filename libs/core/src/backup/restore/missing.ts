@@ -1,0 +1,137 @@
+/**
+ * Finds out whether a restore may lack writes that were committed before its moment. A restore has what the archived
+ * nodes had at their marks. A write that reached them later is missing, although it is older than the moment.
+ *
+ * The last heartbeat before a mark says up to when the node had everything (archive/received.ts). That is always a
+ * little before the moment. So this reads on, until a heartbeat shows that the rest has arrived, and checks what came.
+ */
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import {
+  conflictsLabel,
+  receivedOf,
+  valueOf,
+  versionsLabel,
+  type ArchiveRow,
+  type Mark,
+} from '../archive/files.ts';
+import { readAfter, receivedBefore, timeText, type ArchiveSource } from '../archive/read.ts';
+import { limitsOf, obstacleText, writesText, type Limit, type Scope } from '../archive/received.ts';
+import type { BackupNode } from '../format/manifest.ts';
+import { readAheadMs, type Cut } from './complete.ts';
+
+export interface Missing {
+  /** Each says which writes may be missing, and why. */
+  readonly warnings: string[];
+  /** The backup's own warnings apply, because no heartbeat before the marks says more. */
+  readonly isAtSnapshot: boolean;
+  /** A warning may go away when the archive has grown. */
+  readonly isUndecided: boolean;
+}
+
+/** Under load, some writes are on their way at every moment. Those of the last second do not count as missing. */
+const inFlightMs = 1000;
+/** Heartbeats and the stored positions of a healthy edge are at most so old. */
+const heardWithinMs = 10_000;
+
+const isBehind = ({ completeMs, obstacle }: Limit, atMs: number): boolean =>
+  atMs - completeMs > (obstacle === null ? heardWithinMs : inFlightMs);
+
+const warningOf = (limit: Limit, more = ''): string =>
+  `${writesText(limit)} may be missing: at that moment, ${obstacleText(limit)}${more}`;
+
+/** `namedMs` is the moment, if it lies before the end of the archives. */
+export async function findMissing(cut: Cut, namedMs: number | null): Promise<Missing> {
+  const { target, manifest, collections, marks, signal } = cut;
+  const isInParts = collections.some(({ definition }) => definition.replicationFactor !== undefined);
+  const scope = {
+    nodes: [...marks.keys()].map(({ name }) => name),
+    collections: collections.map(({ name }) => name),
+    inPartsSinceMs: isInParts ? Math.max(...manifest.nodes.map(({ at }) => Date.parse(at))) : null,
+  };
+  const found = { warnings: [] as string[], isAtSnapshot: false, isUndecided: false };
+  for (const [node, mark] of marks) {
+    const source = { target, backup: manifest.id, node, signal };
+    const received = await receivedBefore(source, mark);
+    const limits = received && limitsOf(node.name, received, scope);
+    found.isAtSnapshot ||= received === null;
+    if (namedMs === null)
+      found.warnings.push(
+        ...(limits ?? []).filter((one) => isBehind(one, mark.timeMs)).map((one) => warningOf(one)),
+      );
+    else {
+      const { warnings, isUndecided } = await checkArrivals(source, mark, { limits, scope, namedMs });
+      found.warnings.push(...warnings);
+      found.isUndecided ||= isUndecided;
+    }
+  }
+  return found;
+}
+
+/** The time of the write, if the row shows that the node has applied a write of a peer. */
+function arrivalMs(row: ArchiveRow, { number }: BackupNode, collections: readonly string[]): number | null {
+  const label = row.row.table.collection;
+  const text = (column: string): string => valueOf(row, column)!.toString('utf8');
+  if (label === conflictsLabel) {
+    const isLoser = text('state') === 'open' && valueOf(row, 'loser_origin')!.readInt16BE() !== number;
+    return isLoser && collections.includes(text('collection'))
+      ? valueOf(row, 'loser_hlc')!.readIntBE(0, 6)
+      : null;
+  }
+  const isApplied =
+    valueOf(row, 'applied')?.[0] === 1 && collections.some((name) => versionsLabel(name) === label);
+  return isApplied ? valueOf(row, 'hlc')!.readIntBE(0, 6) : null;
+}
+
+async function checkArrivals(
+  source: ArchiveSource & { readonly node: BackupNode },
+  mark: Mark,
+  { limits, scope, namedMs }: { limits: Limit[] | null; scope: Required<Scope>; namedMs: number },
+): Promise<Omit<Missing, 'isAtSnapshot'>> {
+  const { node } = source;
+  const warnings: string[] = [];
+  // `awaited` are the limits at the mark that the node has not overcome yet. `latest` are those of the last heartbeat.
+  let awaited = limits?.filter(({ completeMs }) => completeMs < namedMs);
+  let latest = limits ?? [];
+  let [earliestMs, reachedMs] = [Infinity, mark.timeMs];
+  // A node that is behind applies only the last of several writes of a row. So any write may stand for an earlier one.
+  const isLate = (limit: Limit): boolean =>
+    earliestMs < (isBehind(limit, namedMs) ? Infinity : namedMs - inFlightMs);
+  const latestOf = (limit: Limit): Limit | undefined => latest.find(({ origin }) => origin === limit.origin);
+  const take = (row: ArchiveRow): void => {
+    earliestMs = Math.min(earliestMs, arrivalMs(row, node, scope.collections) ?? Infinity);
+    const received = receivedOf(row);
+    if (received === null) return;
+    latest = limitsOf(node.name, received, scope);
+    awaited ??= latest.map((one) => ({ ...one, completeMs: Math.min(one.completeMs, Date.parse(node.at)) }));
+    const over = awaited.filter((one) => (latestOf(one)?.completeMs ?? Infinity) >= namedMs);
+    for (const limit of over.filter(isLate))
+      warnings.push(warningOf(limit, `. A restore to ${timeText(received.atMs)} has them`));
+    awaited = awaited.filter((one) => !over.includes(one));
+  };
+  const isDone = (): boolean => awaited?.length === 0 || reachedMs > namedMs + readAheadMs;
+  try {
+    if (!isDone())
+      reading: for await (const entries of readAfter(source, mark))
+        for (const entry of entries) {
+          if (entry.kind === 'row') take(entry);
+          else reachedMs = entry.mark.timeMs;
+          if (isDone()) break reading;
+        }
+  } catch (cause) {
+    // A damaged file must not prevent a restore to a moment before it. The result names what is not known.
+    if (!isPgquorumError(cause) || cause.code !== 'backup_damaged') throw cause;
+  }
+  let isUndecided = false;
+  for (const limit of awaited ?? []) {
+    const last = latestOf(limit)!;
+    if (isLate(limit)) warnings.push(warningOf(limit));
+    else if (isBehind(last, reachedMs)) warnings.push(warningOf(last));
+    else {
+      isUndecided = true;
+      warnings.push(
+        `${writesText(last)} may be missing: the archive ends before ${node.name} has confirmed them`,
+      );
+    }
+  }
+  return { warnings, isUndecided };
+}

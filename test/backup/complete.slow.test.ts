@@ -1,0 +1,157 @@
+/** An archived node lacks writes of its peers. Health shows that, and a restore asks before it overwrites rows. */
+import { execFile } from 'node:child_process';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { readManifest } from '#core/backup/format/backups.ts';
+import type { RestoreResult } from '#core/backup/restore/restore-job.ts';
+import { openTarget } from '#core/backup/targets/open.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { withClient } from '#embedded/database.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { healthOf, untilProblem } from '../health/health-fixture.ts';
+import { Scene } from '../membership/scene.ts';
+import { archiveEnv, scheduleOn } from './scheduling.ts';
+import { temporaryFolder } from './target-contract.ts';
+
+const definition = { dimension: 3, shards: 2, index: { type: 'none' } };
+
+describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
+  const held = new AsyncDisposableStack();
+  let scene: Scene;
+  let folder: string;
+  /** The places of the archived node and of its peer. */
+  let [archived, peer] = [0, 1];
+
+  beforeAll(async () => {
+    folder = held.use(temporaryFolder()).path;
+    const env = {
+      ...archiveEnv(folder),
+      PGQUORUM_ARCHIVE_INTERVAL_MS: '200',
+      PGQUORUM_HEARTBEAT_INTERVAL_MS: '200',
+    };
+    scene = held.use(await Scene.start({ log, databases: 2, members: 2, env }));
+    scene.replicator.start();
+    for (const name of ['docs', 'other']) await scene.call('PUT', `/v1/collections/${name}`, definition);
+    const [node] = await nodesOf(await scheduleOn(scene));
+    if (node !== nameOf(archived)) [archived, peer] = [1, 0];
+  });
+  afterAll(() => held.disposeAsync());
+
+  const nameOf = (place: number): string => scene.fresh.nodes[place]!.name;
+  const nodesOf = async (backup: string): Promise<string[]> =>
+    (await readManifest(await openTarget({ backupTarget: folder }), backup)).nodes.map(({ name }) => name);
+  const until = (what: 'reachedAt' | 'completeAt', ms: number) =>
+    eventually(`${what} has passed`, async () => {
+      const { archive } = await healthOf(scene.gateway);
+      return Date.parse(archive?.[what] ?? '') > ms && archive!;
+    });
+  const restore = async (collection: string, time: string, more: object = {}) => {
+    const body = { collections: [collection], to: { time }, ...more };
+    const job = await scene.finished(
+      (await scene.call<{ job: { id: string } }>('POST', '/v1/restores', body)).job.id,
+    );
+    return { error: job.error, result: job.result as RestoreResult | undefined };
+  };
+  const has = async (collection: string, id: string): Promise<boolean> =>
+    (await scene.query(peer, `select from ${collection} where id = $1`, [id])).length === 1;
+
+  /** The peer writes a row while the archived node cannot apply it. Returns a moment of that time. */
+  const whileLocked = (collection: string, id: string) =>
+    withClient(scene.fresh.nodes[archived]!.url, async (locker) => {
+      await until('completeAt', Date.now());
+      await locker.query(`begin; lock table ${collection} in share mode`);
+      await scene.query(peer, `insert into ${collection} values ($1, '[1,2,3]')`, [id]);
+      const writtenMs = Date.now();
+      await eventually(
+        'it is parked',
+        async () => (await scene.query(archived, 'table pgquorum.parked')).length > 0,
+      );
+      const archive = await until('reachedAt', Math.max(Date.now(), writtenMs + 1100));
+      await locker.query('commit');
+      await until('completeAt', Date.now());
+      return { writtenMs, archive, time: archive.reachedAt };
+    });
+
+  test('a restore to a moment at which changes were parked overwrites only with consent', async () => {
+    const { writtenMs, archive, time } = await whileLocked('docs', 'late');
+    expect(Date.parse(archive.completeAt!)).toBeLessThan(writtenMs);
+
+    const { error } = await restore('docs', time);
+    expect(error).toMatchObject({ code: 'restore_incomplete' });
+    expect(error!.detail).toContain(`writes that ${nameOf(peer)} committed after`);
+    expect(await has('docs', 'late')).toBe(true);
+    expect((await restore('other', time)).result).toMatchObject({ complete: true, warnings: [] });
+    const { result } = await restore('docs', time, { dryRun: true });
+    expect(result).toMatchObject({ complete: false, collections: [{ deleted: 1 }] });
+
+    const later = /A restore to (\S+) has them/.exec(result!.warnings[0]!)![1]!;
+    expect((await restore('docs', later)).result).toMatchObject({
+      complete: true,
+      collections: [{ rows: 1 }],
+    });
+
+    const env = cleanEnvironment({ PGQUORUM_URL: `http://127.0.0.1:${scene.gateway.gateway.httpPort}` });
+    const main = [
+      join(projectRoot, 'dist/apps/cli/src/main.js'),
+      'restore',
+      '--collection',
+      'docs',
+      '--to',
+      time,
+    ];
+    const command = (...args: string[]) =>
+      new Promise<string>((resolve) =>
+        execFile(process.execPath, [...main, ...args], { env }, (failure, stdout, stderr) =>
+          resolve(`${failure?.code ?? 0} ${stdout} ${stderr}`),
+        ),
+      );
+    if (log === 'kafka') return;
+    expect(await command()).toMatch(/^2 .*may be missing.*may also undo EARLIER writes/s);
+    expect(await command('--yes')).toMatch(/^1 .*--allow-incomplete/s);
+    expect(await has('docs', 'late')).toBe(true);
+    expect(await command('--yes', '--allow-incomplete')).toMatch(/^0 .*earlier writes may be missing/s);
+    expect(await has('docs', 'late')).toBe(false);
+  });
+
+  if (log === 'kafka') return;
+
+  test('a dead letter keeps the complete moment back, and health reports that after a minute', async () => {
+    await scene.query(archived, `alter table other add constraint refuses check (id <> 'refused')`);
+    await scene.query(peer, `insert into other values ('refused', '[1,2,3]')`);
+    const age = `update pgquorum.dead_letter set commit_time = commit_time - interval '2 minutes' returning id::text`;
+    await eventually('it is a dead letter', async () => (await scene.query(archived, age))[0]);
+    const problem = await untilProblem(scene.gateway, { code: 'archive_behind', node: nameOf(archived) });
+    expect(problem.why).toBe(`changes of ${nameOf(peer)} are dead letters on ${nameOf(archived)}`);
+    await eventually('the metric shows it', async () => {
+      const metrics = (await scene.gateway.send('GET', '/metrics')).body as string;
+      return Number(/^pgquorum_archive_complete_lag_seconds\S* (\S+)/m.exec(metrics)?.[1]) > 120;
+    });
+    // The newest state has no named moment, and is incomplete too.
+    expect((await restore('other', '', { to: undefined })).error).toMatchObject({
+      code: 'restore_incomplete',
+    });
+
+    await scene.query(
+      archived,
+      'alter table other drop constraint refuses; delete from pgquorum.dead_letter',
+    );
+    await until('completeAt', Date.now());
+  });
+
+  test('if all nodes are archived, a parked change is restored from the archive of its origin', async () => {
+    await scene.call('PUT', '/v1/collections/parts', { ...definition, replicationFactor: 2 });
+    await eventually('both nodes are archived', async () => {
+      const { archive } = await healthOf(scene.gateway);
+      const sql = 'select from pgquorum.archive';
+      const counts = await Promise.all([0, 1].map(async (place) => (await scene.query(place, sql)).length));
+      return archive && (await nodesOf(archive.backup)).length === 2 && counts.join() === '1,1';
+    });
+    const { writtenMs, archive, time } = await whileLocked('parts', 'late');
+    expect(Date.parse(archive.completeAt!)).toBeGreaterThan(writtenMs);
+    expect((await restore('parts', time)).result).toMatchObject({
+      complete: true,
+      collections: [{ rows: 1 }],
+    });
+  });
+});
