@@ -14,10 +14,11 @@ import { Scene } from '../membership/scene.ts';
 import { archiveEnv, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
 
-const definition = { dimension: 3, shards: 2, index: { type: 'none' } };
+const definition = { dimension: 3, shards: 6, index: { type: 'none' } };
 
 describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   const held = new AsyncDisposableStack();
+  const places = log === 'wal' ? [0, 1, 2] : [0, 1];
   let scene: Scene;
   let folder: string;
   /** The places of the archived node and of its peer. */
@@ -30,11 +31,12 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
       PGQUORUM_ARCHIVE_INTERVAL_MS: '200',
       PGQUORUM_HEARTBEAT_INTERVAL_MS: '200',
     };
-    scene = held.use(await Scene.start({ log, databases: 2, members: 2, env }));
+    scene = held.use(await Scene.start({ log, databases: places.length, members: places.length, env }));
     scene.replicator.start();
     for (const name of ['docs', 'other']) await scene.call('PUT', `/v1/collections/${name}`, definition);
     const [node] = await nodesOf(await scheduleOn(scene));
-    if (node !== nameOf(archived)) [archived, peer] = [1, 0];
+    archived = places.find((place) => nameOf(place) === node)!;
+    peer = (archived + 1) % places.length;
   });
   afterAll(() => held.disposeAsync());
 
@@ -57,11 +59,11 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
     (await scene.query(peer, `select from ${collection} where id = $1`, [id])).length === 1;
 
   /** The peer writes a row while the archived node cannot apply it. Returns a moment of that time. */
-  const whileLocked = (collection: string, id: string) =>
+  const whileLocked = (collection: string, ids: string[]) =>
     withClient(scene.fresh.nodes[archived]!.url, async (locker) => {
       await until('completeAt', Date.now());
       await locker.query(`begin; lock table ${collection} in share mode`);
-      await scene.query(peer, `insert into ${collection} values ($1, '[1,2,3]')`, [id]);
+      await scene.query(peer, `insert into ${collection} select unnest($1::text[]), '[1,2,3]'`, [ids]);
       const writtenMs = Date.now();
       await eventually(
         'it is parked',
@@ -74,7 +76,7 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
     });
 
   test('a restore to a moment at which changes were parked overwrites only with consent', async () => {
-    const { writtenMs, archive, time } = await whileLocked('docs', 'late');
+    const { writtenMs, archive, time } = await whileLocked('docs', ['late']);
     expect(Date.parse(archive.completeAt!)).toBeLessThan(writtenMs);
 
     const { error } = await restore('docs', time);
@@ -141,17 +143,18 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
 
   test('if all nodes are archived, a parked change is restored from the archive of its origin', async () => {
     await scene.call('PUT', '/v1/collections/parts', { ...definition, replicationFactor: 2 });
-    await eventually('both nodes are archived', async () => {
+    await eventually('all nodes are archived', async () => {
       const { archive } = await healthOf(scene.gateway);
       const sql = 'select from pgquorum.archive';
-      const counts = await Promise.all([0, 1].map(async (place) => (await scene.query(place, sql)).length));
-      return archive && (await nodesOf(archive.backup)).length === 2 && counts.join() === '1,1';
+      const counts = await Promise.all(places.map(async (place) => (await scene.query(place, sql)).length));
+      return archive && (await nodesOf(archive.backup)).length === 3 && counts.join() === '1,1,1';
     });
-    const { writtenMs, archive, time } = await whileLocked('parts', 'late');
+    const ids = Array.from({ length: 30 }, (_, at) => `late ${at}`);
+    const { writtenMs, archive, time } = await whileLocked('parts', ids);
     expect(Date.parse(archive.completeAt!)).toBeGreaterThan(writtenMs);
     expect((await restore('parts', time)).result).toMatchObject({
       complete: true,
-      collections: [{ rows: 1 }],
+      collections: [{ rows: 30 }],
     });
   });
 });

@@ -82,7 +82,12 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
       (fallsShort || missing.isUndecided || (isSplit && Math.abs(lastMs - wantedMs) < readAheadMs))
     )
       throw jobWaits(`the archive does not have all writes up to ${timeText(wantedMs)} yet`);
-    if (request.dryRun !== true) throw new PgquorumError('restore_incomplete', lacks.join('; '));
+    if (request.dryRun !== true)
+      throw new PgquorumError(
+        'restore_incomplete',
+        `${lacks.join('; ')}. Nothing was changed. Choose another moment, restore under another name, or accept ` +
+          'the loss with allowIncomplete (--allow-incomplete)',
+      );
   }
   if (completion !== null) planning.onCompletion?.(completion);
   const completed = completion?.completed ?? null;
