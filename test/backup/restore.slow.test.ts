@@ -191,7 +191,7 @@ test('parts are joined, with writes that were on their way, and spread over the 
     1,
     `delete from parts; insert into parts select 'new' || i, '[1,1,1]' from generate_series(1, 9) i`,
   );
-  await restoreInto(cluster, taking);
+  await restoreInto(cluster, taking, { allowIncomplete: true });
   expect(await rowsOn()).toEqual(rows);
 
   // The collection has another epoch now, and the versions must follow.

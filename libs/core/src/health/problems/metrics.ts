@@ -53,7 +53,7 @@ export class HealthMetrics {
     });
     this.#archiveCompleteLag = new Gauge({
       name: 'pgquorum_archive_complete_lag_seconds',
-      help: 'The age of the newest moment up to which the archive has the writes of all nodes. No value if none is known.',
+      help: 'The age of the newest moment up to which the archive has the writes of all nodes, if it is known.',
       labelNames: ['backup'],
       registers,
     });
