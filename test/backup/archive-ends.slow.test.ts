@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { archiveFolder, fileName, reachedName } from '#core/backup/archive/files.ts';
+import { archiveFolder, fileName, reachedName, receivedOf } from '#core/backup/archive/files.ts';
 import {
   archiveReach,
   checkArchive,
@@ -248,7 +248,7 @@ test('files that overlap give each row once', async () => {
 
   let rows = 0;
   for await (const entries of readArchive(backup, (await archiveReach(backup)).last))
-    rows += entries.filter(({ kind }) => kind === 'row').length;
+    rows += entries.filter((entry) => entry.kind === 'row' && receivedOf(entry) === null).length;
   expect(rows).toBe(200);
 });
 
