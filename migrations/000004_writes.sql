@@ -220,14 +220,31 @@ create table pgquorum.gateway_request (
   request uuid not null,
   body_hash text collate "C" not null,
   at timestamptz not null default clock_timestamp(),
-  plan jsonb,
   constraint gateway_request_pkey primary key (request)
 );
 create index gateway_request_at on pgquorum.gateway_request (at);
 comment on table pgquorum.gateway_request is
   'Idempotency keys that this node has seen, with the hash of the body: the same key with another body is refused.';
-comment on column pgquorum.gateway_request.plan is
-  'For a delete or patch by filter: the keys that it has found, or its job. A repeat uses the same.';
+
+create table pgquorum.request_record (
+  request uuid not null,
+  kind text collate "C" not null,
+  name text collate "C" not null,
+  body_hash text collate "C" not null,
+  content text collate "C",
+  at timestamptz not null default clock_timestamp(),
+  applied boolean not null default false,
+  constraint request_record_pkey primary key (request, kind, name)
+);
+create index request_record_at on pgquorum.request_record (at);
+comment on table pgquorum.request_record is
+  'What the repeat of a request with an idempotency key must know, and cannot learn from the versions of rows. Rows'
+  ' never change. They are replicated to all nodes, and kept as long as pgquorum.request.';
+comment on column pgquorum.request_record.kind is
+  'plan: the keys or the job of a write by filter. unchanged: the keys that a write has left as they were. attempt,'
+  ' abort and commit: a transaction.';
+comment on column pgquorum.request_record.name is 'Tells the records of one request and kind apart.';
+comment on column pgquorum.request_record.applied is 'Another node has stored it first, so it is not published here.';
 
 create function pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$

@@ -254,7 +254,8 @@ comment on table pgquorum.gap is
   ' collection from here.';
 
 -- The collections' tables, and their tables of versions, are added when they are made.
-create publication pgquorum for table pgquorum.heartbeat, pgquorum.conflict, pgquorum.gap
+create publication pgquorum for table pgquorum.heartbeat, pgquorum.conflict, pgquorum.gap,
+  pgquorum.request_record where (not applied)
   with (publish = 'insert, update', publish_via_partition_root);
 
 -- Topics, and streams for other programs

@@ -44,13 +44,10 @@ create table pgquorum.transaction_marker (
   id uuid not null,
   node text collate "C" not null,
   is_committed boolean not null,
-  request uuid,
-  body_hash text collate "C",
   answer text collate "C",
   expires_at timestamptz not null,
   constraint transaction_marker_pkey primary key (id, node)
 );
-create unique index transaction_marker_request on pgquorum.transaction_marker (request, node) where request is not null;
 create index transaction_marker_expires_at on pgquorum.transaction_marker (expires_at);
 comment on table pgquorum.transaction_marker is
   'Each transaction writes a row here with its other rows. So the row shows that this database has the part of that'
@@ -194,6 +191,31 @@ create table pgquorum.commit_gate ();
 comment on table pgquorum.commit_gate is
   'Always empty. A transaction shares its lock while it commits. A backup takes it alone while it takes its snapshots.';
 
+create function pgquorum.lock_request(request uuid) returns void
+  language sql set search_path = pg_catalog, pg_temp
+  return pgquorum.lock_keys('', array[request::text]);
+comment on function pgquorum.lock_request(uuid) is 'Locks the idempotency key of a transaction, until that ends.';
+revoke execute on function pgquorum.lock_request(uuid) from public;
+
+create function pgquorum.record_commit(id uuid, of_request uuid, hash text, answer text, has_two_phases boolean)
+  returns void language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
+begin
+  perform pgquorum.lock_request(of_request);
+  if exists (select from pgquorum.request_record r
+    where r.request = of_request and (r.kind = 'commit' or r.kind = 'abort' and r.name = id::text))
+  then
+    raise exception 'another transaction has taken the idempotency key' using errcode = 'PQ060';
+  end if;
+  -- A prepared row would block the edge that brings a record with the same name.
+  insert into pgquorum.request_record (request, kind, name, body_hash, content)
+    select of_request, 'commit', id || case when has_two_phases then ' ' || n.name else '' end, hash, answer
+    from pgquorum.node n;
+end
+$$;
+comment on function pgquorum.record_commit(uuid, uuid, text, text, boolean) is
+  'Writes the record of a transaction with an idempotency key. Raises an error if the key is taken on this node.';
+revoke execute on function pgquorum.record_commit(uuid, uuid, text, text, boolean) from public;
+
 -- Not a logical message: every role can emit one, with any content and of any size.
 create table pgquorum.transaction_writers (
   id text collate "C" not null,
@@ -205,9 +227,8 @@ comment on table pgquorum.transaction_writers is
 comment on column pgquorum.transaction_writers.nodes is 'The nodes of all parts, with a space between them.';
 alter publication pgquorum add table pgquorum.transaction_writers;
 
-create function pgquorum.mark_transaction(
-  id uuid, request uuid, body_hash text, answer text, kept_ms float8, confirmed_as smallint, writers text[]
-) returns bigint language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
+create function pgquorum.mark_transaction(id uuid, answer text, kept_ms float8, confirmed_as smallint, writers text[])
+  returns bigint language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
 declare
   own record;
 begin
@@ -223,8 +244,8 @@ begin
   end if;
   insert into pgquorum.transaction_writers (id, nodes) values (id, array_to_string(writers, ' '));
   delete from pgquorum.transaction_writers w where w.id = mark_transaction.id::text;
-  insert into pgquorum.transaction_marker (id, node, is_committed, request, body_hash, answer, expires_at)
-    values (id, own.name, true, request, body_hash, answer, clock_timestamp() + kept_ms * interval '1 ms')
+  insert into pgquorum.transaction_marker (id, node, is_committed, answer, expires_at)
+    values (id, own.name, true, answer, clock_timestamp() + kept_ms * interval '1 ms')
     on conflict do nothing;
   if not found then
     raise exception 'another request has ended this transaction' using errcode = 'PQ060';
@@ -232,9 +253,9 @@ begin
   return own.transaction_index;
 end
 $$;
-comment on function pgquorum.mark_transaction(uuid, uuid, text, text, float8, smallint, text[]) is
+comment on function pgquorum.mark_transaction(uuid, text, float8, smallint, text[]) is
   'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
-revoke execute on function pgquorum.mark_transaction(uuid, uuid, text, text, float8, smallint, text[]) from public;
+revoke execute on function pgquorum.mark_transaction(uuid, text, float8, smallint, text[]) from public;
 
 -- The gateway may be far from the node, so the node polls.
 create function pgquorum.await_decision(of_id uuid, within_ms float8) returns setof pgquorum.transaction_decision

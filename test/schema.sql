@@ -444,7 +444,7 @@ $$;
 -- Name: FUNCTION check_settled(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) IS 'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
+COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) IS 'For a transaction, before it uses shards of a collection that is leased or held in parts. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
 
 --
 -- Name: check_shards(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2568,6 +2568,21 @@ $$;
 COMMENT ON FUNCTION pgquorum.lock_members() IS 'Makes a change of the members wait for the transactions that rely on them.';
 
 --
+-- Name: lock_request(uuid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.lock_request(request uuid) RETURNS void
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    RETURN pgquorum.lock_keys(''::text, ARRAY[(request)::text]);
+
+--
+-- Name: FUNCTION lock_request(request uuid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.lock_request(request uuid) IS 'Locks the idempotency key of a transaction, until that ends.';
+
+--
 -- Name: shard_role; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -2622,10 +2637,10 @@ END;
 COMMENT ON FUNCTION pgquorum.lock_sessions(lock_key bigint) IS 'The other sessions that hold this advisory lock or wait for it. `ours`: sessions of pgquorum''s own role.';
 
 --
--- Name: mark_transaction(uuid, uuid, text, text, double precision, smallint, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: mark_transaction(uuid, text, double precision, smallint, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint, writers text[]) RETURNS bigint
+CREATE FUNCTION pgquorum.mark_transaction(id uuid, answer text, kept_ms double precision, confirmed_as smallint, writers text[]) RETURNS bigint
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET jit TO 'off'
@@ -2643,10 +2658,10 @@ begin
   if own.name = writers[1] then
     lock table pgquorum.commit_gate in row share mode;
   end if;
-  insert into pgquorum.transaction_writers (id, nodes) values (id, array_to_string(writers, ' '));
-  delete from pgquorum.transaction_writers w where w.id = mark_transaction.id::text;
-  insert into pgquorum.transaction_marker (id, node, is_committed, request, body_hash, answer, expires_at)
-    values (id, own.name, true, request, body_hash, answer, clock_timestamp() + kept_ms * interval '1 ms')
+  -- Only the archive of a backup reads this message.
+  perform pg_logical_emit_message(true, 'pgquorum transaction', id || ' ' || array_to_string(writers, ' '));
+  insert into pgquorum.transaction_marker (id, node, is_committed, answer, expires_at)
+    values (id, own.name, true, answer, clock_timestamp() + kept_ms * interval '1 ms')
     on conflict do nothing;
   if not found then
     raise exception 'another request has ended this transaction' using errcode = 'PQ060';
@@ -2656,10 +2671,10 @@ end
 $$;
 
 --
--- Name: FUNCTION mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint, writers text[]); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION mark_transaction(id uuid, answer text, kept_ms double precision, confirmed_as smallint, writers text[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint, writers text[]) IS 'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
+COMMENT ON FUNCTION pgquorum.mark_transaction(id uuid, answer text, kept_ms double precision, confirmed_as smallint, writers text[]) IS 'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
 
 --
 -- Name: merge_patch(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3160,76 +3175,6 @@ $_$;
 COMMENT ON FUNCTION pgquorum.place_wait_triggers() IS 'Puts wait_while_closed on the collections of replicated schemas, and on no other table.';
 
 --
--- Name: received(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.received(previous jsonb) RETURNS jsonb
-    LANGUAGE plpgsql STABLE
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET jit TO 'off'
-    AS $$
-begin
-  return (
-    with recursive parked as (
-      (select p.collection, p.origin, p.commit_time as at from pgquorum.parked p
-        order by p.collection, p.origin, p.commit_time nulls first limit 1)
-      union all
-      select n.* from parked f cross join lateral (
-        select p.collection, p.origin, p.commit_time from pgquorum.parked p
-        where (p.collection, p.origin) > (f.collection, f.origin)
-        order by p.collection, p.origin, p.commit_time nulls first limit 1) n
-    ), dead as (
-      (select d.collection, d.origin, d.position, d.commit_time from pgquorum.dead_letter d
-        order by d.collection, d.origin, d.position nulls first limit 1)
-      union all
-      select n.* from dead f cross join lateral (
-        select d.collection, d.origin, d.position, d.commit_time from pgquorum.dead_letter d
-        where (d.collection, d.origin) > (f.collection, f.origin)
-        order by d.collection, d.origin, d.position nulls first limit 1) n
-    ), facts (origin, collection, obstacle, at) as (
-      select s.origin, null::text collate "C", case when s.state = 'resync' then 'resync' end,
-        (select min(g.commit_time) from pgquorum.progress g where g.origin = s.origin and g.log = s.log
-          having s.state = 'ready' and count(g.commit_time) = count(*))
-      from pgquorum.source s where s.log <> 'capture'
-      union all
-      select p.origin, p.collection, 'parked', p.at - interval '1 ms' from parked p
-      union all
-      select d.origin, d.collection, 'dead_letter',
-        case when d.position is not null then d.commit_time - interval '1 ms' end from dead d
-      union all
-      select u.origin, u.collection, 'missed', null from pgquorum.pause u where u.missed
-    ), timed as (
-      select o.name, f.collection, f.obstacle, coalesce(floor(extract(epoch from f.at) * 1000), (
-          select (e ->> case when f.collection is null then 'readMs' else 'appliedMs' end)::numeric
-          from jsonb_array_elements(previous -> 'origins') e where e ->> 'origin' = o.name
-        ), (previous ->> 'atMs')::numeric, 0) as ms
-      from facts f left join pgquorum.member m on m.number = f.origin,
-        coalesce(m.name, 'node ' || f.origin) o(name)
-    ), clock as (
-      select ceil(extract(epoch from clock_timestamp()) * 1000) as ms
-    )
-    select jsonb_build_object('atMs', (select c.ms from clock c), 'origins', coalesce(jsonb_agg(x.origin), '[]'))
-    from (
-      select jsonb_build_object('origin', t.name, 'appliedMs', min(t.ms),
-        'readMs', coalesce(min(t.ms) filter (where t.collection is null), (select c.ms from clock c)),
-        'obstacle', (array_agg(t.obstacle order by t.ms, t.collection nulls last))[1],
-        -- Heartbeats go to all peers, so they must stay small.
-        'collections', case when count(distinct t.collection) <= 10
-            and not bool_or(t.obstacle is not distinct from 'resync')
-          then array_agg(distinct t.collection) filter (where t.collection is not null) end) as origin
-      from timed t group by t.name order by t.name
-    ) x
-  );
-end
-$$;
-
---
--- Name: FUNCTION received(previous jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.received(previous jsonb) IS 'For each origin: up to which time this node has all its writes, and what it has not applied.';
-
---
 -- Name: reconcile_dump_rights(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3263,6 +3208,35 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.reconcile_dump_rights() IS 'Lets the owner of the database read the tables of this schema, unless pgquorum.dump_obstacle has a row. The caller holds the lock of the collections.';
+
+--
+-- Name: record_commit(uuid, uuid, text, text, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.record_commit(id uuid, of_request uuid, hash text, answer text, has_two_phases boolean) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    AS $$
+begin
+  perform pgquorum.lock_request(of_request);
+  if exists (select from pgquorum.request_record r
+    where r.request = of_request and (r.kind = 'commit' or r.kind = 'abort' and r.name = id::text))
+  then
+    raise exception 'another transaction has taken the idempotency key' using errcode = 'PQ060';
+  end if;
+  -- A prepared row would block the edge that brings a record with the same name.
+  insert into pgquorum.request_record (request, kind, name, body_hash, content)
+    select of_request, 'commit', id || case when has_two_phases then ' ' || n.name else '' end, hash, answer
+    from pgquorum.node n;
+end
+$$;
+
+--
+-- Name: FUNCTION record_commit(id uuid, of_request uuid, hash text, answer text, has_two_phases boolean); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.record_commit(id uuid, of_request uuid, hash text, answer text, has_two_phases boolean) IS 'Writes the record of a transaction with an idempotency key. Raises an error if the key is taken on this node.';
 
 --
 -- Name: record_schema_change(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4877,8 +4851,7 @@ CREATE TABLE pgquorum.archive (
     in_parts boolean DEFAULT false NOT NULL,
     outdated text COLLATE pg_catalog."C",
     ended text COLLATE pg_catalog."C",
-    error text COLLATE pg_catalog."C",
-    received jsonb
+    error text COLLATE pg_catalog."C"
 );
 
 --
@@ -4952,12 +4925,6 @@ COMMENT ON COLUMN pgquorum.archive.ended IS 'Why this archive cannot continue. I
 --
 
 COMMENT ON COLUMN pgquorum.archive.error IS 'The last failure, until a file is written again.';
-
---
--- Name: COLUMN archive.received; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.archive.received IS 'pgquorum.heartbeat.received, as the target has it last.';
 
 --
 -- Name: change_anchor; Type: TABLE; Schema: pgquorum; Owner: -
@@ -5175,7 +5142,6 @@ CREATE TABLE pgquorum.conflict (
     attempt jsonb,
     applied boolean NOT NULL,
     found_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    lost boolean DEFAULT false NOT NULL,
     CONSTRAINT conflict_kind CHECK ((kind = ANY (ARRAY['update-update'::text, 'update-delete'::text, 'delete-update'::text, 'delete-delete'::text, 'insert-insert'::text, 'model-guard'::text, 'returned'::text, 'replaced'::text, 'clash'::text]))),
     CONSTRAINT conflict_state CHECK ((state = ANY (ARRAY['open'::text, 'superseded'::text, 'resolved'::text, 'restored'::text])))
 );
@@ -5209,12 +5175,6 @@ COMMENT ON COLUMN pgquorum.conflict.attempt IS 'The last time that a resolver fa
 --
 
 COMMENT ON COLUMN pgquorum.conflict.applied IS 'This state of the record came from another node, so it is not published again.';
-
---
--- Name: COLUMN conflict.lost; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.conflict.lost IS 'This node has found the conflict itself, and the row then differed from the losing one. Health counts these records. Not replicated.';
 
 --
 -- Name: dead_letter; Type: TABLE; Schema: pgquorum; Owner: -
@@ -5607,8 +5567,7 @@ COMMENT ON TABLE pgquorum.gateway_message IS 'Requests that a gateway passes on 
 CREATE TABLE pgquorum.gateway_request (
     request uuid NOT NULL,
     body_hash text NOT NULL COLLATE pg_catalog."C",
-    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    plan jsonb
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
 );
 
 --
@@ -5618,19 +5577,12 @@ CREATE TABLE pgquorum.gateway_request (
 COMMENT ON TABLE pgquorum.gateway_request IS 'Idempotency keys that this node has seen, with the hash of the body: the same key with another body is refused.';
 
 --
--- Name: COLUMN gateway_request.plan; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.gateway_request.plan IS 'For a delete or patch by filter: the keys that it has found, or its job. A repeat uses the same.';
-
---
 -- Name: heartbeat; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
 CREATE TABLE pgquorum.heartbeat (
     number smallint NOT NULL,
-    at timestamp with time zone NOT NULL,
-    received jsonb
+    at timestamp with time zone NOT NULL
 )
 WITH (fillfactor='50');
 
@@ -5639,12 +5591,6 @@ WITH (fillfactor='50');
 --
 
 COMMENT ON TABLE pgquorum.heartbeat IS 'This node updates its row all the time. The row is published, so other nodes see how late changes arrive even when nobody writes.';
-
---
--- Name: COLUMN heartbeat.received; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.heartbeat.received IS 'While this node has an archive: the result of pgquorum.received, which the archive reads in the WAL.';
 
 --
 -- Name: horizon; Type: TABLE; Schema: pgquorum; Owner: -
@@ -6073,8 +6019,7 @@ CREATE TABLE pgquorum.parked (
     payload bytea NOT NULL,
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     transaction bigint DEFAULT 0 NOT NULL,
-    behind bigint DEFAULT 0 NOT NULL,
-    commit_time timestamp with time zone
+    behind bigint DEFAULT 0 NOT NULL
 );
 
 --
@@ -6094,12 +6039,6 @@ COMMENT ON COLUMN pgquorum.parked.transaction IS 'The same for all changes of on
 --
 
 COMMENT ON COLUMN pgquorum.parked.behind IS 'The transaction is not tried while this earlier one is parked. 0: it has failed itself, and is tried again.';
-
---
--- Name: COLUMN parked.commit_time; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.parked.commit_time IS 'By the clock of the origin. Null for a state that was copied.';
 
 --
 -- Name: parked_id_seq; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -6617,6 +6556,44 @@ CREATE SEQUENCE pgquorum.request_horizon
 COMMENT ON SEQUENCE pgquorum.request_horizon IS 'An hlc: this node has everything that requests of that time have written, also those that were repeated on another node. Without an idempotency key, nobody asks for them any more.';
 
 --
+-- Name: request_record; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.request_record (
+    request uuid NOT NULL,
+    kind text NOT NULL COLLATE pg_catalog."C",
+    name text NOT NULL COLLATE pg_catalog."C",
+    body_hash text NOT NULL COLLATE pg_catalog."C",
+    content text COLLATE pg_catalog."C",
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    applied boolean DEFAULT false NOT NULL
+);
+
+--
+-- Name: TABLE request_record; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.request_record IS 'What the repeat of a request with an idempotency key must know, and cannot learn from the versions of rows. Rows never change. They are replicated to all nodes, and kept as long as pgquorum.request.';
+
+--
+-- Name: COLUMN request_record.kind; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.request_record.kind IS 'plan: the keys or the job of a write by filter. unchanged: the keys that a write has left as they were. attempt, abort and commit: a transaction.';
+
+--
+-- Name: COLUMN request_record.name; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.request_record.name IS 'Tells the records of one request and kind apart.';
+
+--
+-- Name: COLUMN request_record.applied; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.request_record.applied IS 'Another node has stored it first, so it is not published here.';
+
+--
 -- Name: resync; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -6778,12 +6755,6 @@ CREATE UNLOGGED TABLE pgquorum.shard_writer (
 --
 
 COMMENT ON TABLE pgquorum.shard_writer IS 'The shards of leased collections that are open for writes on this node. A row counts only while the node has the lease with this epoch, and until the server stops.';
-
---
--- Name: COLUMN shard_writer.collection; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.shard_writer.collection IS 'A leased collection, or a group of transaction leases.';
 
 --
 -- Name: COLUMN shard_writer.line; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7061,8 +7032,7 @@ CREATE TABLE pgquorum.transaction_gate (
     collection text NOT NULL COLLATE pg_catalog."C",
     shard integer NOT NULL,
     closed_until timestamp with time zone,
-    sealed_epoch bigint,
-    dropped_with text COLLATE pg_catalog."C"
+    sealed_epoch bigint
 );
 
 --
@@ -7070,12 +7040,6 @@ CREATE TABLE pgquorum.transaction_gate (
 --
 
 COMMENT ON TABLE pgquorum.transaction_gate IS 'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the others, while plain writes go on.';
-
---
--- Name: COLUMN transaction_gate.collection; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.transaction_gate.collection IS 'A collection, or a group of transaction leases.';
 
 --
 -- Name: COLUMN transaction_gate.sealed_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7091,8 +7055,6 @@ CREATE TABLE pgquorum.transaction_marker (
     id uuid NOT NULL,
     node text NOT NULL COLLATE pg_catalog."C",
     is_committed boolean NOT NULL,
-    request uuid,
-    body_hash text COLLATE pg_catalog."C",
     answer text COLLATE pg_catalog."C",
     expires_at timestamp with time zone NOT NULL
 );
@@ -7217,27 +7179,6 @@ COMMENT ON COLUMN pgquorum.transaction_in_doubt.node IS 'The node that has writt
 --
 
 COMMENT ON COLUMN pgquorum.transaction_in_doubt.state IS 'One of undecided, committing, aborting and redoing.';
-
---
--- Name: transaction_writers; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.transaction_writers (
-    id text NOT NULL COLLATE pg_catalog."C",
-    nodes text NOT NULL COLLATE pg_catalog."C"
-);
-
---
--- Name: TABLE transaction_writers; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.transaction_writers IS 'Always empty. Each part of a transaction inserts and deletes a row, which the archive of a backup reads in the WAL.';
-
---
--- Name: COLUMN transaction_writers.nodes; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.transaction_writers.nodes IS 'The nodes of all parts, with a space between them.';
 
 --
 -- Name: unconfirmed_dot; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -7705,6 +7646,13 @@ ALTER TABLE ONLY pgquorum.request
     ADD CONSTRAINT request_pkey PRIMARY KEY (collection, key, request, origin, counter);
 
 --
+-- Name: request_record request_record_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.request_record
+    ADD CONSTRAINT request_record_pkey PRIMARY KEY (request, kind, name);
+
+--
 -- Name: resync resync_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -7824,13 +7772,6 @@ ALTER TABLE ONLY pgquorum.transaction_part
     ADD CONSTRAINT transaction_part_pkey PRIMARY KEY (id, node, collection);
 
 --
--- Name: transaction_writers transaction_writers_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.transaction_writers
-    ADD CONSTRAINT transaction_writers_pkey PRIMARY KEY (id);
-
---
 -- Name: unfolded unfolded_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -7894,12 +7835,6 @@ CREATE INDEX conflict_closed ON pgquorum.conflict USING btree (state_hlc, id) WH
 CREATE INDEX conflict_listing ON pgquorum.conflict USING btree (found_at DESC, id);
 
 --
--- Name: conflict_lost; Type: INDEX; Schema: pgquorum; Owner: -
---
-
-CREATE INDEX conflict_lost ON pgquorum.conflict USING btree (collection, found_at DESC) WHERE lost;
-
---
 -- Name: conflict_open; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
@@ -7922,12 +7857,6 @@ CREATE UNIQUE INDEX dead_letter_change ON pgquorum.dead_letter USING btree (orig
 --
 
 CREATE INDEX dead_letter_listing ON pgquorum.dead_letter USING btree (at DESC, id DESC);
-
---
--- Name: dead_letter_oldest; Type: INDEX; Schema: pgquorum; Owner: -
---
-
-CREATE INDEX dead_letter_oldest ON pgquorum.dead_letter USING btree (collection, origin, "position" NULLS FIRST);
 
 --
 -- Name: event_at; Type: INDEX; Schema: pgquorum; Owner: -
@@ -7984,12 +7913,6 @@ CREATE INDEX parked_collection ON pgquorum.parked USING btree (collection, origi
 CREATE INDEX parked_key ON pgquorum.parked USING btree (collection, origin, hashtextextended(key, (0)::bigint), transaction) WHERE (transaction > 0);
 
 --
--- Name: parked_oldest; Type: INDEX; Schema: pgquorum; Owner: -
---
-
-CREATE INDEX parked_oldest ON pgquorum.parked USING btree (collection, origin, commit_time NULLS FIRST);
-
---
 -- Name: parked_queue; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
@@ -8020,16 +7943,16 @@ CREATE INDEX request_keyed_at ON pgquorum.request USING btree (at) WHERE ((get_b
 CREATE INDEX request_other_at ON pgquorum.request USING btree (at) WHERE ((get_byte(uuid_send(request), 6) >> 4) <> 8);
 
 --
+-- Name: request_record_at; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX request_record_at ON pgquorum.request_record USING btree (at);
+
+--
 -- Name: transaction_marker_expires_at; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
 CREATE INDEX transaction_marker_expires_at ON pgquorum.transaction_marker USING btree (expires_at);
-
---
--- Name: transaction_marker_request; Type: INDEX; Schema: pgquorum; Owner: -
---
-
-CREATE UNIQUE INDEX transaction_marker_request ON pgquorum.transaction_marker USING btree (request, node) WHERE (request IS NOT NULL);
 
 --
 -- Name: transaction_part_origin; Type: INDEX; Schema: pgquorum; Owner: -
@@ -8168,7 +8091,7 @@ ALTER TABLE ONLY pgquorum.shard_role
 --
 
 ALTER TABLE ONLY pgquorum.transaction_gate
-    ADD CONSTRAINT transaction_gate_collection FOREIGN KEY (dropped_with) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
+    ADD CONSTRAINT transaction_gate_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
 
 --
 -- Name: verified verified_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

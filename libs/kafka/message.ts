@@ -209,6 +209,7 @@ function fromProtobuf(value: Buffer): Content {
   const { change, originName: origin, place } = commit;
   if (change.kind === 'heartbeat') throw new Error('its value is a heartbeat');
   if (change.kind === 'schema') throw new Error('its value is a schema change');
+  if (change.kind === 'request') throw new Error('its value is the record of a request');
   if (change.kind === 'gap') return { ...change, op: 'gap', id: eventId(change, commit) };
   const nameOf = (number: number): string => (number === commit.origin ? origin : String(number));
   return parseJson(changeJson(change, { commit, origin, nameOf, place })) as Content;

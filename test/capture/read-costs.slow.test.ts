@@ -22,6 +22,7 @@ const growing = [
   'version_docs',
   'request',
   'gateway_request',
+  'request_record',
   'conflict',
   'event',
   'unfolded',

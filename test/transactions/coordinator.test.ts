@@ -241,7 +241,8 @@ describe('on one node', () => {
     await coordinator.run([upsert('docs', [a])], me);
     const operations = [{ op: 'get', collection: 'docs', ids: [a] }];
     const { id } = await coordinator.run(operations, { ...me, idempotencyKey: a });
-    const marker = 'select from pgquorum.transaction_marker where id = $1';
+    const marker = `select from pgquorum.transaction_marker where id = $1
+      union all select from pgquorum.request_record where name = $1::text`;
     expect(await sql(0, marker, [id.split('.')[0]])).toEqual([]);
   });
 });
@@ -418,9 +419,15 @@ describe('limits', () => {
     await coordinator.execute(id, upsert('docs', [newKey()]), me);
     await coordinator.commit(id, keyed);
     // This stands for the keys of a large transaction.
-    const grow = `update pgquorum.transaction_marker
-      set answer = (answer::jsonb || jsonb_build_object('more', repeat('x', 4000000)))::text where id = $1`;
-    await sql(0, grow, [id.split('.')[0]]);
+    const grow = `with gone as (delete from pgquorum.request_record where kind = 'commit' and name = $1 returning *)
+      insert into pgquorum.request_record (request, kind, name, body_hash, content, applied)
+      select request, kind, name || ' grown', body_hash,
+        (content::jsonb || jsonb_build_object('more', repeat('x', 4000000)))::text, true from gone returning name`;
+    for (const place of [0, 1, 2])
+      await eventually(
+        'the record has grown',
+        async () => (await sql(place, grow, [id.split('.')[0]])).length > 0,
+      );
     expect(await keptMb(() => coordinator.commit(coordinator.begin(me).id, keyed))).toBeLessThan(20);
   });
 });

@@ -247,9 +247,7 @@ test('a committed marker on another node wins over an abort, and over the lack o
   for (const id of [aborted!, randomUUID()]) {
     const row = rowOn(2);
     await prepareByHand(2, id, row);
-    await sql(0, `insert into pgquorum.transaction_marker values ($1, 'n0', true, null, null, '{}', now())`, [
-      id,
-    ]);
+    await sql(0, `insert into pgquorum.transaction_marker values ($1, 'n0', true, '{}', now())`, [id]);
     await settleTransactions(nodes, { withinMs: 30_000 });
     expect(await has(2, row)).toBe(true);
   }

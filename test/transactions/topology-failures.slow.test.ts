@@ -104,12 +104,11 @@ test('the next writer has the part before it opens the shard, and the node can t
   });
   expect(opened).toEqual({ rows: 1 });
 
-  // Only n1 knows that the key has committed.
   const again = await eventually('another node runs the transaction', async () => {
     const { status, body } = await commitOnce();
-    return (status === 200 || JSON.stringify(body).includes('idempotency key')) && body;
+    return status === 200 && body;
   });
-  expect(again).toMatchObject({ code: 'transaction_aborted', reason: 'node' });
+  expect(again).toMatchObject({ id: once.id, nodes: ['n1'] });
 
   const remove = () => gateway.send('DELETE', '/v1/replication/replicas/n1?lost=true');
   await eventually('the removal begins', async () => (await remove()).status === 202);

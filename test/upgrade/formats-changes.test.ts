@@ -113,6 +113,17 @@ async function everyKind(): Promise<Change[]> {
     { kind: 'heartbeat' },
     { kind: 'gap', collection: 'sample', reason: 'a reason' },
     { kind: 'schema', number: 4, row: '{"number":"4"}' },
+    {
+      kind: 'request',
+      record: {
+        request: request!,
+        kind: 'plan',
+        name: '',
+        bodyHash: 'ab',
+        content: '{"ids":[]}',
+        atMs: 1_750_000_000_123,
+      },
+    },
   ];
 }
 

@@ -361,14 +361,11 @@ const loopsOf = <On extends readonly Numbered[]>(
     ]);
   });
 
-function recoverTransactions({ view, members, settings, logger, metrics }: Replication) {
+function recoverTransactions({ view, members, logger, metrics }: Replication) {
   const isFirst = (): boolean => [...members].some(({ raft }) => raft.isLeader);
   const onEvent = ({ happened }: TransactionEvent): void => metrics.recovered.inc({ outcome: happened });
   return (schedule: Schedule): Promise<void> =>
-    runRecovery(
-      { nodes: view.nodes, isFirst, keysKeptMs: settings.requestRetentionMs, logger, onEvent },
-      schedule,
-    );
+    runRecovery({ nodes: view.nodes, isFirst, logger, onEvent }, schedule);
 }
 
 function settleClashes({ nodes, view, settings, logger, metrics }: Replication) {

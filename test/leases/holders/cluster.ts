@@ -125,7 +125,11 @@ export function partition(proxies: readonly FaultProxy[]): () => void {
 }
 
 /** Freezes the process that sends the change log of one node to another one. It ends with its server. */
-export async function stopLog(cluster: FaultyCluster, from: TestServer, to: TestServer): Promise<void> {
+export async function stopLog(
+  cluster: Pick<FaultyCluster, 'nodes'>,
+  from: TestServer,
+  to: TestServer,
+): Promise<void> {
   const edge = [from, to].map((node) => cluster.nodes.indexOf(node) + 1).join('_');
   const { pid } = await eventually('the change log is read', async () => {
     const sql = `select active_pid as pid from pg_replication_slots where active and slot_name ~ '_${edge}$'`;

@@ -1,5 +1,5 @@
 /** Chooses the streams of a log (the partitions of a topic) for the changes of a batch. Pure. */
-import type { Change, LogBatch } from '../model/changes/change.ts';
+import { isDataChange, type Change, type LogBatch } from '../model/changes/change.ts';
 
 /**
  * All changes of a key go to one stream, so they keep their order. A heartbeat goes to every stream, so that none looks
@@ -7,7 +7,7 @@ import type { Change, LogBatch } from '../model/changes/change.ts';
  */
 export function streamsOf(change: Change, streams: number): readonly number[] {
   if (change.kind === 'heartbeat') return Array.from({ length: streams }, (_, stream) => stream);
-  return change.kind === 'gap' || change.kind === 'schema' ? [0] : [change.shard % streams];
+  return isDataChange(change) ? [change.shard % streams] : [0];
 }
 
 export interface StreamPart {
@@ -37,6 +37,7 @@ export function partsByStream(batch: Pick<LogBatch, 'changes'>, streams: number)
 export function rowBytes(change: Change): number {
   if (change.kind === 'heartbeat' || change.kind === 'gap') return 0;
   if (change.kind === 'schema') return change.row.length;
+  if (change.kind === 'request') return change.record.content?.length ?? 0;
   if (change.kind === 'conflict') return change.record.row?.length ?? 0;
   let bytes = 0;
   for (const value of (change.row ?? change.shown ?? change.delta)?.values ?? []) bytes += value?.length ?? 0;

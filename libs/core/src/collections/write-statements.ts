@@ -154,13 +154,13 @@ export const deletedVersionsStatement = (table: CollectionTable, confirmedSql: s
     confirmedSql,
   );
 
-/** Refuses the commit, and returns a row, if a request has written its key before. $2 requests, $3 keys. */
+/** Refuses the commit, and returns a row, if a request has written its key before, or left one alone. $2 requests, $3 keys. */
 export const newRequestsStatement = (): NamedStatement =>
   statement(
     `select ${refuseCommitSql('the request was sent before')}
      where exists (select from unnest($2::uuid[], $3::text[]) u(request, key), lateral (
        select from pgquorum.request r where r.collection = $1 and r.key = u.key and r.request = u.request limit 1) r
-     )`,
+     ) or exists (select from pgquorum.request_record r where r.request = any($2::uuid[]))`,
   );
 
 /** The ranks of keys, tombstones included. */
@@ -171,7 +171,7 @@ export const ranksStatement = (table: CollectionTable): NamedStatement =>
 
 /**
  * What a request has written on this node to these keys, and the version if it is still the current one. Operations on
- * CRDT fields are stored with hlc 0.
+ * CRDT fields are stored with hlc 0. The keys that it has left as they were come first.
  */
 export const requestStatement = (
   table: CollectionTable,
@@ -179,14 +179,18 @@ export const requestStatement = (
   keys: readonly string[],
 ): NamedStatement & { readonly values: unknown[] } => ({
   ...statement(
-    `select r.key as id, r.origin, r.counter::text as counter, v.hlc::text as hlc, v.clock,
+    `select u.id, u.origin, u.counter, null as hlc, null::jsonb as clock, null::jsonb as operation,
+       true as "isUnchanged", 0::bigint as place
+     from pgquorum.request_record r, jsonb_to_recordset(r.content::jsonb) u(id text, origin smallint, counter text)
+     where r.request = $2 and r.kind = 'unchanged' and u.id = ${keys.length === 1 ? '$3' : 'any($3::text[])'}
+     union all select r.key, r.origin, r.counter::text, v.hlc::text, v.clock,
        (select jsonb_build_object('origin', o.origin, 'counter', o.counter::text) from pgquorum.request o
        where o.collection = r.collection and o.request = r.request and o.key = r.key and o.origin = r.origin
-       and o.hlc = 0 limit 1) as operation
+       and o.hlc = 0 limit 1), false, r.hlc
      from pgquorum.request r left join ${versionTable(table)} v on ${hasIdSql(table, 'v', 'r.key')}
      and v.origin = r.origin and v.counter = r.counter
      where r.collection = $1 and r.request = $2 and r.key = ${keys.length === 1 ? '$3' : 'any($3::text[])'}
-     and r.hlc > 0 order by r.hlc`, // see chosenByIds
+     and r.hlc > 0 order by place`, // see chosenByIds
   ),
   values: [table.collection, request, keys.length === 1 ? keys[0] : textArray(keys)],
 });

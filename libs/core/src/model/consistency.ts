@@ -32,5 +32,8 @@ export const everyReplica = (sets: ReplicaSets): string[] => [...new Set(sets.fl
 export const reachedBy = (sets: ReplicaSets, nodes: ReadonlySet<string>): Consistency | null =>
   levels.findLast((level) => isMet(level, sets, nodes)) ?? null;
 
+export const strongest = (some: readonly Consistency[]): Consistency | undefined =>
+  levels.findLast((level) => some.includes(level));
+
 export const weakest = (reached: readonly Consistency[]): Consistency | undefined =>
   levels.find((level) => reached.includes(level));

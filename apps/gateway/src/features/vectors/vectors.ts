@@ -21,8 +21,14 @@ import { parseReadOptions, parseTimeout } from '#core/data/writes/options.ts';
 import { checkKey, parseIds, parseItems, type KeyItem, type ParsedItem } from '#core/data/writes/item.ts';
 import { parsePatch } from '#core/data/writes/patch-item.ts';
 import type { Patcher } from '#core/data/writes/patcher.pg.ts';
-import { checkTokenTenant, joinTokens, tokenText } from '#core/data/writes/token.ts';
-import type { ItemResult, WriteContext, Writer, WriteResults } from '#core/data/writes/writer.pg.ts';
+import { checkTokenTenant, tokenText } from '#core/data/writes/token.ts';
+import {
+  isNotFound,
+  type ItemResult,
+  type WriteContext,
+  type Writer,
+  type WriteResults,
+} from '#core/data/writes/writer.pg.ts';
 import { weakest } from '#core/model/consistency.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Consistency } from '#core/platform/config/levels.ts';
@@ -165,23 +171,8 @@ export class VectorOperations {
     return { ...result, consistency, token };
   }
 
-  /**
-   * Deletes vectors. Beyond ONE, a vector may exist although its primary lacks it. So a read at QUORUM looks for a node
-   * that has it, and that node deletes it.
-   */
-  async #remove(context: WriteContext, parsed: readonly ParsedItem<KeyItem>[]): Promise<WriteResults> {
-    const first = await this.#writer.remove(context, parsed);
-    const missed = parsed.filter((_, at) => isNotFound(first.results[at]!));
-    const { preferred, unknown } = await this.#locate(context, missed);
-    const elsewhere = missed.filter((one) => one.ok && preferred.has(one.item.id));
-    const second = await this.#writer.remove({ ...context, preferred }, elsewhere);
-    const again = new Map<string | null, ItemResult>(
-      [...unknown, ...second.results].map((result) => [result.id, result]),
-    );
-    return {
-      results: first.results.map((result, at) => (parsed[at]!.ok ? again.get(result.id) : null) ?? result),
-      token: joinTokens(first.token, second.token),
-    };
+  #remove(context: WriteContext, parsed: readonly ParsedItem<KeyItem>[]): Promise<WriteResults> {
+    return this.#writer.remove(context, parsed, (missed) => this.#locate(context, missed));
   }
 
   /** Finds a node for each vector that has it. `unknown`: vectors for which that failed. At ONE, no node is asked. */
@@ -319,6 +310,3 @@ const plainWrite = (
 ): WriteResults => ({ results: plainResults(caller.tenant, parsed, results), token });
 
 type Failed = Extract<ItemResult, { error: unknown }>;
-
-const isNotFound = (result: ItemResult | ReadResult): boolean =>
-  'error' in result && result.error.code === 'vector_not_found';

@@ -27,7 +27,7 @@ export class CloudEventEncoder implements ChangeEncoder {
   }
 
   record(change: Change, commit: Commit, originName: string, place?: TransactionPlace): RecordContent {
-    if (change.kind === 'heartbeat' || change.kind === 'schema')
+    if (change.kind === 'heartbeat' || change.kind === 'schema' || change.kind === 'request')
       throw new PgquorumError(
         'invariant_broken',
         `a ${change.kind} message is not published as a CloudEvent`,

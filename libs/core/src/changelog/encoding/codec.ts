@@ -216,6 +216,8 @@ export function eventId(change: Change, commit: Commit): string {
       return `heartbeat.${commit.origin}.${commit.commitLsn}`;
     case 'schema':
       return `schema.${commit.origin}.${change.number}`;
+    case 'request':
+      return `request.${change.record.request}.${change.record.kind}.${change.record.name}`;
     case 'gap':
       return `gap.${commit.origin}.${commit.commitLsn}.${change.collection}`;
     default:
@@ -233,6 +235,7 @@ export function messageKey(change: Change): string {
   if (change.kind === 'heartbeat') return '\0';
   // Each has a key of its own, so that compaction removes none.
   if (change.kind === 'schema') return `\0${change.number}`;
+  if (change.kind === 'request') return `\0${change.record.request}`;
   return `${change.collection}\0${change.kind === 'gap' ? '' : keyText(change.key)}`;
 }
 

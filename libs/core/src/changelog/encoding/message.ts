@@ -17,6 +17,7 @@ import type {
   ConflictRecord,
   ConflictState,
   LogBatch,
+  RequestRecord,
   RowByRow,
   RowDelta,
   RowImage,
@@ -126,6 +127,7 @@ export interface ChangeMessage {
   laterColumns: string[];
   original?: Buffer;
   schemaChange?: { number: Integer; rowJson: string } | null;
+  requestJson: string;
 }
 
 /**
@@ -165,7 +167,7 @@ class Words<W extends string> {
   }
 }
 
-type Operation = 'upsert' | 'delete' | 'conflict' | 'heartbeat' | 'gap' | 'schema';
+type Operation = 'upsert' | 'delete' | 'conflict' | 'heartbeat' | 'gap' | 'schema' | 'request';
 
 export class ChangeMessages {
   readonly #operations: Words<Operation>;
@@ -216,6 +218,12 @@ export class ChangeMessages {
         const schemaChange = { number: change.number, rowJson: change.row };
         return { ...common, operation: this.#operations.number('schema'), schemaChange };
       }
+      case 'request':
+        return {
+          ...common,
+          operation: this.#operations.number('request'),
+          requestJson: JSON.stringify(change.record),
+        };
       case 'conflict':
         return {
           ...common,
@@ -264,6 +272,8 @@ export class ChangeMessages {
         const { number, rowJson } = present(message.schemaChange, 'schema_change');
         return { kind: 'schema', number: numberOf(number), row: rowJson };
       }
+      case 'request':
+        return { kind: 'request', record: JSON.parse(message.requestJson) as RequestRecord };
       case 'conflict':
         return {
           kind: 'conflict',

@@ -276,6 +276,8 @@ export class OriginCatalog {
     if (relation.schema === 'pgquorum' && relation.name === 'gap') return { kind: 'gaps', at };
     if (relation.schema === 'pgquorum' && relation.name === 'schema_change')
       return { kind: 'schema', table: { collection: '', columns } };
+    if (relation.schema === 'pgquorum' && relation.name === 'request_record')
+      return { kind: 'requests', table: { collection: '', columns } };
     const versions = relation.schema === 'pgquorum' && relation.name.startsWith('version_');
     const present = this.presentOf(relation, versions);
     const fits = present?.keyColumns.every((name) => name in at) === true;

@@ -20,6 +20,7 @@ import {
   type ConflictState,
   type DataChange,
   type KeyTexts,
+  type RequestRecord,
   type RowDelta,
   type SchemaChange,
   type TableImage,
@@ -48,7 +49,7 @@ export type RelationRole =
   | { readonly kind: 'conflicts'; readonly table: TableImage; readonly at: Readonly<Record<string, number>> }
   /** Lists collections for which some changes were not published. */
   | { readonly kind: 'gaps'; readonly at: Readonly<Record<string, number>> }
-  | { readonly kind: 'schema'; readonly table: TableImage }
+  | { readonly kind: 'schema' | 'requests'; readonly table: TableImage }
   | { readonly kind: 'heartbeat' }
   | { readonly kind: 'other' };
 
@@ -75,6 +76,7 @@ export interface Joined {
   readonly reread: Reread[];
   /** Conflict records to read again. Each must have reached at least the given state. */
   readonly rereadConflicts: ConflictMark[];
+  readonly requests: readonly RequestRecord[];
   readonly heartbeat: boolean;
   /** It follows all the other changes. */
   readonly schema: SchemaChange | null;
@@ -131,6 +133,7 @@ export class TransactionJoin {
   private readonly versions = new Map<string, Map<string, VersionEntry>>();
   private conflicts: ConflictRecord[] = [];
   private conflictMarks = new Map<string, ConflictMark>();
+  private requests: RequestRecord[] = [];
   private heartbeat = false;
   private gaps = new Map<string, string>();
   private bytes = 0;
@@ -171,6 +174,8 @@ export class TransactionJoin {
         this.schema = { kind: 'schema', number: Number(row['number']), row: JSON.stringify(row) };
         return;
       }
+      case 'requests':
+        return void this.requests.push(requestRecordOf(rowJson(role, tuple)));
       case 'heartbeat':
         this.heartbeat = true;
         return;
@@ -296,11 +301,12 @@ export class TransactionJoin {
       changes,
       reread,
       rereadConflicts: [...this.conflictMarks.values()],
+      requests: this.requests,
       heartbeat: this.heartbeat,
       schema: this.schema,
       unversioned: this.unversioned(),
       gaps: this.gaps,
-      bytes: this.bytes,
+      bytes: this.requests.reduce((sum, { content }) => sum + (content?.length ?? 0), this.bytes),
       tooLarge: this.dropped,
     };
     if (this.schema !== null) this.spilled?.clear();
@@ -309,6 +315,7 @@ export class TransactionJoin {
     this.versions.clear();
     this.conflicts = [];
     this.conflictMarks.clear();
+    this.requests = [];
     this.heartbeat = false;
     this.gaps = new Map();
     this.bytes = 0;
@@ -460,7 +467,17 @@ function rowJson(role: { readonly table: TableImage }, tuple: Tuple): Record<str
   return result;
 }
 
-/** Reads the column types of pgquorum.conflict and pgquorum.schema_change. A bigint is returned as text. */
+const requestRecordOf = ({
+  request,
+  kind,
+  name,
+  body_hash: bodyHash,
+  content,
+  at,
+}: Record<string, unknown>) =>
+  ({ request, kind, name, bodyHash, content, atMs: Date.parse(at as string) }) as RequestRecord;
+
+/** Reads the column types of pgquorum's own tables. A bigint is returned as text. */
 function readSimple(type: string, value: Buffer): unknown {
   switch (type) {
     case 'jsonb':

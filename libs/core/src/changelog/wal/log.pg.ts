@@ -333,7 +333,7 @@ class Reading {
 
 const isEmpty = (joined: Joined): boolean =>
   joined.changes.length + joined.reread.length + joined.rereadConflicts.length === 0 &&
-  joined.gaps.size + joined.unversioned.length === 0 &&
+  joined.gaps.size + joined.unversioned.length + joined.requests.length === 0 &&
   !joined.heartbeat &&
   !joined.tooLarge;
 

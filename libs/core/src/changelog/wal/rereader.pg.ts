@@ -265,8 +265,9 @@ const isNewer = (state: WriteChange, { version, seen }: Reread): boolean =>
     sameClock(state.seen ?? state.version.clock, seen ?? version.clock)
   );
 
-/** Adds the gaps, the heartbeat and the schema change after the other changes. */
-function withSigns(changes: Change[], { gaps, heartbeat, schema }: Joined): Change[] {
+/** Adds the records of requests, the gaps, the heartbeat and the schema change after the other changes. */
+function withSigns(changes: Change[], { requests, gaps, heartbeat, schema }: Joined): Change[] {
+  for (const record of requests) changes.push({ kind: 'request', record });
   for (const [collection, reason] of gaps) changes.push({ kind: 'gap', collection, reason });
   if (heartbeat) changes.push({ kind: 'heartbeat' });
   if (schema !== null) changes.push(schema);

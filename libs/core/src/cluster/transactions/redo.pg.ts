@@ -40,16 +40,14 @@ export async function readWriteSet(client: pg.ClientBase, part: DecidedPart): Pr
   return rows[0] === undefined ? null : { ...rows[0], part, states: rows.flatMap(statesOf) };
 }
 
-/**
- * Somebody who asked for the outcome may have left a marker that is not committed. If another transaction has the same
- * idempotency key, that one keeps it.
- */
-const markSql = `insert into pgquorum.transaction_marker as m (id, node, is_committed, request, body_hash, expires_at)
-  select $1, $2, true, (select $3::uuid where not exists (
-      select from pgquorum.transaction_marker o where o.request = $3 and o.node = $2 and o.id <> $1)),
-    $4, clock_timestamp() + $5::float8 * interval '1 ms'
-  on conflict (id, node) do update set is_committed = true, request = excluded.request,
-    body_hash = excluded.body_hash, expires_at = excluded.expires_at where not m.is_committed`;
+/** Somebody who asked for the outcome may have left a marker that is not committed. */
+const markSql = `insert into pgquorum.transaction_marker as m (id, node, is_committed, expires_at)
+  values ($1, $2, true, clock_timestamp() + interval '${markersKeptMs} ms')
+  on conflict (id, node) do update set is_committed = true, expires_at = excluded.expires_at where not m.is_committed`;
+
+/** The write set has the idempotency key, but not the answer. */
+const recordSql = `insert into pgquorum.request_record (request, kind, name, body_hash)
+  values ($1, 'commit', $2::text || ' redo', $3) on conflict do nothing`;
 
 const lockTimeoutMs = 500;
 
@@ -58,11 +56,6 @@ type RedoTarget = Pick<Node, 'address' | 'whenLost'>;
 /** Opens one session to each node that needs a redo. */
 export class Redoer implements AsyncDisposable {
   readonly #sessions = new Map<RedoTarget, ApplySession>();
-  readonly #keysKeptMs: number;
-
-  constructor(keysKeptMs = 0) {
-    this.#keysKeptMs = keysKeptMs;
-  }
 
   async redo(node: RedoTarget, writeSet: WriteSet, shares: readonly Share[]): Promise<void> {
     const { part, states } = writeSet;
@@ -92,14 +85,14 @@ export class Redoer implements AsyncDisposable {
 
   /** A node that does not know yet that it holds a shard would skip its states. It must not get the marker then. */
   #mark({ client }: ApplySession, { part, request, bodyHash }: WriteSet, shares: readonly Share[]) {
-    const keptMs = Math.max(markersKeptMs, request === null ? 0 : this.#keysKeptMs);
     return settled([
       ...shares.flatMap(({ collection, shards, epochs }) =>
         epochs === null
           ? []
           : client.query('select pgquorum.check_holders($1, $2, $3)', [collection, shards, epochs]),
       ),
-      client.query(markSql, [part.id, part.node, request, bodyHash, keptMs]),
+      client.query(markSql, [part.id, part.node]),
+      request === null ? undefined : client.query(recordSql, [request, part.id, bodyHash]),
     ]);
   }
 

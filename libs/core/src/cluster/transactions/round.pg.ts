@@ -46,8 +46,6 @@ export interface RoundOptions {
   readonly only?: string | undefined;
   /** For metrics: is called for each part. */
   readonly onEvent?: ((event: TransactionEvent) => void) | undefined;
-  /** How long idempotency keys are remembered. */
-  readonly keysKeptMs?: number | undefined;
   readonly signal?: AbortSignal | undefined;
   readonly logger?: Logger | undefined;
 }
@@ -154,10 +152,10 @@ export class Round {
   async *pages(finishedForMs: number): AsyncGenerator<Page> {
     const source = this.#source;
     if (source === undefined) return;
-    const { gone, keysKeptMs, signal, only } = this.#options;
+    const { gone, signal, only } = this.#options;
     const reached = [...this.overviews.keys()].map(({ name }) => name);
     const wanted = { afterIndex: 0, finishedForMs, reached, gone: gone === undefined ? [] : [gone] };
-    await using redoer = new Redoer(keysKeptMs);
+    await using redoer = new Redoer();
     for (let isMore = true; isMore && signal?.aborted !== true;) {
       const decisions = await source.run(this.#deadlineFor(source), (client) =>
         readDecisions(client, wanted),

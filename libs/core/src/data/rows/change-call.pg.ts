@@ -2,11 +2,11 @@
  * A request that deletes or patches by filter. If one batch is enough and is found soon, the request writes it.
  * Otherwise it writes nothing, and starts a job.
  *
- * The keys or the job are the plan of the request. With an idempotency key the plan is stored before anything is
- * written. So a repeat gets the first answer, and does not touch rows that have begun to match since. Each request
- * counts as a retry, because a repeat that finds no plan would change other rows.
+ * The keys or the job are the plan of the request. With an idempotency key the plan is its record, which reaches the
+ * level before anything is written (writes/records.pg.ts). So a repeat gets the first answer, and does not touch rows
+ * that have begun to match since. Each request counts as a retry, because a repeat that finds no plan would change
+ * other rows.
  */
-import { onFirst } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { checkTenantField, tenantFieldOf } from '../../collections/tenants.ts';
 import { isFinished, type JobView } from '../../jobs/job.ts';
@@ -18,9 +18,15 @@ import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { passesAll, type Filter } from '../search/filter.ts';
 import { parseRowFilter } from '../search/filter-sql.ts';
 import { checkPatched } from '../writes/attached.ts';
-import { askAboutRequest } from '../writes/idempotency.pg.ts';
 import { metadataText } from '../writes/item.ts';
 import type { QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
+import {
+  findRecords,
+  recordTooLate,
+  replicateRecord,
+  storeRecord,
+  type Stored,
+} from '../writes/records.pg.ts';
 import { keyIdOf } from '../writes/transaction.pg.ts';
 import { homesOf } from '../writes/write-order.pg.ts';
 import { asRetry, identify, type WriteContext } from '../writes/writer.pg.ts';
@@ -30,7 +36,7 @@ import { batchRows, type ChangedRows, type RowChange, type RowChanger } from './
 /** A request looks at this many pages before it leaves the work to a job. */
 const pagesMax = 5;
 
-type Plan = { readonly ids: readonly string[] } | { readonly job: string };
+type Plan<Job> = { readonly ids: readonly string[] } | { readonly job: Job };
 
 export interface ChangeRequest {
   readonly filter?: unknown;
@@ -71,20 +77,47 @@ export class ChangeCalls {
   }
 
   async run(context: WriteContext, change: RowChange): Promise<ChangedRows | { readonly job: JobView }> {
-    const { replicator, changer, jobs } = this.#parts;
+    const { replicator, changer } = this.#parts;
     await replicator.checkFence(context);
-    let plan = await this.#recall(context);
-    if (plan === undefined) {
-      const ids = await this.#findAll(context, change);
-      const job = ids === null ? await jobs.start(changeJobRequest(context, change)) : null;
-      plan = await this.#store(context, job === null ? { ids: ids! } : { job: job.id });
-      if (job !== null && 'job' in plan && plan.job === job.id) return { job };
-      // A repeat ran at the same time, and was first.
-      if (job !== null && !isFinished((await jobs.get(job.id)).state)) await jobs.cancel(job.id);
+    const plan = await (context.keyed === null
+      ? this.#plan(context, change)
+      : this.#planOnce(context, change));
+    return 'job' in plan ? plan : changer.write(asRetry(context), change, plan.ids);
+  }
+
+  async #plan(context: WriteContext, change: RowChange): Promise<Plan<JobView>> {
+    const ids = await this.#findAll(context, change);
+    return ids === null ? { job: await this.#parts.jobs.start(changeJobRequest(context, change)) } : { ids };
+  }
+
+  /** The plan that was stored first counts. Throws if the idempotency key was used with another body. */
+  async #planOnce(context: WriteContext, change: RowChange): Promise<Plan<JobView>> {
+    const { router, jobs } = this.#parts;
+    const { collection, deadline, level, onTimeout } = context;
+    const identity = identify(context);
+    const key = { request: keyIdOf(identity), bodyHash: identity.bodyHash! };
+    const records = await findRecords(router.nodes, key, { level, deadline, final: 'plan' });
+    const earlier = records.find(({ kind, content }) => kind === 'plan' && content !== null);
+    let stored: Stored | undefined = earlier && { record: earlier, holders: [] };
+    let started: JobView | undefined;
+    if (stored === undefined) {
+      const own = await this.#plan(context, change);
+      if ('job' in own) started = own.job;
+      const content = JSON.stringify('job' in own ? { job: own.job.id } : own);
+      const homes = homesOf(router, collection, { id: key.request });
+      try {
+        stored = await storeRecord(homes, deadline, { ...key, kind: 'plan', name: '', content });
+      } finally {
+        // The plan was not stored, or a repeat ran at the same time and was first.
+        if (started && stored?.record.content !== content && !isFinished((await jobs.get(started.id)).state))
+          await jobs.cancel(started.id);
+      }
+      if (stored.record.bodyHash !== key.bodyHash) throw new PgquorumError(...keyReused);
     }
-    return 'job' in plan
-      ? { job: await jobs.get(plan.job) }
-      : changer.write(asRetry(context), change, plan.ids);
+    const reached = await replicateRecord(router.nodes, stored, { level, deadline });
+    if (reached !== level && onTimeout === 'fail') throw recordTooLate(level);
+    const plan = JSON.parse(stored.record.content!) as Plan<string>;
+    return 'job' in plan ? { job: plan.job === started?.id ? started : await jobs.get(plan.job) } : plan;
   }
 
   /** Returns null if that is work for a job. */
@@ -99,40 +132,4 @@ export class ChangeCalls {
     }
     return null;
   }
-
-  /** Throws if the idempotency key was used with another body. */
-  async #recall(context: WriteContext): Promise<Plan | undefined> {
-    const { collection, deadline, keyed } = context;
-    if (keyed === null) return undefined;
-    const request = identify(context);
-    const [found] = await askAboutRequest<{ plan: Plan }>({
-      nodes: this.#parts.router.nodes.serving,
-      table: collection.table,
-      request,
-      deadline,
-      read: async (client) =>
-        (await client.query<{ plan: Plan }>(planSql, [keyIdOf(request), request.bodyHash])).rows,
-      isAll: (plans) => plans.length > 0,
-    });
-    return found?.plan;
-  }
-
-  /** Returns the plan that counts: the first one that was stored. */
-  async #store(context: WriteContext, plan: Plan): Promise<Plan> {
-    const { collection, deadline, keyed } = context;
-    if (keyed === null) return plan;
-    const request = identify(context);
-    const id = keyIdOf(request);
-    const { rows } = await onFirst(homesOf(this.#parts.router, collection, { id }), deadline, (client) =>
-      client.query<{ plan: Plan }>(storeSql, [id, request.bodyHash, JSON.stringify(plan)]),
-    );
-    if (rows[0] === undefined) throw new PgquorumError(...keyReused);
-    return rows[0].plan;
-  }
 }
-
-const planSql = `select r.plan from pgquorum.gateway_request r
-  where r.request = $1 and r.body_hash = $2 and r.plan is not null`;
-const storeSql = `insert into pgquorum.gateway_request as r (request, body_hash, plan) values ($1, $2, $3::jsonb)
-  on conflict (request) do update set plan = coalesce(r.plan, excluded.plan)
-  where r.body_hash = excluded.body_hash returning r.plan`;

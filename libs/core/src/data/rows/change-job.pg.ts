@@ -2,8 +2,8 @@
  * A delete or patch by filter that is too large for one request. The job writes like a gateway does, with connections
  * of its own.
  *
- * The keys of a batch are stored in the checkpoint before they are written, and the id of the job is the idempotency
- * key of all its writes. So after a crash the same batch is repeated, and no row is changed or counted twice.
+ * The keys of a batch are stored in the checkpoint before they are written, and the id of the job with the first key is
+ * its idempotency key. So after a crash the same batch is repeated, and no row is changed or counted twice.
  */
 import { PostgresLeaseNetwork } from '../../cluster/leases/network.pg.ts';
 import { RenewedLeases } from '../../cluster/leases/renewals.ts';
@@ -88,13 +88,30 @@ async function changeRows(
 ): Promise<RowsJob['result']> {
   const { collection: name, epoch, consistency: level, onTimeout } = job.arguments;
   const change = parseLossless(job.secret.change) as RowChange;
-  const keyed = { principal: 'job', idempotencyKey: job.id, verb: 'change', body: '', isRetry: true };
   const context = async (timeoutMs = batchTimeoutMs): Promise<WriteContext> => {
     const deadline = deadlineIn(timeoutMs, job.signal);
     const collection = await router.directory.getToWrite(name, deadline);
     if (collection.epoch !== epoch)
       throw new PgquorumError('collection_not_found', `collection ${name} was dropped while the job ran`);
-    return { collection, deadline, level, onTimeout, keyed, coordinator: 'primary', fence: job.secret.fence };
+    return {
+      collection,
+      deadline,
+      level,
+      onTimeout,
+      keyed: null,
+      coordinator: 'primary',
+      fence: job.secret.fence,
+    };
+  };
+  const write = async (ids: readonly string[]): Promise<number> => {
+    const keyed = {
+      principal: 'job',
+      idempotencyKey: `${job.id} ${ids[0]}`,
+      verb: 'change',
+      body: '',
+      isRetry: true,
+    };
+    return (await changer.write({ ...(await context()), keyed }, change, ids)).count;
   };
   let at = job.checkpoint;
   if (at === null) {
@@ -104,7 +121,7 @@ async function changeRows(
   }
   for (;;) {
     await job.report({ done: at.count, total: Math.max(at.count, at.total), unit: 'rows' }, at);
-    const written = at.ids.length === 0 ? 0 : (await changer.write(await context(), change, at.ids)).count;
+    const written = at.ids.length === 0 ? 0 : await write(at.ids);
     failpoint('rows-changed');
     onChanged({ collection: name, action: change.metadata === null ? 'delete' : 'patch' }, written);
     const count: number = at.count + written;

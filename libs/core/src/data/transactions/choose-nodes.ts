@@ -64,15 +64,6 @@ export class NodeChooser {
     return common?.find((node) => this.#isUpForLeader(node)) ?? common?.[0];
   }
 
-  /** The replicas that may have run the transactions on the shard before this node took their place. */
-  replacedBy(node: Node, { collection, shard }: ShardOf): Node[] {
-    const { nodes, placement } = this.#router;
-    const replicas = this.inOrder(nodes.inOrder(placement.replicasOf(collection, shard)));
-    return collection.writers === undefined
-      ? replicas.slice(0, replicas.indexOf(node))
-      : replicas.filter((one) => one !== node);
-  }
-
   #replicasOf({ collection, shard }: ShardOf): Node[] {
     const { nodes, placement } = this.#router;
     const { writers } = collection;

@@ -15,7 +15,6 @@ import {
   bytesOfParts,
   writeSetBytesMax,
   type NeededLease,
-  type TransactionKey,
   type TransactionPart,
 } from '../../cluster/topology/transaction-state.ts';
 import { statement } from '../../collections/write-statements.ts';
@@ -33,7 +32,13 @@ import { run } from '../writes/transaction.pg.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
 import { requireLeases, type ShardLease } from './fenced.pg.ts';
 import type { OperationResult } from './operations.ts';
-import { findCommitted, type Committed, type CommittedRows } from './outcome.pg.ts';
+import {
+  commitContent,
+  findCommitted,
+  type Committed,
+  type CommittedRows,
+  type KeyAtLevel,
+} from './outcome.pg.ts';
 import type { Participant, Use } from './participant.pg.ts';
 import { levelOf, type Transaction, type TransactionParts } from './transaction.pg.ts';
 
@@ -45,14 +50,15 @@ export interface CommitPlan {
   /** Without a signal: a commit goes on if its caller leaves. */
   readonly deadline: Deadline;
   readonly fence: Fence | undefined;
-  readonly key: TransactionKey | null;
+  readonly key: KeyAtLevel | null;
   /** For a transaction that was sent as a whole. */
   readonly results?: readonly OperationResult[];
 }
 
-const markStatement = statement(
-  'select pgquorum.mark_transaction($1, $2, $3, $4, $5, $6, $7)::float8 as index',
-);
+type Answer = { readonly marker: string; readonly record: string | null };
+
+const markStatement = statement('select pgquorum.mark_transaction($1, $2, $3, $4, $5)::float8 as index');
+const recordStatement = statement('select pgquorum.record_commit($1, $2, $3, $4, $5)');
 const pingStatement = statement('select');
 
 /** A patch sends little, but its state has the whole row. Base64 adds a third. */
@@ -75,6 +81,12 @@ export async function commit(
   }
 }
 
+/** With an idempotency key, one node commits even if no row was written: a repeated delete must not find new rows. */
+export function writersOf({ participants }: Transaction, { key }: Pick<CommitPlan, 'key'>): Participant[] {
+  const writers = participants.filter(({ hasWritten }) => hasWritten);
+  return writers.length === 0 && key !== null ? participants.slice(0, 1) : writers;
+}
+
 class Commit {
   /** Why nobody knows the outcome, should the commit fail now. */
   inDoubt: string | null = null;
@@ -85,16 +97,15 @@ class Commit {
   readonly #isFenced: boolean;
   #committed: Committed;
 
-  constructor(parts: TransactionParts, { participants, isFenced }: Transaction, plan: CommitPlan) {
+  constructor(parts: TransactionParts, transaction: Transaction, plan: CommitPlan) {
     this.#parts = parts;
-    this.#isFenced = isFenced;
+    this.#isFenced = transaction.isFenced;
     this.#plan = plan;
-    const writers = participants.filter(({ hasWritten }) => hasWritten);
-    // An idempotency key needs a marker even if no row was written: a repeated delete must not find new rows.
-    this.#writers = writers.length === 0 && plan.key !== null ? participants.slice(0, 1) : writers;
-    this.#readers = participants.filter((one) => !this.#writers.includes(one));
-    const { id, results, level = null } = plan;
-    this.#committed = { id, level, rows: this.#writers.flatMap(rowsOf), ...(results && { results }) };
+    this.#writers = writersOf(transaction, plan);
+    this.#readers = transaction.participants.filter((one) => !this.#writers.includes(one));
+    const { id, key, results, level = null } = plan;
+    const rows = this.#writers.flatMap(rowsOf);
+    this.#committed = { id, level, rows, ...(key && { key }), ...(results && { results }) };
   }
 
   async run(): Promise<Committed> {
@@ -105,7 +116,7 @@ class Commit {
       return this.#inTwoPhases();
     const leases = this.#isFenced ? this.#shardLeases() : [];
     await requireLeases(this.#parts, leases);
-    if (writer === undefined) return this.#committed;
+    if (writer === undefined) return { ...this.#committed, visibleOn: [] };
     if (leases.length > 0) this.#committed = { ...this.#committed, leases };
     await this.#inOnePhase(writer);
     return { ...this.#committed, visibleOn: [writer.node.name] };
@@ -144,15 +155,17 @@ class Commit {
     failpoint('transaction-committed');
   }
 
-  /** The text for the markers. The caller of a whole transaction can repeat it only with a key. */
-  #answer(): string {
-    return JSON.stringify(
-      this.#plan.key === null ? { ...this.#committed, results: undefined } : this.#committed,
-    );
+  /** The caller of a whole transaction can repeat it only with a key. So only the record has the results. */
+  #answer(): Answer {
+    const marker = commitContent({ ...this.#committed, results: undefined });
+    return { marker, record: this.#plan.key && commitContent(this.#committed) };
   }
 
-  /** Checks the caller's lease, and writes the marker. Returns the index of the decisions that the node has. */
-  async #mark(writer: Participant, answer: string): Promise<number> {
+  /**
+   * Checks the caller's lease, and writes the marker and the record. Returns the index of the decisions that the node
+   * has.
+   */
+  async #mark(writer: Participant, answer: Answer): Promise<number> {
     const { client, uses } = writer;
     const { uuid, key, fence, level } = this.#plan;
     const { settings } = this.#parts;
@@ -162,15 +175,15 @@ class Commit {
       this.#writers.length > 1 ||
       written.some(({ collection }) => levelOf(collection, level, settings) !== 'one');
     const [first] = written[0]?.written.values() ?? [];
-    const [, , { rows }] = await settled([
+    const hasTwoPhases = this.#committed.hasTwoPhases === true;
+    const [, , , { rows }] = await settled([
       writer.raiseEpochs(),
       fence && assertTopology(client, { kind: 'lease', ...fence }),
+      key && run(client, recordStatement, [uuid, key.request, key.bodyHash, answer.record, hasTwoPhases]),
       run<{ index: number }>(client, markStatement, [
         uuid,
-        key?.request ?? null,
-        key?.bodyHash ?? null,
-        answer,
-        Math.max(markersKeptMs, key === null ? 0 : settings.requestRetentionMs),
+        answer.marker,
+        markersKeptMs,
         isShown ? first!.dot.origin : null,
         this.#writers.map(({ node }) => node.name),
       ]),
@@ -179,7 +192,8 @@ class Commit {
   }
 
   async #inTwoPhases(): Promise<Committed> {
-    const { uuid: id, key, deadline } = this.#plan;
+    const { uuid: id, deadline } = this.#plan;
+    const key = this.#plan.key && { request: this.#plan.key.request, bodyHash: this.#plan.key.bodyHash };
     const { nodes } = this.#parts.router;
     this.#requireMajority();
     this.#committed = { ...this.#committed, hasTwoPhases: true };
@@ -289,11 +303,7 @@ class Commit {
 
   async #abort(reason: string): Promise<Committed> {
     // If this process was frozen, the log may have committed the transaction and forgotten that since.
-    const earlier = await findCommitted(
-      this.#parts.router.nodes,
-      { uuid: this.#plan.uuid },
-      this.#plan.deadline,
-    );
+    const earlier = await findCommitted(this.#parts.router.nodes, this.#plan.uuid, this.#plan.deadline);
     if (earlier !== null) return this.#committed;
     this.inDoubt = null;
     await this.#endAll('rollback');

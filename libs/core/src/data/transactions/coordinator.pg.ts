@@ -6,10 +6,10 @@
  * the nodes, so any process can answer a repeated commit (outcome.pg.ts).
  */
 import { createHash, randomBytes } from 'node:crypto';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
 import { parseFence } from '../../cluster/topology/lease-names.ts';
-import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { strongest, weakest } from '../../model/consistency.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
@@ -25,20 +25,21 @@ import { checkIdempotencyKey, defaultTimeoutMs } from '../writes/options.ts';
 import { idWithBody } from '../writes/writer.pg.ts';
 import { CatchUp } from './catch-up.pg.ts';
 import { NodeChooser } from './choose-nodes.ts';
-import { commit, type CommitPlan } from './commit.pg.ts';
+import { commit, writersOf, type CommitPlan } from './commit.pg.ts';
 import { aborted, abortReasonOf, outcomeUnknown, type AbortReason } from './errors.ts';
+import { abortAttempt, attemptKey, findByKey, replicateCommit } from './keys.pg.ts';
 import { LeaseHolders } from './lease-holders.pg.ts';
-import { headOf, isRead, parseOperation, type Operation, type OperationResult } from './operations.ts';
+import { headOf, isRead, type OperationResult } from './operations.ts';
 import {
   acknowledge,
-  findByKey,
-  findCommitted,
+  notYetReached,
   settleOutcome,
   type CommitAnswer,
   type Committed,
+  type KeyAtLevel,
 } from './outcome.pg.ts';
 import { TransactionSessions } from './session.pg.ts';
-import { Transaction, type TransactionParts } from './transaction.pg.ts';
+import { levelOf, Transaction, type TransactionParts } from './transaction.pg.ts';
 
 export interface TransactionCall {
   /** Only the caller that has begun a transaction can use it. */
@@ -82,7 +83,7 @@ export interface Begun {
 }
 
 export interface RunAnswer extends CommitAnswer {
-  /** Empty if the request was repeated, and the nodes that have the first answer are down. */
+  /** Empty if the request was repeated, and the nodes that wrote were lost with the first answer. */
   readonly results: readonly OperationResult[];
 }
 
@@ -127,12 +128,13 @@ type Ended =
   | { readonly kind: 'aborted'; readonly detail: string; readonly reason: AbortReason }
   | { readonly kind: 'empty'; readonly committed: Committed }
   /** An earlier transaction had the same idempotency key. */
-  | { readonly kind: 'repeat'; readonly key: TransactionKey };
+  | { readonly kind: 'repeat'; readonly key: KeyAtLevel };
 
 export const operationsMax = 1000;
 export const transactionMsMax = 300_000;
 const runsWaiting = { waitingMax: 1024, waitMs: defaultTimeoutMs };
 const retryBackoff = { firstMs: 10, maxMs: 250 };
+const abortWithinMs = 2000;
 /** This many outcomes are kept for later requests. */
 const endedKeptMax = 10_000;
 
@@ -272,10 +274,10 @@ export class Coordinator {
     const options = commitOptions(call);
     const committed = await this.#inTurn(id, call, (open) =>
       open === undefined
-        ? this.#committedBefore(id, options.deadline)
+        ? this.#committedBefore(id, options.deadline, this.#keyOf(call, '', options.level, []))
         : this.#commitOpen(open, call, options),
     );
-    return acknowledge(this.#parts, committed, options);
+    return this.#acknowledge(committed, options);
   }
 
   /** May be repeated. Throws `transaction_committed` if it comes too late. */
@@ -294,7 +296,15 @@ export class Coordinator {
     const options = commitOptions(call);
     const deadline = { ...options.deadline, ...(call.signal && { signal: call.signal }) };
     // Reads may simply run again. Otherwise a caller who cannot write could fill the nodes with stored answers.
-    const key = operations.every(isRead) ? null : keyOf(call, () => call.body ?? JSON.stringify(operations));
+    const key =
+      operations.every(isRead) || call.idempotencyKey === undefined
+        ? null
+        : this.#keyOf(
+            call,
+            call.body ?? JSON.stringify(operations),
+            options.level,
+            await this.#collectionsOf(operations, deadline),
+          );
     await this.#checkFence(options);
     const leave = await this.#runs.enter(call.signal, claimantOf(call.principal, tenant));
     const committed = await retrying(deadline, () => {
@@ -307,13 +317,10 @@ export class Coordinator {
         const results = await transaction.execute(operations, deadline);
         return commit(this.#parts, transaction, { ...plan, results });
       };
-      return this.#onceByKey(
-        plan,
-        () => this.#parsed(operations, tenant, deadline),
-        () => this.#counted(attempt),
-      );
+      const earlier = (of: KeyAtLevel) => findByKey(this.#parts.router.nodes, of, options.deadline);
+      return this.#onceByKey(plan, earlier, () => this.#counted(attempt));
     }).finally(leave);
-    return { ...(await acknowledge(this.#parts, committed, options)), results: committed.results ?? [] };
+    return { ...(await this.#acknowledge(committed, options)), results: committed.results ?? [] };
   }
 
   /** Refuses `begin`, and gives the open transactions this time to end. Then rolls back those that do not commit. */
@@ -409,14 +416,17 @@ export class Coordinator {
     const { id } = open;
     const transaction = open.transaction ?? new Transaction(this.#parts, open);
     // A repeat runs its operations again, and they may depend on what it reads. So they are not compared.
-    const key = keyOf(call, () => '');
-    const plan = {
-      ...options,
-      level: options.level ?? open.level,
-      id,
-      uuid: parseTransactionId(id).uuid,
-      key,
-    };
+    const level = options.level ?? open.level;
+    const used = transaction.participants.flatMap(({ uses }) => [...uses.values()]);
+    const key = this.#keyOf(
+      call,
+      '',
+      level,
+      used.map(({ collection }) => collection),
+    );
+    const plan = { ...options, level, id, uuid: parseTransactionId(id).uuid, key };
+    const { nodes } = this.#parts.router;
+    const writers = writersOf(transaction, plan).map(({ node }) => node);
     clearTimeout(open.timer);
     try {
       const committed = await this.#counted(async () => {
@@ -424,7 +434,7 @@ export class Coordinator {
         await this.#checkFence(plan);
         return this.#onceByKey(
           plan,
-          (silent) => this.#refuseUnsure(transaction, silent),
+          (of) => attemptKey(nodes, { ...plan, key: of }, writers),
           () => commit(this.#parts, transaction, plan),
         );
       });
@@ -432,7 +442,13 @@ export class Coordinator {
       else if (committed.rows.length === 0) this.#keep(id, { kind: 'empty', committed });
       return committed;
     } catch (cause) {
-      if (endOf(cause).kind !== 'unknown') this.#keepAborted(id, cause);
+      if (endOf(cause).kind === 'unknown') throw cause;
+      this.#keepAborted(id, cause);
+      // If this fails, the next try asks the nodes of this one.
+      if (key !== null)
+        await abortAttempt(nodes, { ...plan, key, deadline: deadlineIn(abortWithinMs) }).catch(
+          () => undefined,
+        );
       throw cause;
     } finally {
       await transaction.end();
@@ -440,30 +456,17 @@ export class Coordinator {
     }
   }
 
-  /** The key arrives only with the commit, so the replicas do not know it. Only the node that has committed does. */
-  #refuseUnsure({ participants }: Transaction, silent: readonly Node[]): [] {
-    const others = participants.flatMap(({ node, uses }) =>
-      [...uses.values()].flatMap(({ collection, shards }) =>
-        [...shards].flatMap((shard) => this.#parts.chooser.replacedBy(node, { collection, shard })),
-      ),
-    );
-    const unsure = silent.find((node) => others.includes(node));
-    if (unsure === undefined) return [];
-    throw aborted('node', `node ${unsure.name} does not answer, and may have committed this idempotency key`);
-  }
-
-  /** An earlier transaction with the same key may commit while this one runs. Then this one fails on its marker. */
+  /** An earlier transaction with the same key may commit while this one runs. Then this one fails on its record. */
   async #onceByKey(
-    { key, id, deadline }: CommitPlan,
-    operations: Parameters<typeof findByKey>[2],
+    { key, deadline }: CommitPlan,
+    earlier: (key: KeyAtLevel) => Promise<Committed | null>,
     work: () => Promise<Committed>,
   ): Promise<Committed> {
     if (key === null) return work();
-    const earlier = () => findByKey(this.#parts.router.nodes, { key, id, deadline }, operations);
     return (
-      (await earlier()) ??
+      (await earlier(key)) ??
       work().catch(async (cause: unknown) => {
-        const found = await earlier().catch((failure: unknown) => {
+        const found = await findByKey(this.#parts.router.nodes, key, deadline).catch((failure: unknown) => {
           // No other error may hide that this transaction may have committed.
           throw endOf(cause).kind === 'unknown' ? cause : failure;
         });
@@ -473,13 +476,46 @@ export class Coordinator {
     );
   }
 
-  #parsed(operations: readonly unknown[], tenant: string | null, deadline: Deadline): Promise<Operation[]> {
+  /** The record of the key needs the strongest level among the collections. */
+  #keyOf(
+    { principal, idempotencyKey }: CommitCall,
+    body: string | Uint8Array,
+    asked: Consistency | undefined,
+    collections: readonly CollectionRow[],
+  ): KeyAtLevel | null {
+    if (idempotencyKey === undefined) return null;
+    const { settings } = this.#parts;
+    const hash = (text: string | Uint8Array): Buffer => createHash('sha256').update(text).digest();
+    // No collection has an empty name, so this differs from the keys of other writes.
+    const request = keyedRequestId(hash([principal, '', idempotencyKey].join('\0')));
+    const level = asked ?? strongest(collections.map((one) => levelOf(one, asked, settings)));
+    return { request, bodyHash: hash(body).toString('hex'), level: level ?? settings.consistencyLevel };
+  }
+
+  /** Leaves out those that cannot be found. The transaction reports that, with the index of the operation. */
+  async #collectionsOf(operations: readonly unknown[], deadline: Deadline): Promise<CollectionRow[]> {
     const { directory } = this.#parts.router;
-    return Promise.all(
-      operations.map(async (one) =>
-        parseOperation(one, await directory.get(headOf(one).collection, deadline), tenant),
-      ),
+    const found = await Promise.allSettled(
+      operations.map(async (one) => directory.get(headOf(one).collection, deadline)),
     );
+    return found.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
+  }
+
+  /** The record comes after the rows. Otherwise it could outlive rows that only a lost node had. */
+  async #acknowledge(committed: Committed, options: CommitOptions): Promise<CommitAnswer> {
+    const answer = await acknowledge(this.#parts, committed, options);
+    const { id, key } = committed;
+    if (key === undefined) return answer;
+    const level = options.level ?? key.level;
+    const reached = await replicateCommit(
+      this.#parts.router.nodes,
+      { ...committed, key },
+      { ...options, level },
+    );
+    if (reached === level) return answer;
+    if (options.onTimeout === 'fail')
+      throw notYetReached(id, `fewer nodes than consistency=${level} needs had its idempotency key in time`);
+    return { ...answer, consistency: weakest([answer.consistency, reached])! };
   }
 
   async #counted(work: () => Promise<Committed>): Promise<Committed> {
@@ -500,17 +536,20 @@ export class Coordinator {
   }
 
   /** Throws `transaction_aborted` if the transaction has not committed. It then never will. */
-  async #committedBefore(id: string, deadline: Deadline): Promise<Committed> {
+  async #committedBefore(id: string, deadline: Deadline, key: KeyAtLevel | null = null): Promise<Committed> {
     const { uuid, beganMs } = parseTransactionId(id);
     const known = this.#ended.get(id);
     if (known?.kind === 'aborted')
       throw new PgquorumError('transaction_aborted', known.detail, { extra: { reason: known.reason } });
     if (known?.kind === 'empty') return known.committed;
     if (known?.kind === 'repeat') {
-      const first = await findCommitted(this.#parts.router.nodes, known.key, deadline);
+      const first = await findByKey(this.#parts.router.nodes, known.key, deadline);
       if (first === null) throw outcomeUnknown(id, 'no node that answers has its idempotency key');
       return first;
     }
+    // The markers are only on the nodes that have written, which may be down. Nothing runs again, so any node will do.
+    const first = key && (await findByKey(this.#parts.router.nodes, { ...key, level: 'one' }, deadline));
+    if (first !== null) return first;
     // Allows for clocks that differ by some minutes.
     if (Math.abs(Date.now() - beganMs) > markersKeptMs - transactionMsMax)
       throw new PgquorumError(
@@ -546,17 +585,6 @@ function commitOptions({
   checkIdempotencyKey(idempotencyKey ?? null);
   const fence = lease === undefined ? undefined : parseFence(lease);
   return { level: consistency, deadline: deadlineIn(timeoutMs), onTimeout, fence };
-}
-
-function keyOf(
-  { principal, idempotencyKey }: CommitCall,
-  body: () => string | Uint8Array,
-): TransactionKey | null {
-  if (idempotencyKey === undefined) return null;
-  const hash = (text: string | Uint8Array): Buffer => createHash('sha256').update(text).digest();
-  // No collection has an empty name, so this differs from the keys of other writes.
-  const request = keyedRequestId(hash([principal, '', idempotencyKey].join('\0')));
-  return { request, bodyHash: hash(body()).toString('hex') };
 }
 
 const shuttingDown = () => new PgquorumError('shutting_down', 'this process begins no more transactions');

@@ -1,6 +1,7 @@
 /**
  * The outcome of a transaction that has ended: how any gateway finds it in the nodes, and how it waits for the
- * consistency level. Each node that has written has a marker with all that a repeated commit needs.
+ * consistency level. Each node that has written has a marker with all that a repeated commit needs. keys.pg.ts
+ * finds a transaction by its idempotency key.
  */
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
@@ -10,7 +11,7 @@ import type { Fence } from '../../cluster/topology/lease-names.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
 import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
 import { preparedSql } from '../../cluster/transactions/prepared.pg.ts';
-import { requestStatement, statement } from '../../collections/write-statements.ts';
+import { statement } from '../../collections/write-statements.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
@@ -19,20 +20,17 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { pause } from '../../platform/loops.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { runPrepared } from '../../postgres/driver/statements.pg.ts';
-import { keyReused } from '../../postgres/request-error.ts';
 import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { CommittedWrite, LevelOptions } from '../writes/acknowledgement.ts';
 import { tokenText } from '../writes/token.ts';
-import { run, type RecordedKey } from '../writes/transaction.pg.ts';
+import { run } from '../writes/transaction.pg.ts';
 import { tokenOfWrites } from '../writes/write-token.pg.ts';
-import { idWithBody } from '../writes/writer.pg.ts';
 import { outcomeUnknown } from './errors.ts';
 import { confirmCommit, type ShardLease } from './fenced.pg.ts';
-import type { Operation, OperationResult } from './operations.ts';
+import type { OperationResult } from './operations.ts';
 import { levelOf, type TransactionParts } from './transaction.pg.ts';
 
 /** The rows that one node has written in one collection. */
@@ -45,18 +43,26 @@ export interface CommittedRows {
   readonly lines?: Readonly<Record<number, number>>;
 }
 
+/** With the level that the record of the key must reach. */
+export type KeyAtLevel = TransactionKey & { readonly level: Consistency };
+
 export interface Committed {
   readonly id: string;
   /** The level that the transaction has asked for. */
   readonly level: Consistency | null;
   readonly rows: readonly CommittedRows[];
-  readonly results?: readonly OperationResult[];
+  readonly key?: KeyAtLevel;
+  readonly results?: readonly OperationResult[] | undefined;
   readonly hasTwoPhases?: true;
   /** The leases under which a fenced transaction has committed in one phase. */
   readonly leases?: readonly ShardLease[];
   /** The nodes on which this very request has committed a part. */
   readonly visibleOn?: readonly string[];
 }
+
+/** The text that markers and records keep. */
+export const commitContent = (committed: Committed): string =>
+  JSON.stringify({ ...committed, visibleOn: undefined });
 
 export interface CommitAnswer {
   readonly id: string;
@@ -86,65 +92,24 @@ function askAll<T>(nodes: Nodes, deadline: Deadline, ask: (client: pg.PoolClient
   );
 }
 
-interface Marker {
-  readonly id: string;
-  readonly bodyHash: string | null;
-  readonly answer: string | null;
-}
-
-const markersSql = (column: string): string => `select m.id, m.body_hash as "bodyHash", m.answer
-  from pgquorum.transaction_marker m where m.${column} = $1 and m.is_committed`;
-
-async function findMarkers(nodes: Nodes, by: { uuid: string } | TransactionKey, deadline: Deadline) {
-  const [column, value] = 'uuid' in by ? ['id', by.uuid] : ['request', by.request];
-  const asked = nodes.all;
-  const answers = await askAll(nodes, deadline, (client) =>
-    run<Marker>(client, statement(markersSql(column)), [value]),
-  );
-  const silent = asked.filter((_, at) => answers[at] === null);
-  return { markers: answers.flatMap((answer) => answer?.rows ?? []), silent };
-}
-
-/** Markers of a redo have no answer. */
-function committedOf(markers: readonly Marker[]): Committed | null {
-  const marker = markers.find(({ answer }) => answer !== null) ?? markers[0];
-  if (marker === undefined) return null;
-  return marker.answer === null
-    ? { id: marker.id, level: null, rows: [] }
-    : (parseLossless(marker.answer) as Committed);
-}
+const markersStatement = statement(
+  'select m.answer from pgquorum.transaction_marker m where m.id = $1 and m.is_committed',
+);
 
 /** Returns null if no node that answers has a part of the transaction. */
-export const findCommitted = async (
+export async function findCommitted(
   nodes: Nodes,
-  by: { uuid: string } | TransactionKey,
+  uuid: string,
   deadline: Deadline,
-): Promise<Committed | null> => committedOf((await findMarkers(nodes, by, deadline)).markers);
-
-/**
- * Finds an earlier transaction with the same idempotency key. If its node does not answer, the replicas may still know
- * its writes. `operations` is only called then, with the nodes that have not answered.
- */
-export async function findByKey(
-  nodes: Nodes,
-  { key, deadline, id }: { readonly key: TransactionKey; readonly deadline: Deadline; readonly id: string },
-  operations: (silent: readonly Node[]) => readonly Operation[] | Promise<readonly Operation[]>,
 ): Promise<Committed | null> {
-  const { markers, silent } = await findMarkers(nodes, key, deadline);
-  if (markers.some(({ bodyHash }) => bodyHash !== key.bodyHash)) throw new PgquorumError(...keyReused);
-  if (markers.length > 0 || silent.length === 0) return committedOf(markers);
-  const rows: CommittedRows[] = [];
-  for (const [name, some] of Map.groupBy(await operations(silent), ({ collection }) => collection.name)) {
-    const ids = some.flatMap(({ items }) => items.map((item) => item.id));
-    const asked = requestStatement(some[0]!.collection.table, idWithBody(key.request, key.bodyHash), ids);
-    const answers = await askAll(nodes, deadline, (client) => runPrepared<RecordedKey>(client, asked));
-    const found = new Map(answers.flatMap((answer) => answer?.rows ?? []).map((row) => [row.id, row]));
-    for (const [origin, recorded] of Map.groupBy(found.values(), (row) => row.origin)) {
-      const keys = recorded.map((row) => [row.id, origin, Number(row.counter)] as const);
-      rows.push({ node: nodes.nameOf(origin), collection: name, keys });
-    }
-  }
-  return rows.length === 0 ? null : { id, level: null, rows };
+  const found = await askAll(nodes, deadline, (client) =>
+    run<{ answer: string | null }>(client, markersStatement, [uuid]),
+  );
+  const answers = found.flatMap((one) => one?.rows.map(({ answer }) => answer) ?? []);
+  if (answers.length === 0) return null;
+  // Markers of a redo have no answer.
+  const answer = answers.find((one) => one !== null);
+  return answer === undefined ? { id: uuid, level: null, rows: [] } : (parseLossless(answer) as Committed);
 }
 
 /** `lost`: no node has it, but a database that could have committed it is gone. */
@@ -215,7 +180,7 @@ export async function settleOutcome(
       blockOn(client, node, { uuid, asked, ageMs: Date.now() - beganMs + aheadMs }),
     );
     const isCommitted = findings.includes('committed');
-    const found = isCommitted ? await findCommitted(nodes, { uuid }, deadline) : null;
+    const found = isCommitted ? await findCommitted(nodes, uuid, deadline) : null;
     if (found !== null) return { ...found, id };
     if (!isCommitted && (findings.includes('aborted') || findings.every((one) => one === 'never')))
       return null;
@@ -238,7 +203,7 @@ export async function settleOutcome(
   }
 }
 
-const notYetReached = (id: string, why: string): PgquorumError =>
+export const notYetReached = (id: string, why: string): PgquorumError =>
   new PgquorumError(
     'consistency_not_met',
     `transaction ${id} is committed, but ${why}; repeat the commit to wait longer`,

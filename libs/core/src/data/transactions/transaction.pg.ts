@@ -57,7 +57,6 @@ export type TransactionSettings = Pick<
   | 'failureTimeoutMs'
   | 'openTransactionsMax'
   | 'openTransactionsPerCallerMax'
-  | 'requestRetentionMs'
   | 'transactionLockTimeoutMs'
   | 'transactionTimeoutMs'
   | 'wholeTransactionBytesMax'

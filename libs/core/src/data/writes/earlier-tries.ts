@@ -16,11 +16,14 @@ const isAtRisk = ({ level, collection }: Context): boolean =>
   level !== 'one' && collection.writers === undefined;
 
 /**
- * An earlier try may have been acknowledged. So a marked retry writes only if a majority of each of these sets has been
- * asked for that try.
+ * An earlier try may have been acknowledged, unless the request is marked as the first. So it writes only if a majority
+ * of each of these sets has been asked for that try.
  */
 export function replicasToAsk(context: Context, nodes: Nodes, items: readonly KeyItem[]): ReplicaSets {
-  if (context.keyed?.isRetry !== true || !isAtRisk(context)) return [];
+  return context.keyed?.isRetry === false || context.level === 'one' ? [] : replicasOf(context, nodes, items);
+}
+
+export function replicasOf(context: LevelContext, nodes: Nodes, items: readonly KeyItem[]): ReplicaSets {
   const shards = new Set(items.map(({ shard }) => shard));
   return [...shards].flatMap((shard) => replicaSets(context.collection, shard, nodes));
 }

@@ -5,11 +5,13 @@
  * costs no round trip. A retry may have another coordinator, which has not received the first write yet. It would
  * write again, and could undo a later write. So a request that is marked as a retry first asks all nodes, here.
  *
- * If a node that wrote does not answer, the write is done again under the same request id, and both count as one write.
+ * Beyond ONE a majority must answer, so an acknowledged try is always found. If a node that does not answer has a try
+ * that was never acknowledged, the write is done again under the same request id, and both count as one write.
  * That id includes the hash of the body. Two bodies under one key are refused where a node sees both. Otherwise they
  * are two writes.
  */
 import type pg from 'pg';
+import { hasAcknowledgedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { isMet, type ReplicaSets } from '../../model/consistency.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -28,8 +30,9 @@ import { keyIdOf, run, type RecordedKey, type RequestIdentity } from './transact
 export interface AskOptions<R> {
   readonly nodes: readonly Node[];
   /** A majority of each set must answer, unless everything is found. */
-  readonly sets?: ReplicaSets;
-  readonly table: CollectionTable;
+  readonly sets: ReplicaSets;
+  /** The table whose versions `read` needs. */
+  readonly table?: CollectionTable;
   readonly request: RequestIdentity;
   readonly deadline: Deadline;
   /** Reads what a node has recorded of the request. */
@@ -39,11 +42,14 @@ export interface AskOptions<R> {
 }
 
 interface Answer<R> {
-  readonly bodyHash: string | null;
+  /** False if the node may have lost what it has acknowledged. It then does not count for a majority. */
+  readonly isComplete: boolean;
+  readonly bodyHashes: readonly string[];
   readonly recorded: readonly R[];
 }
 
 export interface RecallOptions extends Omit<AskOptions<RecordedKey>, 'read' | 'isAll'> {
+  readonly table: CollectionTable;
   readonly keys: readonly string[];
 }
 
@@ -54,7 +60,8 @@ export async function recallRequest({ keys, ...options }: RecallOptions): Promis
     read: async (client) =>
       (await runPrepared<RecordedKey>(client, requestStatement(options.table, options.request.id, keys)))
         .rows,
-    isAll: (recorded) => keys.every((key) => recorded.some(({ id, hlc }) => id === key && hlc !== null)),
+    isAll: (recorded) =>
+      keys.every((key) => recorded.some((one) => one.id === key && !one.isUnchanged && one.hlc !== null)),
   });
   const found = new Map<string, RecordedKey>();
   for (const row of rows) if (isBetter(row, found.get(row.id))) found.set(row.id, row);
@@ -68,13 +75,15 @@ export async function recallRequest({ keys, ...options }: RecallOptions): Promis
  */
 export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
   const recorded: R[] = [];
-  const hashes = new Set<string | null>();
-  const answered = new Set<string>();
+  const hashes = new Set<string>();
+  const complete = new Set<string>();
+  let answers = 0;
   const take = async (node: Node): Promise<void> => {
     const answer = await ask(options, node);
     if (answer === null) return;
-    answered.add(node.name);
-    hashes.add(answer.bodyHash);
+    answers += 1;
+    if (answer.isComplete) complete.add(node.name);
+    for (const hash of answer.bodyHashes) hashes.add(hash);
     recorded.push(...answer.recorded);
   };
   const up = options.nodes.filter((node) => node.isUp);
@@ -83,14 +92,13 @@ export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
     for (const one of asked) one.then(() => options.isAll(recorded) && resolve(), reject);
     Promise.all(asked).then(() => resolve(), reject);
   });
-  if (answered.size === 0 || !(isMet('quorum', options.sets ?? [], answered) || options.isAll(recorded)))
+  if (answers === 0 || !(isMet('quorum', options.sets, complete) || options.isAll(recorded)))
     throw new PgquorumError(
       'replicas_unavailable',
-      'too few nodes could look up the idempotency key of the request',
+      'too few nodes could look up the idempotency key, so the request was not run',
     );
-  hashes.delete(null);
   // Two bodies may both have been written, on different nodes. The repeat of each gets its own answer.
-  if (recorded.length === 0 && hashes.size > 0 && !hashes.has(options.request.bodyHash))
+  if (recorded.length === 0 && hashes.size > 0 && !hashes.has(options.request.bodyHash!))
     throw new PgquorumError(...keyReused);
   return recorded;
 }
@@ -115,17 +123,16 @@ async function ask<R>(
   };
   // Waits even for a locked table: this node alone may have recorded the request.
   let busy: PgquorumError | undefined;
-  const stop = node.locks.watch(
-    { collection: table.collection, access: 'read versions' },
-    (error) => (busy = error),
-  );
+  const stop =
+    table &&
+    node.locks.watch({ collection: table.collection, access: 'read versions' }, (error) => (busy = error));
   try {
     return (await queue.run(question)).get(request.id) as Answer<R>;
   } catch (cause) {
     if (isNodeFailure(cause) || isOverloaded(cause)) return null;
-    throw busy ?? requestError(cause, table.collection);
+    throw busy ?? requestError(cause, table?.collection);
   } finally {
-    stop();
+    stop?.();
   }
 }
 
@@ -149,7 +156,13 @@ const queueFor = (node: Node): GroupQueue<Lookup, Answers> =>
   });
 
 const bodiesStatement = statement(
-  'select r.request::text as request, r.body_hash from pgquorum.gateway_request r where r.request = any($1::uuid[])',
+  `select r.request::text as request, r.body_hash from pgquorum.gateway_request r where r.request = any($1::uuid[])
+   union select r.request::text, r.body_hash from pgquorum.request_record r where r.request = any($1::uuid[])`,
+);
+
+const beginStatement = statement(
+  `select set_config('lock_timeout', $1, true), set_config('plan_cache_mode', 'force_generic_plan', true),
+    (select ${hasAcknowledgedSql} from pgquorum.node n) as "isComplete"`,
 );
 
 /** All statements are one transaction, and get one answer. */
@@ -159,36 +172,37 @@ async function answer(
   lockTimeoutMs: number,
 ): Promise<Answers> {
   const requests = group.map(({ request }) => request);
-  const [, bodies, ...recorded] = await inOneAnswer(client, () =>
+  const [begun, bodies, ...recorded] = await inOneAnswer(client, () =>
     settled([
-      run(
-        client,
-        statement(
-          `select set_config('lock_timeout', $1, true), set_config('plan_cache_mode', 'force_generic_plan', true)`,
-        ),
-        [String(lockTimeoutMs)],
-      ),
+      run<{ isComplete: boolean }>(client, beginStatement, [String(lockTimeoutMs)]),
       run<{ request: string; body_hash: string }>(client, bodiesStatement, [
         uuidArray(requests.map(keyIdOf)),
       ]),
       ...group.map(({ read }) => read(client)),
     ]),
   );
-  const hashes = new Map(bodies.rows.map((row) => [row.request, row.body_hash]));
+  const hashes = Map.groupBy(bodies.rows, (row) => row.request);
+  const { isComplete } = begun.rows[0]!;
   return new Map(
     requests.map((request, at) => [
       request.id,
-      { bodyHash: hashes.get(keyIdOf(request)) ?? null, recorded: recorded[at]! },
+      {
+        isComplete,
+        bodyHashes: hashes.get(keyIdOf(request))?.map((row) => row.body_hash) ?? [],
+        recorded: recorded[at]!,
+      },
     ]),
   );
 }
 
 /**
  * A record whose write is still the current version of the key (with an hlc) is better than one without. The second
- * write of a request is better than the first one (beaten-writes.pg.ts).
+ * write of a request is better than the first one (beaten-writes.pg.ts). Any write is better than none.
  */
 const isBetter = (one: RecordedKey, than: RecordedKey | undefined): boolean =>
   than === undefined ||
-  (one.origin === than.origin && one.counter !== than.counter
-    ? BigInt(one.counter) > BigInt(than.counter)
-    : one.hlc !== null && (than.hlc === null || BigInt(one.hlc) > BigInt(than.hlc)));
+  than.isUnchanged ||
+  (!one.isUnchanged &&
+    (one.origin === than.origin && one.counter !== than.counter
+      ? BigInt(one.counter) > BigInt(than.counter)
+      : one.hlc !== null && (than.hlc === null || BigInt(one.hlc) > BigInt(than.hlc))));

@@ -43,6 +43,7 @@ export async function pruneRequests(client: Pick<pg.Client, 'query'>, retentionM
     ['request', `not ${isKeyedSql('r.request')} and r.at < greatest(${retainedFrom}, (select ${horizonAt}))`],
     ['lost_write', `r.at < ${retainedFrom}`],
     ['gateway_request', `r.at < ${retainedFrom}`],
+    ['request_record', `r.at < ${retainedFrom}`],
   ] as const) {
     for (;;) {
       const step = await client.query(

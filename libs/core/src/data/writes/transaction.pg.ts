@@ -81,13 +81,21 @@ export interface WrittenKey extends VersionColumns, AlongWithRow {
 /**
  * A write that an earlier try of this request has done. If another write has replaced it since, hlc and clock are null.
  */
-export interface RecordedKey extends AlongWithRow {
+export interface RecordedWrite extends AlongWithRow {
+  readonly isUnchanged: false;
   readonly id: string;
   readonly origin: number;
   readonly counter: string;
   readonly hlc: string | null;
   readonly clock: VersionColumns['clock'] | null;
 }
+
+/** A key that an earlier try has left as it was. It has a version if a trigger has skipped its write. */
+export type UnchangedKey = { readonly id: string } & (
+  { readonly origin: number; readonly counter: string } | { readonly origin: null; readonly counter: null }
+);
+
+export type RecordedKey = RecordedWrite | (UnchangedKey & { readonly isUnchanged: true });
 
 export interface NodeOutcome {
   readonly written: ReadonlyMap<string, WrittenKey>;
@@ -313,7 +321,9 @@ async function recall<T extends KeyItem>({
     ),
   ]);
   const counting = found.flatMap(({ rows }, at) =>
-    rows.filter((row) => keyed[at]!.request.lost?.has(writeName(row.id, dotOf(row))) !== true),
+    rows.filter(
+      (row) => row.isUnchanged || keyed[at]!.request.lost?.has(writeName(row.id, dotOf(row))) !== true,
+    ),
   );
   return new Map(counting.map((row) => [row.id, row]));
 }

@@ -5,7 +5,8 @@
  *    (transaction.pg.ts).
  * 2. Beyond ONE, the change log brings the writes to the other replicas (quorum-replicator.pg.ts).
  * 3. If a write that the coordinator had not seen wins there, the key is written again (beaten-writes.pg.ts).
- * 4. The caller is told which nodes have each key, and gets a token that names the writes.
+ * 4. With an idempotency key, the keys that were left as they were get a record (records.pg.ts).
+ * 5. The caller is told which nodes have each key, and gets a token that names the writes.
  *
  * If a node fails, its keys go to the next node. That is safe even if the failed node has committed them: both writes
  * have the same request id and merge as one. With an idempotency key, the nodes are first asked whether they have it.
@@ -42,11 +43,12 @@ import {
   type Contested,
   type SecondWrite,
 } from './beaten-writes.pg.ts';
-import { afterEarlierTries, replicasToAsk, requestToRemember } from './earlier-tries.ts';
+import { afterEarlierTries, replicasOf, replicasToAsk, requestToRemember } from './earlier-tries.ts';
 import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
 import { earlierOutcomes, type EarlierWrite } from './lost-writes.pg.ts';
 import type { QuorumReplicator, ReadBack } from './quorum-replicator.pg.ts';
+import { recordTooLate, replicateRecord, storeRecord } from './records.pg.ts';
 import {
   deleting,
   upserting,
@@ -54,12 +56,13 @@ import {
   type SharedWrites,
   type WriteKind,
 } from './shared-writes.pg.ts';
-import type { Token } from './token.ts';
+import { joinTokens, type Token } from './token.ts';
 import {
   writeName,
   type NodeOutcome,
   type RecordedKey,
   type RequestIdentity,
+  type UnchangedKey,
   type WrittenKey,
 } from './transaction.pg.ts';
 import { writeOrder, type WriteOrderOptions } from './write-order.pg.ts';
@@ -103,6 +106,15 @@ export interface WriteResults {
   readonly token: Token | null;
 }
 
+/** For keys that their coordinator lacks: finds a node for each that has it. `unknown`: those for which that failed. */
+export type Locate = (missed: readonly ParsedItem<KeyItem>[]) => Promise<{
+  readonly preferred: ReadonlyMap<string, string>;
+  readonly unknown: readonly ItemResult[];
+}>;
+
+/** `skipped`: the keys whose write a trigger has skipped, with their versions. */
+type Results = WriteResults & { readonly skipped: ReadonlyMap<string, UnchangedKey> };
+
 export interface WriterParts {
   readonly router: ReplicaRouter;
   readonly replicator: QuorumReplicator;
@@ -117,6 +129,7 @@ interface Outcomes {
   readonly readBack: ReadBack;
   /** The acknowledged writes that have to be checked, by id. */
   readonly contested: Map<string, Contested>;
+  readonly skipped: Map<string, UnchangedKey>;
 }
 
 const noOutcomes = (): Outcomes => ({
@@ -124,6 +137,7 @@ const noOutcomes = (): Outcomes => ({
   committed: new Map(),
   readBack: new Map(),
   contested: new Map(),
+  skipped: new Map(),
 });
 
 export class Writer {
@@ -141,15 +155,74 @@ export class Writer {
     return this.write(context, parsed, upserting);
   }
 
-  remove(context: WriteContext, parsed: readonly ParsedItem<KeyItem>[]): Promise<WriteResults> {
-    return this.write(context, parsed, deleting);
+  /** Beyond ONE, a row may exist although its coordinator lacks it. Then a node that has it deletes it. */
+  async remove(
+    context: WriteContext,
+    parsed: readonly ParsedItem<KeyItem>[],
+    locate: Locate,
+  ): Promise<WriteResults> {
+    const first = await this.#writeInWave(context, parsed, deleting);
+    const missed = parsed.filter((_, at) => isNotFound(first.results[at]!));
+    const { preferred, unknown } = await locate(missed);
+    const elsewhere = missed.filter((one) => one.ok && preferred.has(one.item.id));
+    const second = await this.#writeInWave({ ...context, preferred }, elsewhere, deleting);
+    const again = new Map([...unknown, ...second.results].map((result) => [result.id, result]));
+    return this.#keepUnchanged(context, parsed, {
+      ...first,
+      results: first.results.map((result, at) => (parsed[at]!.ok ? again.get(result.id) : null) ?? result),
+      token: joinTokens(first.token, second.token),
+    });
   }
 
-  write<T extends KeyItem>(
+  async write<T extends KeyItem>(
     context: WriteContext,
     parsed: readonly ParsedItem<T>[],
     verb: WriteKind<T>,
   ): Promise<WriteResults> {
+    return this.#keepUnchanged(context, parsed, await this.#writeInWave(context, parsed, verb));
+  }
+
+  /** No version names the request for these keys. Without a record, a repeat would undo their later writes. */
+  async #keepUnchanged(
+    context: WriteContext,
+    parsed: readonly ParsedItem<KeyItem>[],
+    { results, token, skipped }: Results,
+  ): Promise<WriteResults> {
+    const { collection, deadline, level, keyed, onTimeout } = context;
+    const isUnchanged = (result: ItemResult): boolean =>
+      'error' in result ? isNotFound(result) : skipped.has(result.id);
+    const items = parsed.flatMap((one, at) => (one.ok && isUnchanged(results[at]!) ? [one.item] : []));
+    if (keyed === null || items.length === 0) return { results, token };
+    const { nodes } = this.#router;
+    const { id: request, bodyHash } = identify(context);
+    const content = JSON.stringify(items.map(({ id }) => skipped.get(id) ?? { id }));
+    const name = hashOf('', content).toString('base64url');
+    const keep = async (): Promise<PgquorumError | null> => {
+      const order = writeOrder(this.#router, collection, items[0]!, context);
+      const stored = await storeRecord(order, deadline, {
+        request,
+        kind: 'unchanged',
+        name,
+        bodyHash: bodyHash!,
+        content,
+      });
+      const reached = await replicateRecord(nodes, stored, {
+        level,
+        deadline,
+        sets: replicasOf(context, nodes, items),
+      });
+      return reached === level || onTimeout === 'degrade' ? null : recordTooLate(level);
+    };
+    const error = await keep().catch((cause: unknown) => writeError(requestError(cause), null, context));
+    if (error === null) return { results, token };
+    return { results: results.map((one) => (isUnchanged(one) ? { id: one.id, error } : one)), token };
+  }
+
+  #writeInWave<T extends KeyItem>(
+    context: WriteContext,
+    parsed: readonly ParsedItem<T>[],
+    verb: WriteKind<T>,
+  ): Promise<Results> {
     // With a vector index the rows cost more than the transactions. With a far node a wave would take too long.
     if (
       context.collection.definition.index.type !== 'none' ||
@@ -164,7 +237,7 @@ export class Writer {
     context: InWave,
     parsed: readonly ParsedItem<T>[],
     verb: WriteKind<T>,
-  ): Promise<WriteResults> {
+  ): Promise<Results> {
     const lost = new Set<string>();
     const request = { ...identify(context), lost };
     await this.#replicator.checkFence(context);
@@ -180,16 +253,20 @@ export class Writer {
         ...current,
         collection: await this.#commit(current, request, { items: open, outcomes, verb }),
       };
-      const writes = open.flatMap(({ id }) => outcomes.committed.get(id) ?? []);
+      // A skipped write gets its record only after its row has reached the level.
+      const writes = open
+        .flatMap(({ id }) => outcomes.committed.get(id) ?? [])
+        .filter(({ id, fresh }) => fresh || !outcomes.skipped.has(id));
       const [beaten, token] = await Promise.all([
         this.#replicate(current, request, outcomes, writes),
         tokenOfWrites(current, [...outcomes.committed.values()], this.#router.nodes),
       ]);
       if (beaten.length === 0) {
-        const { results, committed, contested } = outcomes;
+        const { results, committed, contested, skipped } = outcomes;
         const isChanged =
           contested.size > 0 && (await this.#settle(current, request, { items, outcomes, verb }));
         return {
+          skipped,
           results: parsed.map((one) =>
             one.ok ? results.get(one.item.id)! : { id: one.id, error: one.error },
           ),
@@ -392,24 +469,31 @@ export class Writer {
     const before = outcome.recorded.get(id);
     if (before !== undefined) return this.#recordEarlier(outcomes, item, before);
     // Perhaps an earlier try on another node has deleted the row already.
-    const error =
-      outcome.refused?.get(id) ?? new PgquorumError('vector_not_found', 'there was nothing to delete');
+    const error = outcome.refused?.get(id) ?? notFound();
     outcomes.results.set(id, { id, error: mayBeCommitted ? outcomeUnknown() : error });
   }
 
   #recordWritten(
-    { results, committed }: Outcomes,
+    { results, committed, skipped }: Outcomes,
     { id, shard }: KeyItem,
     { node, line }: { readonly node: Node; readonly line: number | undefined },
     row: WrittenKey,
   ): void {
     const version = versionView(row, (number) => this.#router.nodes.nameOf(number));
     results.set(id, { id, shard, version, coordinator: node.name, acks: [node.name] });
+    if (!row.own) skipped.set(id, { id, origin: row.origin, counter: row.counter });
     const proven = { clock: row.clock, isConfirmed: row.confirmed === true };
     committed.set(id, { id, shard, dots: dotsOf(row), coordinator: node.name, fresh: true, line, ...proven });
   }
 
-  #recordEarlier({ results, committed }: Outcomes, { id, shard }: KeyItem, row: RecordedKey): void {
+  #recordEarlier(
+    { results, committed, skipped }: Outcomes,
+    { id, shard }: KeyItem,
+    found: RecordedKey,
+  ): void {
+    if (found.origin === null) return void results.set(id, { id, error: notFound() });
+    if (found.isUnchanged) skipped.set(id, { id, origin: found.origin, counter: found.counter });
+    const row = { hlc: null, clock: null, ...found };
     const origin = this.#router.nodes.nameOf(row.origin);
     const version = {
       text: versionText(row.origin, row.counter),
@@ -424,10 +508,15 @@ export class Writer {
 }
 
 /** The dot of the row comes first. */
-const dotsOf = (row: WrittenKey | RecordedKey): Dot[] => [
+const dotsOf = (row: Pick<WrittenKey, 'origin' | 'counter' | 'operation'>): Dot[] => [
   dotOf(row),
   ...(row.operation == null ? [] : [dotOf(row.operation)]),
 ];
+
+const notFound = (): PgquorumError => new PgquorumError('vector_not_found', 'there was nothing to delete');
+
+export const isNotFound = (result: object | { readonly error: PgquorumError }): boolean =>
+  'error' in result && result.error.code === 'vector_not_found';
 
 export const outcomeUnknown = (cause?: unknown): PgquorumError =>
   new PgquorumError(

@@ -165,7 +165,26 @@ export interface SchemaChange {
   readonly row: string;
 }
 
-export type Change = WriteChange | ConflictChange | HeartbeatChange | GapChange | SchemaChange;
+/** A row of pgquorum.request_record. */
+export interface RequestRecord {
+  /** Made from the idempotency key. For the kind `unchanged`, also from the body. */
+  readonly request: string;
+  readonly kind: 'plan' | 'unchanged' | 'attempt' | 'abort' | 'commit';
+  readonly name: string;
+  readonly bodyHash: string;
+  readonly content: string | null;
+  /** When it was stored first, in ms since 1970. Null before that. */
+  readonly atMs: number | null;
+}
+
+/** It belongs to no collection, and every node stores it. */
+export interface RequestChange {
+  readonly kind: 'request';
+  readonly record: RequestRecord;
+}
+
+export type Change =
+  WriteChange | ConflictChange | HeartbeatChange | GapChange | SchemaChange | RequestChange;
 export type DataChange = WriteChange | ConflictChange;
 
 /** Whether the change is about a key. */

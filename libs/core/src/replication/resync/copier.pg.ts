@@ -20,6 +20,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
+import { copyRecords } from '../../changelog/request-records.pg.ts';
 import {
   beginResync,
   finishResync,
@@ -165,6 +166,7 @@ class Copier {
     if (await this.#wentBack()) await this.#options.ownTopicApplied?.(signal);
     await catchUp({ ...this.#options, control: this.#control, signal });
     await using copy = await this.#open(signal);
+    await copyRecords(copy.client, this.#control, signal);
     if (!(await this.#copyAll(resync, copy, signal))) return;
     const republished = await republishFormer(this.#control, signal);
     if (republished > 0)

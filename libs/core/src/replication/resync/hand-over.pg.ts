@@ -5,6 +5,7 @@
 import type pg from 'pg';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { beforeAll, offsetOf } from '../../changelog/kafka/offset-position.ts';
+import { copyRecords } from '../../changelog/request-records.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -154,6 +155,14 @@ export async function hasAppliedTopic(
   );
 }
 
+/** The first node collects the records of requests, and then gives them to all others. */
+async function shareRecords({ nodes, signal }: HandOverOptions): Promise<void> {
+  await using sessions = new Sessions(nodes, connection);
+  const [first, ...others] = (await sessions.onAll()).map(({ client }) => client);
+  for (const other of others) await copyRecords(other, first!, signal);
+  for (const other of others) await copyRecords(first!, other, signal);
+}
+
 /**
  * Compares all collections and merges differences, as whole states in both directions. Throws `not_ready` if a node
  * cannot be asked, or does not accept what it lacks. Keys that are written all the time are merged in their current
@@ -186,4 +195,5 @@ export async function compareAll(options: HandOverOptions): Promise<void> {
           'collections and run pgquorum verify',
       );
   }
+  await shareRecords(options);
 }

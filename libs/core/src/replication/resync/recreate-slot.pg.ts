@@ -11,7 +11,6 @@ import { publicationOptions, publishMissing } from '../../changelog/wal/publicat
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
-import { quoteText } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import {
@@ -27,7 +26,9 @@ export interface RecreatedSlot extends NewSlot {
   readonly publication: number;
 }
 
-const ownTables = ownPublishedTables.map((name) => `pgquorum.${name}`).join(', ');
+const ownTables = ownPublishedTables.map((name) => `pgquorum.${name}`);
+const withFilters = (tables: readonly string[]): string =>
+  tables.map((one) => (one === 'pgquorum.request_record' ? `${one} where (not applied)` : one)).join(', ');
 const runningPollMs = 20;
 
 export async function recreateSlot(
@@ -79,20 +80,19 @@ async function completePublication(client: pg.Client): Promise<void> {
     const created = found.rows.length === 0;
     if (created)
       await client.query(
-        `create publication ${publicationName} for table ${ownTables} with ${publicationOptions}`,
+        `create publication ${publicationName} for table ${withFilters(ownTables)} with ${publicationOptions}`,
       );
     else if (!found.rows[0]!.whole)
       await client.query(`alter publication ${publicationName} set ${publicationOptions}`);
     const { rows } = await client.query<{ missing: string }>(
-      `select t.oid::regclass::text as missing from pg_class t
-        where t.oid = any(array[${ownTables.split(', ').map(quoteText).join(', ')}]::regclass[])
-         and not exists (select from pg_publication_rel r join pg_publication p on p.oid = r.prpubid
-         where p.pubname = $1 and r.prrelid = t.oid)`,
-      [publicationName],
+      `select t.name as missing from unnest($2::text[]) t(name)
+        where not exists (select from pg_publication_rel r join pg_publication p on p.oid = r.prpubid
+         where p.pubname = $1 and r.prrelid = t.name::regclass)`,
+      [publicationName, ownTables],
     );
     if (rows.length > 0)
       await client.query(
-        `alter publication ${publicationName} add table ${rows.map(({ missing }) => missing).join(', ')}`,
+        `alter publication ${publicationName} add table ${withFilters(rows.map(({ missing }) => missing))}`,
       );
     // If the publication is new, no existing slot was made for it, and all readers of slots will copy everything.
     await publishMissing(client, { emitsEvent: !created });

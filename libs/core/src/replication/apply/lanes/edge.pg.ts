@@ -29,6 +29,7 @@ import { EdgeSession } from './edge-session.pg.ts';
 import { FlushedPositions } from './flushed.pg.ts';
 import { Lane, LockedTables, type EdgeState } from './lane.pg.ts';
 import { Lanes } from './lanes.ts';
+import { RecordsFirst } from './records-first.pg.ts';
 import { asWritten, TransactionQueue } from './transaction-queue.ts';
 
 export interface EdgeOptions {
@@ -179,14 +180,22 @@ class RunningEdge {
     };
     await this.options.lock.listen(expediteChannel, expedite, this.hard);
     const lanes = this.lanes.run(this.hard);
+    const records = new RecordsFirst(control, (batch) => {
+      this.lanes.add(batch);
+      this.reportQueued();
+    });
     const release = () => this.lanes.wakeReader();
     signal.addEventListener('abort', release, { once: true });
     try {
       // Before `drain` is called, the lanes end only if they fail.
-      await Promise.race([this.read(signal, control), lanes]).catch(async (cause: unknown) => {
-        await this.drain(lanes).catch(() => undefined); // the first error is the cause
-        throw cause;
-      });
+      await Promise.race([this.read(signal, control, records), lanes, records.failed]).catch(
+        async (cause: unknown) => {
+          await records.passed().catch(() => undefined); // the first error is the cause
+          await this.drain(lanes).catch(() => undefined); // the first error is the cause
+          throw cause;
+        },
+      );
+      await records.passed();
       await this.drain(lanes);
       await this.options.flushed.finish();
     } finally {
@@ -210,7 +219,7 @@ class RunningEdge {
     ]);
   }
 
-  private async read(signal: AbortSignal, control: Querying): Promise<void> {
+  private async read(signal: AbortSignal, control: Querying, records: RecordsFirst): Promise<void> {
     const { origin, log } = this.options;
     const stopped = AbortSignal.any([signal, this.hard]);
     await using replay = new SchemaReplay({ ...this.options, start: this.start, control, signal: stopped });
@@ -218,14 +227,14 @@ class RunningEdge {
     let healthy = false;
     for await (const received of this.reader.read({ from: this.start.from, signal })) {
       await this.recordGaps(received, control);
+      if (replay.takes(received)) await records.passed();
       const batch = replay.takes(received) ? await this.replay(replay, received, signal) : received;
       if (!healthy && (await replay.isPastProblem())) {
         await setProblem(control, { origin: origin.number, log, problem: null });
         healthy = true;
         this.options.onHealthy?.();
       }
-      this.lanes.add(batch);
-      this.reportQueued();
+      await records.add(batch);
       await this.lanes.waitForCapacity(signal);
     }
   }

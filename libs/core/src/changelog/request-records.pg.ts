@@ -1,0 +1,92 @@
+/**
+ * The table pgquorum.request_record on one node. Its rows never change, and every node gets all of them. So storing a
+ * row again, in any order, is safe. data/writes/records.pg.ts says what they are for.
+ */
+import type { RequestRecord } from '../model/changes/change.ts';
+import { textArray, uuidArray } from '../postgres/binary-array.ts';
+import type { Querying } from '../postgres/driver/statements.pg.ts';
+import { flushSql } from '../postgres/flush.pg.ts';
+
+/** The select list for a RequestRecord, with `r` as its row. */
+export const recordColumnsSql = `r.request, r.kind, r.name, r.body_hash as "bodyHash", r.content,
+  floor(date_part('epoch', r.at) * 1000) as "atMs"`;
+
+type RecordKey = Pick<RequestRecord, 'request' | 'kind' | 'name'>;
+
+const keyValues = (keys: readonly RecordKey[]): unknown[] => [
+  uuidArray(keys.map(({ request }) => request)),
+  textArray(keys.map(({ kind }) => kind)),
+  textArray(keys.map(({ name }) => name)),
+];
+
+const keysSql = 'unnest($1::uuid[], $2::text[], $3::text[]) u(request, kind, name)';
+const isSameSql = '(r.request, r.kind, r.name) = (u.request, u.kind, u.name)';
+
+/**
+ * Rows are inserted in the order of their keys, so that two sessions do not deadlock. A row that is there already may
+ * not be on disk yet, so the statement always has something to commit.
+ */
+const insertSql = `with inserted as (
+    insert into pgquorum.request_record (request, kind, name, body_hash, content, at, applied)
+    select u.request, u.kind, u.name, u.hash, u.content, coalesce(to_timestamp(u.ms / 1000), clock_timestamp()), $7
+    from unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::float8[])
+      u(request, kind, name, hash, content, ms)
+    order by 1, 2, 3 on conflict do nothing
+  ) select set_config('synchronous_commit', $8, true) from (${flushSql}) flushed`;
+
+export interface InsertOptions {
+  /** True on the node that stores a record first: its change log brings the record to the others. */
+  readonly isOrigin?: boolean;
+  /** The commit does not wait for the disk. Any later commit on the node makes it durable. */
+  readonly flushedLater?: boolean;
+}
+
+export async function insertRecords(
+  client: Querying,
+  records: readonly RequestRecord[],
+  { isOrigin = false, flushedLater = false }: InsertOptions = {},
+): Promise<void> {
+  await client.query(insertSql, [
+    ...keyValues(records),
+    textArray(records.map(({ bodyHash }) => bodyHash)),
+    textArray(records.map(({ content }) => content)),
+    records.map(({ atMs }) => atMs),
+    !isOrigin,
+    flushedLater ? 'off' : 'on',
+  ]);
+}
+
+/** Leaves out those that the node does not have. */
+export const readRecords = async (client: Querying, keys: readonly RecordKey[]): Promise<RequestRecord[]> =>
+  (
+    await client.query<RequestRecord>(
+      `select ${recordColumnsSql} from ${keysSql} join pgquorum.request_record r on ${isSameSql}`,
+      keyValues(keys),
+    )
+  ).rows;
+
+const pageKeys = 2000;
+const pageBytes = 4 << 20;
+
+/** A page ends with the record that fills it. */
+const pageSql = `select p.request, p.kind, p.name from (
+    select r.*, sum(r.bytes) over (order by r.request, r.kind, r.name) - r.bytes as before from (
+      select r.request, r.kind, r.name, coalesce(octet_length(r.content), 0) as bytes from pgquorum.request_record r
+      where (r.request, r.kind, r.name) > ($1, $2, $3) order by 1, 2, 3 limit ${pageKeys}) r
+  ) p where p.before < ${pageBytes} order by 1, 2, 3`;
+
+const lackingSql = `select u.request, u.kind, u.name from ${keysSql}
+  where not exists (select from pgquorum.request_record r where ${isSameSql})`;
+
+/** Gives the target the records that only the source has. */
+export async function copyRecords(source: Querying, target: Querying, signal: AbortSignal): Promise<void> {
+  for (let after = ['00000000-0000-0000-0000-000000000000', '', '']; ;) {
+    signal.throwIfAborted();
+    const { rows: page } = await source.query<RecordKey>(pageSql, after);
+    const last = page.at(-1);
+    if (last === undefined) return;
+    const { rows: lacking } = await target.query<RecordKey>(lackingSql, keyValues(page));
+    if (lacking.length > 0) await insertRecords(target, await readRecords(source, lacking));
+    after = [last.request, last.kind, last.name];
+  }
+}

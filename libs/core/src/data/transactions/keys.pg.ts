@@ -1,0 +1,139 @@
+/**
+ * Transactions with an idempotency key. They follow the rule of all requests (writes/records.pg.ts). The record
+ * `commit` is written together with the rows, and has the answer.
+ *
+ * A node may commit and fail before any other has the record. The versions of a transaction that is sent as a whole
+ * name its key, so a second try counts as the same write. An open transaction gets its key only with the commit, and a
+ * second try may write other rows. So it first tells a majority on which nodes it is about to commit: the record
+ * `attempt`. A later try on other nodes commits only after one of those has said that the attempt never will: the
+ * record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
+ */
+import { insertRecords } from '../../changelog/request-records.pg.ts';
+import { isNodeFailure, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
+import type { RequestRecord } from '../../model/changes/change.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
+import { findRecords, recordsOn, replicateRecord, storeRecord } from '../writes/records.pg.ts';
+import { aborted } from './errors.ts';
+import { commitContent, type Committed, type KeyAtLevel } from './outcome.pg.ts';
+
+export interface KeyedPlan {
+  readonly uuid: string;
+  readonly key: KeyAtLevel;
+  readonly deadline: Deadline;
+}
+
+const lockTimeoutMs = 500;
+
+const recordOf = (
+  { request, bodyHash }: TransactionKey,
+  kind: RequestRecord['kind'],
+  name: string,
+  content: string | null = null,
+): RequestRecord => ({ request, bodyHash, kind, name, content, atMs: null });
+
+const find = (nodes: Nodes, key: KeyAtLevel, deadline: Deadline): Promise<RequestRecord[]> =>
+  findRecords(nodes, key, { level: key.level, deadline, final: 'commit' });
+
+/** The record of a redo has no answer. */
+function committedOf(records: readonly RequestRecord[], key: KeyAtLevel): Committed | null {
+  const commits = records.filter(({ kind }) => kind === 'commit');
+  const record = commits.find(({ content }) => content !== null) ?? commits[0];
+  if (record === undefined) return null;
+  if (record.content !== null) return parseLossless(record.content) as Committed;
+  return { id: record.name.split(' ')[0]!, level: null, rows: [], key };
+}
+
+/** Finds the transaction that has committed with this key. */
+export const findByKey = async (
+  nodes: Nodes,
+  key: KeyAtLevel,
+  deadline: Deadline,
+): Promise<Committed | null> => committedOf(await find(nodes, key, deadline), key);
+
+/**
+ * Like `findByKey`, for an open transaction that is about to commit on these nodes. If it returns null, no other
+ * transaction with the key commits without one of them. Of two attempts, at least one sees the other, because each is
+ * stored before it looks.
+ */
+export async function attemptKey(
+  nodes: Nodes,
+  { uuid, key, deadline }: KeyedPlan,
+  writers: readonly Node[],
+): Promise<Committed | null> {
+  const names = writers.map(({ name }) => name);
+  const stored = await storeRecord(
+    nodes.anyOrder(),
+    deadline,
+    recordOf(key, 'attempt', uuid, names.join(' ')),
+  );
+  const level = key.level === 'one' ? 'one' : 'quorum';
+  if ((await replicateRecord(nodes, stored, { level, deadline })) !== level)
+    throw aborted('node', 'too few nodes have stored the idempotency key in time');
+  const records = await find(nodes, key, deadline);
+  let committed = committedOf(records, key);
+  const ended = new Set([uuid, ...records.flatMap(({ kind, name }) => (kind === 'abort' ? [name] : []))]);
+  for (const { kind, name, content } of records) {
+    const others = kind === 'attempt' && content ? content.split(' ') : [];
+    if (committed !== null || ended.has(name) || others.some((other) => names.includes(other))) continue;
+    // What only a removed node had committed is lost with it.
+    const members = others.flatMap((other) => nodes.byName(other) ?? []);
+    if (members.length === 0) continue;
+    committed = await endAttempt(members, { uuid: name, key, deadline });
+    ended.add(name);
+  }
+  return committed;
+}
+
+/** Asks one of the nodes of an attempt. Returns null if that has not committed. It then never will. */
+async function endAttempt(
+  writers: readonly Node[],
+  { uuid, key, deadline }: KeyedPlan,
+): Promise<Committed | null> {
+  try {
+    return await onFirst(writers, deadline, (client) =>
+      transactionWith(client, { settings: { lock_timeout: lockTimeoutMs } }, async () => {
+        await client.query('select pgquorum.lock_request($1)', [key.request]);
+        const committed = committedOf(await recordsOn(client, key), key);
+        if (committed === null)
+          await insertRecords(client, [recordOf(key, 'abort', uuid)], { isOrigin: true });
+        return committed;
+      }),
+    );
+  } catch (cause) {
+    const isSilent = isNodeFailure(cause) || (isPgquorumError(cause) && cause.entry.retry);
+    if (!isSilent && !hasCondition(cause, 'lock_not_available')) throw cause;
+    const names = writers.map(({ name }) => name).join(', ');
+    throw aborted(
+      'node',
+      `an earlier transaction may have committed this idempotency key on ${names}`,
+      cause,
+    );
+  }
+}
+
+/** For an attempt that has certainly not committed. Later tries then need not ask its nodes, which may be down. */
+export const abortAttempt = (nodes: Nodes, { uuid, key, deadline }: KeyedPlan): Promise<unknown> =>
+  storeRecord(nodes.anyOrder(), deadline, recordOf(key, 'abort', uuid));
+
+/** Returns the level that the record of a committed transaction has reached. */
+export async function replicateCommit(
+  nodes: Nodes,
+  committed: Committed & { readonly key: KeyAtLevel },
+  { level, deadline }: { readonly level: Consistency; readonly deadline: Deadline },
+): Promise<Consistency> {
+  const { id, key, visibleOn } = committed;
+  const record = recordOf(key, 'commit', id.split('.')[0]!, commitContent(committed));
+  // A transaction without any operation has used no node.
+  const stored =
+    visibleOn?.length === 0 && committed.rows.length === 0
+      ? await storeRecord(nodes.anyOrder(), deadline, record)
+      : { record, holders: visibleOn ?? [] };
+  return replicateRecord(nodes, stored, { level, deadline });
+}

@@ -1,0 +1,126 @@
+/**
+ * The records of requests with an idempotency key. There is one rule (docs/concepts/consistency.md): a request is
+ * acknowledged only when its record has reached its level, and a repeat beyond ONE runs only if a majority knows no
+ * record of it (idempotency.pg.ts).
+ *
+ * The record of a written row is its version, which names the request. Everything else is a RequestRecord. One node
+ * stores that first, and its change log brings it to all others. The gateway also sends it to as many nodes as the
+ * level needs.
+ */
+import type pg from 'pg';
+import { insertRecords, readRecords, recordColumnsSql } from '../../changelog/request-records.pg.ts';
+import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { statement } from '../../collections/write-statements.ts';
+import type { RequestRecord } from '../../model/changes/change.ts';
+import { everyReplica, isMet, reachedBy, type ReplicaSets } from '../../model/consistency.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { pause } from '../../platform/loops.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { isOver, remainingMs } from '../../postgres/session.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { askAboutRequest } from './idempotency.pg.ts';
+import { enough } from './quorum-replicator.pg.ts';
+import { run } from './transaction.pg.ts';
+
+export interface RecordLevel {
+  readonly level: Consistency;
+  readonly deadline: Deadline;
+  /** The replicas of the shards that the request names. Default: it names none, so all nodes count. */
+  readonly sets?: ReplicaSets;
+}
+
+const everyNode = (nodes: Nodes): ReplicaSets => [
+  nodes.all.filter((node) => !node.isJoining).map(({ name }) => name),
+];
+
+const recordsStatement = statement(
+  `select ${recordColumnsSql} from pgquorum.request_record r where r.request = $1 and r.body_hash = $2`,
+);
+
+/** The records of a key on one node. */
+export const recordsOn = async (
+  client: pg.PoolClient,
+  { request, bodyHash }: Pick<RequestRecord, 'request' | 'bodyHash'>,
+): Promise<RequestRecord[]> => (await run<RequestRecord>(client, recordsStatement, [request, bodyHash])).rows;
+
+/**
+ * Asks all nodes for the records of a key, until one has a record of the kind `final` with its content. Beyond ONE,
+ * throws if there is none and no majority has answered. Throws if the key was used with another body.
+ */
+export function findRecords(
+  nodes: Nodes,
+  key: Pick<RequestRecord, 'request' | 'bodyHash'>,
+  { level, deadline, final }: RecordLevel & { readonly final: RequestRecord['kind'] },
+): Promise<RequestRecord[]> {
+  return askAboutRequest({
+    nodes: nodes.serving,
+    sets: level === 'one' ? [] : everyNode(nodes),
+    request: { id: key.request, bodyHash: key.bodyHash },
+    deadline,
+    read: (client) => recordsOn(client, key),
+    isAll: (records) => records.some(({ kind, content }) => kind === final && content !== null),
+  });
+}
+
+export interface Stored {
+  readonly record: RequestRecord;
+  /** The names of the nodes that are known to have it on disk. */
+  readonly holders: readonly string[];
+}
+
+/** Stores a record on the first of these nodes that can. If the node has one of that name, that one is returned. */
+export const storeRecord = (
+  order: readonly Node[],
+  deadline: Deadline,
+  given: Omit<RequestRecord, 'atMs'>,
+): Promise<Stored> =>
+  onFirst(order, deadline, async (client, { name }) => {
+    const [, [record]] = await settled([
+      insertRecords(client, [{ ...given, atMs: null }], { isOrigin: true }),
+      readRecords(client, [given]),
+    ]);
+    return { record: record!, holders: [name] };
+  });
+
+const resendPauseMs = 100;
+
+/**
+ * Sends a record to the nodes that may lack it, until the level or the deadline is reached. Returns the level that it
+ * has reached. If it belongs to no shard, ALL needs a majority and all nodes that are up: a node that has none of the
+ * request's rows must not stop it.
+ */
+export async function replicateRecord(
+  nodes: Nodes,
+  { record, holders: known }: Stored,
+  { level, deadline, sets: given }: RecordLevel,
+): Promise<Consistency> {
+  if (level === 'one') return level;
+  const holders = new Set(known);
+  const sets = (): ReplicaSets => given ?? everyNode(nodes);
+  const lacking = (): Node[] =>
+    everyReplica(sets())
+      .flatMap((name) => nodes.byName(name) ?? [])
+      .filter((node) => node.takesWrites && !holders.has(node.name));
+  const isReached = (): boolean =>
+    level === 'all' && given === undefined
+      ? isMet('quorum', sets(), holders) && lacking().length === 0
+      : isMet(level, sets(), holders);
+  const send = async (node: Node): Promise<void> => {
+    await node.run(deadline, (client) => insertRecords(client, [record]));
+    holders.add(node.name);
+  };
+  while (!isReached()) {
+    if (isOver(deadline)) return reachedBy(sets(), holders) ?? 'one';
+    await enough(lacking().map(send), isReached);
+    if (!isReached()) await pause(Math.min(resendPauseMs, remainingMs(deadline)), deadline.signal);
+  }
+  return level;
+}
+
+export const recordTooLate = (level: Consistency): PgquorumError =>
+  new PgquorumError(
+    'consistency_not_met',
+    `fewer nodes than consistency=${level} needs have stored the idempotency key in time; repeat the request`,
+  );

@@ -1,0 +1,288 @@
+/** A request with an idempotency key takes effect once, whichever nodes are down when it is repeated. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { allOperations } from '#api/catalog.ts';
+import { batchRows } from '#core/data/rows/changer.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { query } from '#testing/query.pg.ts';
+import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/embedded.ts';
+import { stopLog } from '../leases/holders/cluster.ts';
+import { settingsFor, startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
+
+const cluster = 'once';
+const env = { PGQUORUM_CONSISTENCY_LEVEL: 'quorum', PGQUORUM_FAILURE_TIMEOUT_MS: '2000' };
+const stack = new AsyncDisposableStack();
+let servers: Servers;
+let gateway: TestGateway;
+
+beforeAll(async () => {
+  servers = stack.use(await startServers());
+  const settings = settingsFor(servers.nodes, cluster, env);
+  await foundCluster({ nodes: settings.nodes!, cluster, log: 'wal' });
+  const replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
+  stack.defer(() => replicator.close());
+  gateway = stack.use(await startGateway({ nodes: servers.nodes, cluster, env }));
+  const conflicts = { strategy: 'crdt', crdt: { views: 'pn-counter' } };
+  for (const [name, more] of Object.entries({ docs: {}, counted: { conflicts } })) {
+    const body = { dimension: 2, index: { type: 'none' }, ...more };
+    await eventually(
+      `${name} is made`,
+      async () => (await gateway.send('PUT', `/v1/collections/${name}`, { body })).status < 300,
+    );
+  }
+  for (const node of servers.nodes)
+    await query(
+      node,
+      `create function skip() returns trigger language plpgsql as $$ begin return null; end $$;
+       create trigger skip before update on docs for each row
+         when (new.id like 'skipped%' and new.metadata = old.metadata) execute function skip()`,
+    );
+});
+afterAll(() => stack.disposeAsync());
+
+const docs = '/v1/collections/docs';
+const row = (id: string, metadata: object) => ({ id, embedding: [1, 2], metadata });
+const post = (path: string, body?: unknown, headers = {}) => gateway.send('POST', path, { body, headers });
+
+/** Writes rows without a key, to all nodes. */
+const put = (ids: readonly string[], metadata: object, collection = 'docs') =>
+  eventually('all nodes have the rows', async () => {
+    const vectors = ids.map((id) => row(id, metadata));
+    return (await post(`/v1/collections/${collection}/vectors?consistency=all`, { vectors })).status === 200;
+  });
+
+type Headers = Record<string, string>;
+
+async function commit(operations: readonly object[], headers: Headers, search = ''): Promise<Answer> {
+  const { id } = (await post('/v1/transactions')).body as { id: string };
+  for (const operation of operations) {
+    const answer = await post(`/v1/transactions/${id}/execute`, operation);
+    if (answer.status !== 200) return answer;
+  }
+  return post(`/v1/transactions/${id}/commit${search}`, undefined, headers);
+}
+
+interface Case {
+  /** Whether the row with the id of the case exists before the first try. It is always written after that. */
+  readonly exists?: true;
+  readonly before?: (id: string) => Promise<unknown>;
+  readonly send: (id: string, headers: Headers) => Promise<Answer>;
+  /** Of the first try. Default: 200. */
+  readonly status?: number;
+}
+
+const withAndWithoutRow = (name: string, send: Case['send'], status = 200): Record<string, Case> => ({
+  [name]: { exists: true, send },
+  [`${name}-nothing`]: { send, status },
+});
+const clear = (id: string) => ({ op: 'delete', collection: 'docs', filter: { id } });
+const count = { crdt: { views: { increment: 1 } } };
+const counter = (id: string) => put([id], {}, 'counted');
+const upsert: Case['send'] = (id, headers) =>
+  post(`${docs}/vectors`, { vectors: [row(id, { id })] }, headers);
+const deleteWhere: Case['send'] = (id, headers) =>
+  post(`${docs}/vectors/delete`, { filter: { id } }, headers);
+const committedAs = new Map<string, string>();
+
+/** By the id of the operation. */
+const cases: Record<string, Record<string, Case>> = {
+  upsertVectors: { upsert: { send: upsert }, skipped: { exists: true, send: upsert } },
+  deleteVectors: {
+    ...withAndWithoutRow('ids', (id, headers) => post(`${docs}/vectors/delete`, { ids: [id] }, headers), 404),
+    ...withAndWithoutRow('filter', deleteWhere),
+    job: {
+      before: (id) =>
+        put(
+          Array.from({ length: batchRows + 1 }, (_, at) => `${id}-${at}`),
+          { id },
+        ),
+      send: deleteWhere,
+      status: 202,
+    },
+  },
+  deleteVector: withAndWithoutRow(
+    'delete',
+    (id, headers) => gateway.send('DELETE', `${docs}/vectors/${id}`, { headers }),
+    404,
+  ),
+  patchVector: {
+    patch: {
+      exists: true,
+      send: (id, headers) =>
+        gateway.send('PATCH', `${docs}/vectors/${id}`, { body: { metadata: { by: 'patch' } }, headers }),
+    },
+    increment: {
+      before: counter,
+      send: (id, headers) =>
+        gateway.send('PATCH', `/v1/collections/counted/vectors/${id}`, { body: count, headers }),
+    },
+  },
+  patchVectors: withAndWithoutRow('patch-where', (id, headers) =>
+    post(`${docs}/vectors/patch`, { filter: { id }, metadata: { by: 'patch' } }, headers),
+  ),
+  importVectors: {
+    import: {
+      send: (id, headers) =>
+        gateway.send('POST', `${docs}/import`, {
+          raw: `${JSON.stringify(row(id, {}))}\n`,
+          headers: { ...headers, 'content-type': 'application/x-ndjson' },
+        }),
+    },
+  },
+  commitTransaction: {
+    ...withAndWithoutRow('commit', (id, headers) => commit([clear(id)], headers)),
+    deposit: {
+      before: counter,
+      send: (id, headers) => commit([{ op: 'patch', collection: 'counted', id, ...count }], headers),
+    },
+    'same-transaction': {
+      exists: true,
+      send: async (id, headers) => {
+        const first = committedAs.get(id);
+        if (first !== undefined)
+          return post(`/v1/transactions/${first}/commit?timeoutMs=3000`, undefined, headers);
+        const answer = await commit([clear(id)], headers);
+        committedAs.set(id, (answer.body as { id: string }).id);
+        return answer;
+      },
+    },
+  },
+  runTransaction: withAndWithoutRow('run', (id, headers) =>
+    post('/v1/transactions/run', { operations: [clear(id)] }, headers),
+  ),
+  acquireLease: {
+    lease: { send: (id, headers) => post(`/v1/leases/${id}`, { holder: 'me', ttlMs: 600_000 }, headers) },
+  },
+};
+
+test('each operation that takes an idempotency key has a case', () => {
+  const keyed = allOperations.filter(
+    ({ headers }) => headers !== undefined && 'Idempotency-Key' in headers.shape,
+  );
+  expect(Object.keys(cases).toSorted()).toEqual(keyed.map(({ id }) => id).toSorted());
+});
+
+/** What must be the same in the answer to a repeat. */
+function gist({ status, body }: Answer): unknown[] {
+  const text = typeof body === 'string' ? body.trim().split('\n').at(-1)! : JSON.stringify(body);
+  const pattern = /"(id|count|written|failed|code|epoch)":("[^"]*"|\d+)/g;
+  return [status, ...(text.match(pattern) ?? [])];
+}
+
+/** The versions of all rows of a node. Any write changes them. */
+const stateOf = (node: TestServer) =>
+  query(
+    node,
+    `select id, origin, counter from pgquorum.version_docs
+     union all select id, origin, counter from pgquorum.version_counted order by 1, 2, 3`,
+  ).then((rows) => rows.map(({ id, origin, counter: dot }) => `${id} ${origin}.${dot}`));
+const viewsOf = async (id: string) =>
+  (
+    (await gateway.send('GET', `/v1/collections/counted/vectors/${id}?consistency=all`)).body as {
+      crdt: object;
+    }
+  ).crdt;
+const allAreUp = () =>
+  put(['probe'], {}).then(() =>
+    eventually('no node lags', async () => {
+      const [first, ...others] = await Promise.all(servers.nodes.map(stateOf));
+      return others.every((one) => one.join() === first!.join());
+    }),
+  );
+
+test('a repeat gets the first answer with each node down in turn, and fails without a majority', async () => {
+  // The key of a write by filter chooses the node that stores its record first.
+  const tries = Object.values(cases)
+    .flatMap((some) => Object.entries(some))
+    .flatMap(([name, one]) =>
+      (/filter|where/.test(name) ? [1, 2, 3] : [1]).map((n) => ({ ...one, id: `${name}-${n}` })),
+    );
+  const headersOf = (id: string, isRetry: boolean) => ({
+    'idempotency-key': id,
+    'idempotency-retry': String(isRetry),
+  });
+  const firsts = new Map<string, Answer>();
+  for (const { id, exists, before, send, status = 200 } of tries) {
+    await (exists ? put([id], { id }) : before?.(id));
+    const answer = await send(id, headersOf(id, false));
+    expect([id, answer]).toMatchObject([id, { status }]);
+    firsts.set(id, answer);
+  }
+  const { job } = firsts.get('job-1')!.body as { job: { id: string; home: string } };
+  await eventually(
+    'the job is done',
+    async () =>
+      ((await gateway.send('GET', `/v1/jobs/${job.id}`)).body as { state: string }).state === 'done',
+  );
+  // A request that runs again changes these rows.
+  for (const { id } of tries) await put([id], { id, by: 'a later write' });
+  const others = async (node: TestServer) => (await stateOf(node)).filter((one) => !one.startsWith('probe '));
+  const state = await others(servers.nodes[0]!);
+
+  for (const node of servers.nodes) {
+    await node.stop();
+    for (const { id, send } of tries) {
+      // Only its node can show a job.
+      const isHidden = id === 'job-1' && job.home === node.name;
+      const answer = await eventually(`${id} is answered without ${node.name}`, async () => {
+        const one = await send(id, headersOf(id, true));
+        const { code } = one.body as { code?: string };
+        return (isHidden || (one.status < 500 && code !== 'transaction_aborted')) && one;
+      });
+      const expected = isHidden ? [503, '"code":"replicas_unavailable"'] : gist(firsts.get(id)!);
+      expect([node.name, id, gist(answer)]).toEqual([node.name, id, expected]);
+    }
+    await node.start();
+    await allAreUp();
+    expect(await others(node)).toEqual(state);
+  }
+  for (const id of ['increment-1', 'deposit-1']) expect(await viewsOf(id)).toEqual({ views: 1 });
+
+  // The node that is left has no record, as if the change log had not brought them yet.
+  const [left, ...down] = servers.nodes;
+  await query(left!, 'delete from pgquorum.request_record');
+  await Promise.all(down.map((node) => node.stop()));
+  for (const { id, send } of tries.filter((one) =>
+    /^(filter|patch-where|run|ids|commit)-nothing-1/.test(one.id),
+  )) {
+    const answer = await send(id, headersOf(id, true));
+    expect([id, JSON.stringify(answer.body)]).toEqual([
+      id,
+      expect.stringMatching(/replicas_unavailable|transaction_aborted/),
+    ]);
+  }
+  expect(await others(left!)).toEqual(state);
+  await Promise.all(down.map((node) => node.start()));
+  await allAreUp();
+}, 600_000);
+
+test('while the only node that has a commit is down, its key is refused and other keys commit', async () => {
+  const insert = (id: string, key: string, search = '') =>
+    commit(
+      [{ op: 'upsert', collection: 'docs', vectors: [row(id, {})] }],
+      { 'idempotency-key': key },
+      search,
+    );
+  const committed = (id: string, key: string) =>
+    eventually(`${key} commits`, async () => {
+      const { status, body } = await insert(id, key);
+      return status === 200 && (body as { id: string; nodes: string[] });
+    });
+  const [name] = (await committed('order', 'before')).nodes;
+  const node = servers.nodes.find((one) => one.name === name)!;
+  for (const other of servers.nodes) if (other !== node) await stopLog(servers, node, other);
+  const first = (await insert('order', 'once', '?timeoutMs=3000')).body as { transaction: string };
+  expect(first).toMatchObject({ code: 'consistency_not_met', committed: true });
+  await node.kill9();
+
+  await committed('order', 'another key');
+  expect((await insert('order-again', 'once')).body).toMatchObject({
+    code: 'transaction_aborted',
+    detail: expect.stringContaining(`idempotency key on ${name}`),
+  });
+  await node.start();
+  expect(await committed('order-again', 'once')).toMatchObject({ id: first.transaction });
+  expect((await gateway.send('GET', `${docs}/vectors/order-again?consistency=quorum`)).status).toBe(404);
+}, 600_000);

@@ -1,0 +1,111 @@
+/** The records of requests with an idempotency key reach the level, and then all nodes. */
+import { expect, test } from '@jest/globals';
+import { copyRecords } from '#core/changelog/request-records.pg.ts';
+import { beginResync } from '#core/changelog/resync-state.pg.ts';
+import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { sharedKafka } from '#testing/broker.kafka.ts';
+import { changeLogs } from '#testing/change-logs.ts';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/embedded.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+
+const recordsOf = (cluster: TestCluster) =>
+  Promise.all(
+    cluster.servers.map(async (_, place) =>
+      (
+        await cluster.query(
+          place,
+          `select request || kind || name || content as one from pgquorum.request_record order by 1`,
+        )
+      ).map(({ one }) => one),
+    ),
+  );
+
+const remove = (gateway: TestGateway, body: object, level: string, retry = 'false') =>
+  gateway.send('POST', `/v1/collections/docs/vectors/delete?consistency=${level}`, {
+    body,
+    headers: { 'idempotency-key': JSON.stringify(body), 'idempotency-retry': retry },
+  });
+
+test('without the change log, the gateway brings a record to as many nodes as the level needs', async () => {
+  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  for (const [level, least] of [
+    ['one', 1],
+    ['quorum', 2],
+    ['all', 3],
+  ] as const)
+    for (const body of [{ ids: [level] }, { filter: { level } }]) {
+      const before = (await recordsOf(cluster)).flat();
+      await remove(gateway, body, level);
+      const added = (await recordsOf(cluster)).flat().filter((one) => !before.includes(one));
+      expect(added.length).toBeGreaterThanOrEqual(least);
+    }
+  // A repeat that is not marked is looked up on its coordinator alone.
+  await cluster.everywhere(`insert into docs values ('all', '[1,2,3]')`);
+  expect((await remove(gateway, { ids: ['all'] }, 'one')).body).toMatchObject({
+    results: [{ error: { code: 'vector_not_found' } }],
+  });
+});
+
+test('a node that may have lost records does not count for the majority of a repeat', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await cluster.query(1, 'update pgquorum.node set started = null');
+  const operations = [{ op: 'delete', collection: 'docs', ids: ['a'] }];
+  const run = { body: { operations }, headers: { 'idempotency-key': 'a' } };
+  for (const answer of [
+    await gateway.send('POST', '/v1/transactions/run?consistency=quorum', run),
+    await remove(gateway, { filter: { a: 1 } }, 'quorum'),
+    await remove(gateway, { ids: ['a'] }, 'quorum', 'true'),
+  ])
+    expect(answer.body).toMatchObject({
+      code: 'replicas_unavailable',
+      detail: expect.stringContaining('idempotency key'),
+    });
+});
+
+test.each(await changeLogs())(
+  'the %s log brings records to all nodes, and a resync those that it lacks',
+  async (log) => {
+    const env = log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join() } : {};
+    await using cluster = await foundTestCluster({ collections: ['docs'], log });
+    await using stack = new AsyncDisposableStack();
+    const settings = settingsFor(cluster.servers, cluster.cluster, env);
+    const replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
+    stack.defer(() => replicator.close());
+    const gateway = stack.use(await startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env }));
+    const allHave = (count: number) =>
+      eventually(`each node has ${count} records`, async () => {
+        const [first, second] = await recordsOf(cluster);
+        return first!.length === count && first!.join() === second!.join();
+      });
+    await remove(gateway, { ids: ['a'] }, 'one');
+    await remove(gateway, { filter: { a: 1 } }, 'one');
+    const operations = [{ op: 'upsert', collection: 'docs', vectors: [{ id: 'b', embedding: [1, 2, 3] }] }];
+    await gateway.send('POST', '/v1/transactions/run', {
+      body: { operations },
+      headers: { 'idempotency-key': 'b' },
+    });
+    await allHave(3);
+
+    const target = await cluster.client(1);
+    await target.query('delete from pgquorum.request_record');
+    const origin = cluster.nodes[0]!.number;
+    await beginResync(target, { origin, log, reason: 'a test', phase: 'copying', synced: null });
+    await allHave(3);
+  },
+);
+
+test('records are copied in pages with their age, and expire with the other requests', async () => {
+  await using cluster = await foundTestCluster();
+  const [source, target] = [await cluster.client(0), await cluster.client(1)];
+  await source.query(`insert into pgquorum.request_record (request, kind, name, body_hash, content, at)
+    select gen_random_uuid(), 'commit', n, '', repeat('x', case when n <= 3 then 3000000 else 1 end),
+      now() - n % 2 * interval '2 days' from generate_series(1, 4500) n`);
+  await copyRecords(source, target, new AbortController().signal);
+  expect(await pruneRequests(target, 86_400_000)).toBe(2250);
+  expect((await target.query('select from pgquorum.request_record')).rowCount).toBe(2250);
+});
