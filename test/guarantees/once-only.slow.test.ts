@@ -50,7 +50,9 @@ const post = (path: string, body?: unknown, headers = {}) => gateway.send('POST'
 const put = (ids: readonly string[], metadata: object, collection = 'docs') =>
   eventually('all nodes have the rows', async () => {
     const vectors = ids.map((id) => row(id, metadata));
-    return (await post(`/v1/collections/${collection}/vectors?consistency=all`, { vectors })).status === 200;
+    const answer = await post(`/v1/collections/${collection}/vectors?consistency=all`, { vectors });
+    expect(answer).toMatchObject({ status: 200 });
+    return true;
   });
 
 type Headers = Record<string, string>;
@@ -210,12 +212,11 @@ test('a repeat gets the first answer with each node down in turn, and fails with
     expect([id, answer]).toMatchObject([id, { status }]);
     firsts.set(id, answer);
   }
-  const { job } = firsts.get('job-1')!.body as { job: { id: string; home: string } };
-  await eventually(
-    'the job is done',
-    async () =>
-      ((await gateway.send('GET', `/v1/jobs/${job.id}`)).body as { state: string }).state === 'done',
-  );
+  const job = await eventually('the job is done', async () => {
+    const { body } = await gateway.send('GET', firsts.get('job-1')!.headers.get('location')!);
+    const view = body as { state: string; home: string };
+    return view.state === 'done' && view;
+  });
   // A request that runs again changes these rows.
   for (const { id } of tries) await put([id], { id, by: 'a later write' });
   const others = async (node: TestServer) => (await stateOf(node)).filter((one) => !one.startsWith('probe '));
@@ -229,7 +230,8 @@ test('a repeat gets the first answer with each node down in turn, and fails with
       const answer = await eventually(`${id} is answered without ${node.name}`, async () => {
         const one = await send(id, headersOf(id, true));
         const { code } = one.body as { code?: string };
-        return (isHidden || (one.status < 500 && code !== 'transaction_aborted')) && one;
+        if (isHidden || (one.status < 500 && code !== 'transaction_aborted')) return one;
+        throw new Error(JSON.stringify(one.body));
       });
       const expected = isHidden ? [503, '"code":"replicas_unavailable"'] : gist(firsts.get(id)!);
       expect([node.name, id, gist(answer)]).toEqual([node.name, id, expected]);

@@ -212,7 +212,7 @@ export const transactionOperations = operations('transactions', {
           results: z
             .array(result)
             .describe(
-              'One for each operation. Empty if the request is repeated while its first node is down.',
+              'One for each operation. Empty in a repeat if the first answer was lost with its node.',
             ),
         })
         .meta({ id: 'TransactionResults' }),

@@ -154,7 +154,10 @@ export const deletedVersionsStatement = (table: CollectionTable, confirmedSql: s
     confirmedSql,
   );
 
-/** Refuses the commit, and returns a row, if a request has written its key before, or left one alone. $2 requests, $3 keys. */
+/**
+ * Refuses the commit, and returns a row, if a request has written its key before, or left one alone. $2 requests, $3
+ * keys.
+ */
 export const newRequestsStatement = (): NamedStatement =>
   statement(
     `select ${refuseCommitSql('the request was sent before')}

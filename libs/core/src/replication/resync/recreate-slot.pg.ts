@@ -80,7 +80,8 @@ async function completePublication(client: pg.Client): Promise<void> {
     const created = found.rows.length === 0;
     if (created)
       await client.query(
-        `create publication ${publicationName} for table ${withFilters(ownTables)} with ${publicationOptions}`,
+        `create publication ${publicationName} for table ${withFilters(ownTables)}
+          with ${publicationOptions}`,
       );
     else if (!found.rows[0]!.whole)
       await client.query(`alter publication ${publicationName} set ${publicationOptions}`);
