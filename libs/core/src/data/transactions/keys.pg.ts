@@ -19,7 +19,7 @@ import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import { findRecords, recordsOn, replicateRecord, storeRecord } from '../writes/records.pg.ts';
+import { findRecords, isMajorityUp, recordsOn, replicateRecord, storeRecord } from '../writes/records.pg.ts';
 import { aborted } from './errors.ts';
 import { commitContent, type Committed, type KeyAtLevel } from './outcome.pg.ts';
 
@@ -67,13 +67,16 @@ export async function attemptKey(
   { uuid, key, deadline }: KeyedPlan,
   writers: readonly Node[],
 ): Promise<Committed | null> {
+  const level = key.level === 'one' ? 'one' : 'quorum';
+  // The transaction should not wait for the nodes while it has locks.
+  if (level !== 'one' && !isMajorityUp(nodes))
+    throw aborted('node', 'an idempotency key needs a majority of the nodes, but fewer are up');
   const names = writers.map(({ name }) => name);
   const stored = await storeRecord(
     nodes.anyOrder(),
     deadline,
     recordOf(key, 'attempt', uuid, names.join(' ')),
   );
-  const level = key.level === 'one' ? 'one' : 'quorum';
   if ((await replicateRecord(nodes, stored, { level, deadline })) !== level)
     throw aborted('node', 'too few nodes have stored the idempotency key in time');
   const records = await find(nodes, key, deadline);

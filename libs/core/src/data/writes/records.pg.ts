@@ -35,6 +35,9 @@ const everyNode = (nodes: Nodes): ReplicaSets => [
   nodes.all.filter((node) => !node.isJoining).map(({ name }) => name),
 ];
 
+export const isMajorityUp = (nodes: Nodes): boolean =>
+  isMet('quorum', everyNode(nodes), new Set(nodes.all.flatMap(({ name, isUp }) => (isUp ? [name] : []))));
+
 const recordsStatement = statement(
   `select ${recordColumnsSql} from pgquorum.request_record r where r.request = $1 and r.body_hash = $2`,
 );
