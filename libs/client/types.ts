@@ -766,7 +766,7 @@ export interface TransactionResults {
   readonly nodes: readonly string[];
   /** By collection. A read or search with the token sees the rows of the transaction. */
   readonly tokens: Readonly<Record<string, string>>;
-  /** One for each operation. Empty if the request is repeated while its first node is down. */
+  /** One for each operation. Empty in a repeat if the first answer was lost with its node. */
   readonly results: readonly OperationResult[];
 }
 

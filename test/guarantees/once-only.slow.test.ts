@@ -1,5 +1,5 @@
 /** A request with an idempotency key takes effect once, whichever nodes are down when it is repeated. */
-import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { allOperations } from '#api/catalog.ts';
 import { batchRows } from '#core/data/rows/changer.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
@@ -40,6 +40,7 @@ beforeAll(async () => {
          when (new.id like 'skipped%' and new.metadata = old.metadata) execute function skip()`,
     );
 });
+afterEach(() => Promise.all(servers.nodes.flatMap((node) => (node.isRunning ? [] : node.start()))));
 afterAll(() => stack.disposeAsync());
 
 const docs = '/v1/collections/docs';
@@ -155,6 +156,7 @@ const cases: Record<string, Record<string, Case>> = {
     post('/v1/transactions/run', { operations: [clear(id)] }, headers),
   ),
   acquireLease: {
+    // A request that is not known as a repeat gets `lease_held`. The epoch may differ: a failover can end the lease.
     lease: { send: (id, headers) => post(`/v1/leases/${id}`, { holder: 'me', ttlMs: 600_000 }, headers) },
   },
 };
@@ -169,13 +171,13 @@ test('each operation that takes an idempotency key has a case', () => {
 /** What must be the same in the answer to a repeat. */
 function gist({ status, body }: Answer): unknown[] {
   const text = typeof body === 'string' ? body.trim().split('\n').at(-1)! : JSON.stringify(body);
-  const pattern = /"(id|count|written|failed|code|epoch)":("[^"]*"|\d+)/g;
+  const pattern = /"(id|count|written|failed|code|holder)":("[^"]*"|\d+)/g;
   return [status, ...(text.match(pattern) ?? [])];
 }
 
 /** The versions of all rows of a node. Any write changes them. */
 const stateOf = (node: TestServer) =>
-  query(
+  query<{ id: string; origin: number; counter: string }>(
     node,
     `select id, origin, counter from pgquorum.version_docs
      union all select id, origin, counter from pgquorum.version_counted order by 1, 2, 3`,

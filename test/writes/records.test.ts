@@ -70,7 +70,8 @@ test('a node that may have lost records does not count for the majority of a rep
 test.each(await changeLogs())(
   'the %s log brings records to all nodes, and a resync those that it lacks',
   async (log) => {
-    const env = log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join() } : {};
+    const env: Record<string, string> =
+      log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join() } : {};
     await using cluster = await foundTestCluster({ collections: ['docs'], log });
     await using stack = new AsyncDisposableStack();
     const settings = settingsFor(cluster.servers, cluster.cluster, env);

@@ -996,7 +996,7 @@ class TransactionResults(TypedDict):
     tokens: Mapping[str, str]
     """By collection. A read or search with the token sees the rows of the transaction."""
     results: Sequence[OperationResult]
-    """One for each operation. Empty if the request is repeated while its first node is down."""
+    """One for each operation. Empty in a repeat if the first answer was lost with its node."""
 
 
 @final
