@@ -444,7 +444,7 @@ $$;
 -- Name: FUNCTION check_settled(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) IS 'For a transaction, before it uses shards of a collection that is leased or held in parts. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
+COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) IS 'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
 
 --
 -- Name: check_shards(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2658,8 +2658,8 @@ begin
   if own.name = writers[1] then
     lock table pgquorum.commit_gate in row share mode;
   end if;
-  -- Only the archive of a backup reads this message.
-  perform pg_logical_emit_message(true, 'pgquorum transaction', id || ' ' || array_to_string(writers, ' '));
+  insert into pgquorum.transaction_writers (id, nodes) values (id, array_to_string(writers, ' '));
+  delete from pgquorum.transaction_writers w where w.id = mark_transaction.id::text;
   insert into pgquorum.transaction_marker (id, node, is_committed, answer, expires_at)
     values (id, own.name, true, answer, clock_timestamp() + kept_ms * interval '1 ms')
     on conflict do nothing;
@@ -3173,6 +3173,76 @@ $_$;
 --
 
 COMMENT ON FUNCTION pgquorum.place_wait_triggers() IS 'Puts wait_while_closed on the collections of replicated schemas, and on no other table.';
+
+--
+-- Name: received(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.received(previous jsonb) RETURNS jsonb
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    AS $$
+begin
+  return (
+    with recursive parked as (
+      (select p.collection, p.origin, p.commit_time as at from pgquorum.parked p
+        order by p.collection, p.origin, p.commit_time nulls first limit 1)
+      union all
+      select n.* from parked f cross join lateral (
+        select p.collection, p.origin, p.commit_time from pgquorum.parked p
+        where (p.collection, p.origin) > (f.collection, f.origin)
+        order by p.collection, p.origin, p.commit_time nulls first limit 1) n
+    ), dead as (
+      (select d.collection, d.origin, d.position, d.commit_time from pgquorum.dead_letter d
+        order by d.collection, d.origin, d.position nulls first limit 1)
+      union all
+      select n.* from dead f cross join lateral (
+        select d.collection, d.origin, d.position, d.commit_time from pgquorum.dead_letter d
+        where (d.collection, d.origin) > (f.collection, f.origin)
+        order by d.collection, d.origin, d.position nulls first limit 1) n
+    ), facts (origin, collection, obstacle, at) as (
+      select s.origin, null::text collate "C", case when s.state = 'resync' then 'resync' end,
+        (select min(g.commit_time) from pgquorum.progress g where g.origin = s.origin and g.log = s.log
+          having s.state = 'ready' and count(g.commit_time) = count(*))
+      from pgquorum.source s where s.log <> 'capture'
+      union all
+      select p.origin, p.collection, 'parked', p.at - interval '1 ms' from parked p
+      union all
+      select d.origin, d.collection, 'dead_letter',
+        case when d.position is not null then d.commit_time - interval '1 ms' end from dead d
+      union all
+      select u.origin, u.collection, 'missed', null from pgquorum.pause u where u.missed
+    ), timed as (
+      select o.name, f.collection, f.obstacle, coalesce(floor(extract(epoch from f.at) * 1000), (
+          select (e ->> case when f.collection is null then 'readMs' else 'appliedMs' end)::numeric
+          from jsonb_array_elements(previous -> 'origins') e where e ->> 'origin' = o.name
+        ), (previous ->> 'atMs')::numeric, 0) as ms
+      from facts f left join pgquorum.member m on m.number = f.origin,
+        coalesce(m.name, 'node ' || f.origin) o(name)
+    ), clock as (
+      select ceil(extract(epoch from clock_timestamp()) * 1000) as ms
+    )
+    select jsonb_build_object('atMs', (select c.ms from clock c), 'origins', coalesce(jsonb_agg(x.origin), '[]'))
+    from (
+      select jsonb_build_object('origin', t.name, 'appliedMs', min(t.ms),
+        'readMs', coalesce(min(t.ms) filter (where t.collection is null), (select c.ms from clock c)),
+        'obstacle', (array_agg(t.obstacle order by t.ms, t.collection nulls last))[1],
+        -- Heartbeats go to all peers, so they must stay small.
+        'collections', case when count(distinct t.collection) <= 10
+            and not bool_or(t.obstacle is not distinct from 'resync')
+          then array_agg(distinct t.collection) filter (where t.collection is not null) end) as origin
+      from timed t group by t.name order by t.name
+    ) x
+  );
+end
+$$;
+
+--
+-- Name: FUNCTION received(previous jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.received(previous jsonb) IS 'For each origin: up to which time this node has all its writes, and what it has not applied.';
 
 --
 -- Name: reconcile_dump_rights(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4851,7 +4921,8 @@ CREATE TABLE pgquorum.archive (
     in_parts boolean DEFAULT false NOT NULL,
     outdated text COLLATE pg_catalog."C",
     ended text COLLATE pg_catalog."C",
-    error text COLLATE pg_catalog."C"
+    error text COLLATE pg_catalog."C",
+    received jsonb
 );
 
 --
@@ -4925,6 +4996,12 @@ COMMENT ON COLUMN pgquorum.archive.ended IS 'Why this archive cannot continue. I
 --
 
 COMMENT ON COLUMN pgquorum.archive.error IS 'The last failure, until a file is written again.';
+
+--
+-- Name: COLUMN archive.received; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.received IS 'pgquorum.heartbeat.received, as the target has it last.';
 
 --
 -- Name: change_anchor; Type: TABLE; Schema: pgquorum; Owner: -
@@ -5142,6 +5219,7 @@ CREATE TABLE pgquorum.conflict (
     attempt jsonb,
     applied boolean NOT NULL,
     found_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    lost boolean DEFAULT false NOT NULL,
     CONSTRAINT conflict_kind CHECK ((kind = ANY (ARRAY['update-update'::text, 'update-delete'::text, 'delete-update'::text, 'delete-delete'::text, 'insert-insert'::text, 'model-guard'::text, 'returned'::text, 'replaced'::text, 'clash'::text]))),
     CONSTRAINT conflict_state CHECK ((state = ANY (ARRAY['open'::text, 'superseded'::text, 'resolved'::text, 'restored'::text])))
 );
@@ -5175,6 +5253,12 @@ COMMENT ON COLUMN pgquorum.conflict.attempt IS 'The last time that a resolver fa
 --
 
 COMMENT ON COLUMN pgquorum.conflict.applied IS 'This state of the record came from another node, so it is not published again.';
+
+--
+-- Name: COLUMN conflict.lost; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.conflict.lost IS 'This node has found the conflict itself, and the row then differed from the losing one. Health counts these records. Not replicated.';
 
 --
 -- Name: dead_letter; Type: TABLE; Schema: pgquorum; Owner: -
@@ -5582,7 +5666,8 @@ COMMENT ON TABLE pgquorum.gateway_request IS 'Idempotency keys that this node ha
 
 CREATE TABLE pgquorum.heartbeat (
     number smallint NOT NULL,
-    at timestamp with time zone NOT NULL
+    at timestamp with time zone NOT NULL,
+    received jsonb
 )
 WITH (fillfactor='50');
 
@@ -5591,6 +5676,12 @@ WITH (fillfactor='50');
 --
 
 COMMENT ON TABLE pgquorum.heartbeat IS 'This node updates its row all the time. The row is published, so other nodes see how late changes arrive even when nobody writes.';
+
+--
+-- Name: COLUMN heartbeat.received; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.heartbeat.received IS 'While this node has an archive: the result of pgquorum.received, which the archive reads in the WAL.';
 
 --
 -- Name: horizon; Type: TABLE; Schema: pgquorum; Owner: -
@@ -6019,7 +6110,8 @@ CREATE TABLE pgquorum.parked (
     payload bytea NOT NULL,
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     transaction bigint DEFAULT 0 NOT NULL,
-    behind bigint DEFAULT 0 NOT NULL
+    behind bigint DEFAULT 0 NOT NULL,
+    commit_time timestamp with time zone
 );
 
 --
@@ -6039,6 +6131,12 @@ COMMENT ON COLUMN pgquorum.parked.transaction IS 'The same for all changes of on
 --
 
 COMMENT ON COLUMN pgquorum.parked.behind IS 'The transaction is not tried while this earlier one is parked. 0: it has failed itself, and is tried again.';
+
+--
+-- Name: COLUMN parked.commit_time; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.parked.commit_time IS 'By the clock of the origin. Null for a state that was copied.';
 
 --
 -- Name: parked_id_seq; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -6757,6 +6855,12 @@ CREATE UNLOGGED TABLE pgquorum.shard_writer (
 COMMENT ON TABLE pgquorum.shard_writer IS 'The shards of leased collections that are open for writes on this node. A row counts only while the node has the lease with this epoch, and until the server stops.';
 
 --
+-- Name: COLUMN shard_writer.collection; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.shard_writer.collection IS 'A leased collection, or a group of transaction leases.';
+
+--
 -- Name: COLUMN shard_writer.line; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
@@ -7032,7 +7136,8 @@ CREATE TABLE pgquorum.transaction_gate (
     collection text NOT NULL COLLATE pg_catalog."C",
     shard integer NOT NULL,
     closed_until timestamp with time zone,
-    sealed_epoch bigint
+    sealed_epoch bigint,
+    dropped_with text COLLATE pg_catalog."C"
 );
 
 --
@@ -7040,6 +7145,12 @@ CREATE TABLE pgquorum.transaction_gate (
 --
 
 COMMENT ON TABLE pgquorum.transaction_gate IS 'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the others, while plain writes go on.';
+
+--
+-- Name: COLUMN transaction_gate.collection; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_gate.collection IS 'A collection, or a group of transaction leases.';
 
 --
 -- Name: COLUMN transaction_gate.sealed_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7179,6 +7290,27 @@ COMMENT ON COLUMN pgquorum.transaction_in_doubt.node IS 'The node that has writt
 --
 
 COMMENT ON COLUMN pgquorum.transaction_in_doubt.state IS 'One of undecided, committing, aborting and redoing.';
+
+--
+-- Name: transaction_writers; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.transaction_writers (
+    id text NOT NULL COLLATE pg_catalog."C",
+    nodes text NOT NULL COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE transaction_writers; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.transaction_writers IS 'Always empty. Each part of a transaction inserts and deletes a row, which the archive of a backup reads in the WAL.';
+
+--
+-- Name: COLUMN transaction_writers.nodes; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_writers.nodes IS 'The nodes of all parts, with a space between them.';
 
 --
 -- Name: unconfirmed_dot; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -7772,6 +7904,13 @@ ALTER TABLE ONLY pgquorum.transaction_part
     ADD CONSTRAINT transaction_part_pkey PRIMARY KEY (id, node, collection);
 
 --
+-- Name: transaction_writers transaction_writers_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.transaction_writers
+    ADD CONSTRAINT transaction_writers_pkey PRIMARY KEY (id);
+
+--
 -- Name: unfolded unfolded_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -7835,6 +7974,12 @@ CREATE INDEX conflict_closed ON pgquorum.conflict USING btree (state_hlc, id) WH
 CREATE INDEX conflict_listing ON pgquorum.conflict USING btree (found_at DESC, id);
 
 --
+-- Name: conflict_lost; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX conflict_lost ON pgquorum.conflict USING btree (collection, found_at DESC) WHERE lost;
+
+--
 -- Name: conflict_open; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
@@ -7857,6 +8002,12 @@ CREATE UNIQUE INDEX dead_letter_change ON pgquorum.dead_letter USING btree (orig
 --
 
 CREATE INDEX dead_letter_listing ON pgquorum.dead_letter USING btree (at DESC, id DESC);
+
+--
+-- Name: dead_letter_oldest; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX dead_letter_oldest ON pgquorum.dead_letter USING btree (collection, origin, "position" NULLS FIRST);
 
 --
 -- Name: event_at; Type: INDEX; Schema: pgquorum; Owner: -
@@ -7911,6 +8062,12 @@ CREATE INDEX parked_collection ON pgquorum.parked USING btree (collection, origi
 --
 
 CREATE INDEX parked_key ON pgquorum.parked USING btree (collection, origin, hashtextextended(key, (0)::bigint), transaction) WHERE (transaction > 0);
+
+--
+-- Name: parked_oldest; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX parked_oldest ON pgquorum.parked USING btree (collection, origin, commit_time NULLS FIRST);
 
 --
 -- Name: parked_queue; Type: INDEX; Schema: pgquorum; Owner: -
@@ -8091,7 +8248,7 @@ ALTER TABLE ONLY pgquorum.shard_role
 --
 
 ALTER TABLE ONLY pgquorum.transaction_gate
-    ADD CONSTRAINT transaction_gate_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
+    ADD CONSTRAINT transaction_gate_collection FOREIGN KEY (dropped_with) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
 
 --
 -- Name: verified verified_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

@@ -56,8 +56,11 @@ const deposit = (name: string, id: string, amount: number) =>
 
 async function balances(name: string): Promise<unknown[]> {
   await convergedServers(cluster.nodes, name);
-  const rows = await query(n1(), `select metadata -> 'balance' as one from ${name} order by id`);
-  return rows.map((row) => row['one']);
+  const rows = await query<{ one: number }>(
+    n1(),
+    `select metadata -> 'balance' as one from ${name} order by id`,
+  );
+  return rows.map(({ one }) => one);
 }
 
 /** Waits until one of these nodes runs the transactions on the collections that every node holds. */

@@ -6,7 +6,14 @@ import type { NodeNumber } from './clocks/dot.ts';
 
 export const publicationName = 'pgquorum';
 /** The tables of the schema pgquorum that are in the publication, apart from the version tables. */
-export const ownPublishedTables = ['heartbeat', 'conflict', 'gap', 'schema_change', 'transaction_writers', 'request_record'];
+export const ownPublishedTables = [
+  'heartbeat',
+  'conflict',
+  'gap',
+  'schema_change',
+  'transaction_writers',
+  'request_record',
+];
 
 const forSlot = (cluster: string): string => cluster.replaceAll('-', '_');
 

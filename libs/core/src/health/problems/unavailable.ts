@@ -46,7 +46,8 @@ export function findUnavailable(evidence: Evidence, findings: readonly Finding[]
       ({ shards, total, consistency }) => [consistency, total, shards].join(),
     ).values(),
   ]);
-  const noDecisions = 'leases, and changes of collections, nodes and shards fail: the voters cannot decide';
+  const noDecisions =
+    'leases, locking reads, and changes of collections, nodes and shards fail: the voters cannot decide';
   // If only replicators are missing, the process that asks for a change votes in their place.
   const noLeader = findings.some(({ code, cause }) => code === 'no_leader' && cause !== 'no_replicator');
   const noSchemaNode = findings.some(({ code }) => code === 'no_schema_node');

@@ -79,7 +79,7 @@ import {
   type RemoveReplicaJob,
 } from '../../cluster/topology/replica-request.ts';
 import { copyAnew, forgetNode } from '../../cluster/control/retire.pg.ts';
-import { settleIfInDoubt, settleTransactions } from '../../cluster/transactions/settle.pg.ts';
+import { settleTransactions } from '../../cluster/transactions/settle.pg.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
 
 export interface RemoveWorkOptions extends MoverSettings {
