@@ -435,29 +435,6 @@ test('pgquorum status prints each problem with its cause, and fails while there 
   );
 });
 
-const fullDevice = existsSync('/dev/full') ? 'available' : 'missing';
-
-// This test comes last, because the disk stays full.
-(fullDevice === 'available' ? test : test.skip)(
-  'a full disk is named, for changes and for requests',
-  async () => {
-    expect(await put('blobs')).toMatchObject({ status: 201 });
-    // A new file, which no session of the server has opened yet.
-    await asSuper('vacuum full blobs');
-    const [file] = await asSuper<{ path: string }>(`select pg_relation_filepath('blobs') as path`);
-    const path = join(servers.nodes[1]!.dataDir, file!.path);
-    rmSync(path);
-    symlinkSync('/dev/full', path);
-    await gateway.sql(0, `insert into blobs (id) values ('a')`);
-    const paused = await untilProblem(gateway, { code: 'collection_paused', collection: 'blobs' });
-    expect(paused).toMatchObject({ cause: 'disk_full', why: 'the disk of node n2 is full' });
-    // Some of these keys are written on n2 first.
-    const vectors = Array.from({ length: 40 }, (_, at) => ({ id: `k${at}`, embedding: [1] }));
-    await gateway.send('POST', '/v1/collections/blobs/vectors', { body: { vectors } });
-    await untilProblem(gateway, { code: 'node_disk_full', node: 'n2', cause: 'disk_full' });
-  },
-);
-
 test('an edge that lags because the server has no free connection says so', async () => {
   const held: pg.Client[] = [];
   const release = () => Promise.all(held.splice(0).map((client) => client.end()));
@@ -484,3 +461,26 @@ test('an edge that lags because the server has no free connection says so', asyn
     await release();
   });
 });
+
+const fullDevice = existsSync('/dev/full') ? 'available' : 'missing';
+
+// This test comes last, because the disk stays full.
+(fullDevice === 'available' ? test : test.skip)(
+  'a full disk is named, for changes and for requests',
+  async () => {
+    expect(await put('blobs')).toMatchObject({ status: 201 });
+    // A new file, which no session of the server has opened yet.
+    await asSuper('vacuum full blobs');
+    const [file] = await asSuper<{ path: string }>(`select pg_relation_filepath('blobs') as path`);
+    const path = join(servers.nodes[1]!.dataDir, file!.path);
+    rmSync(path);
+    symlinkSync('/dev/full', path);
+    await gateway.sql(0, `insert into blobs (id) values ('a')`);
+    const paused = await untilProblem(gateway, { code: 'collection_paused', collection: 'blobs' });
+    expect(paused).toMatchObject({ cause: 'disk_full', why: 'the disk of node n2 is full' });
+    // Some of these keys are written on n2 first.
+    const vectors = Array.from({ length: 40 }, (_, at) => ({ id: `k${at}`, embedding: [1] }));
+    await gateway.send('POST', '/v1/collections/blobs/vectors', { body: { vectors } });
+    await untilProblem(gateway, { code: 'node_disk_full', node: 'n2', cause: 'disk_full' });
+  },
+);
