@@ -58,8 +58,8 @@ comment on column pgquorum.conflict.loser_row is
 comment on column pgquorum.conflict.attempt is
   'The last time that a resolver failed on this node, and why: {at, resolver, version, error, tries}. Not replicated.';
 comment on column pgquorum.conflict.lost is
-  'This node has found the conflict itself, and the row then differed from the losing one. Health counts these records.'
-  ' Not replicated.';
+  'This node has found the conflict itself, and the effect of the losing write may be gone. Health counts these'
+  ' records. Not replicated.';
 comment on column pgquorum.conflict.applied is
   'This state of the record came from another node, so it is not published again.';
 

@@ -5258,7 +5258,7 @@ COMMENT ON COLUMN pgquorum.conflict.applied IS 'This state of the record came fr
 -- Name: COLUMN conflict.lost; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.conflict.lost IS 'This node has found the conflict itself, and the row then differed from the losing one. Health counts these records. Not replicated.';
+COMMENT ON COLUMN pgquorum.conflict.lost IS 'This node has found the conflict itself, and the effect of the losing write may be gone. Health counts these records. Not replicated.';
 
 --
 -- Name: dead_letter; Type: TABLE; Schema: pgquorum; Owner: -

@@ -92,7 +92,8 @@ test('conflicts that lose nothing do not count', async () => {
   await create('last', 1);
   const add = `select pgquorum.counter_add('counted', 'k0', 'n')`;
   await concurrently(add, add);
-  await concurrently(set('equal', 2), set('equal', 2));
+  const insert = `insert into equal (id, embedding) values ('a', '[2]'), ('b', '[2]')`;
+  await concurrently(insert, insert);
   await concurrently('delete from deleted', 'delete from deleted');
   for (const name of ['siblings', 'merged', 'last']) await concurrently(set(name, 2), set(name, 3));
   for (const name of ['equal', 'deleted', 'siblings']) await untilRows(3 * 2, records(name, 'open'));
@@ -101,7 +102,7 @@ test('conflicts that lose nothing do not count', async () => {
   expect((await healthOf(gateway)).lostWrites!.map(({ collection }) => collection)).toEqual(['few', 'last']);
 });
 
-test('the rows that an attach merges do not count', async () => {
+test('the rows that an attach merges do not count, but two equal increments do', async () => {
   for (const node of nodes)
     await gateway.sql(
       node,
@@ -113,8 +114,8 @@ test('the rows that an attach merges do not count', async () => {
   expect(attached.status).toBeLessThan(300);
   await untilRows(3 * 2, records('old', 'open'));
   await untilHealthy(gateway);
-  const increment = (by: number) => `update old set n = n + ${by}`;
-  await concurrently(increment(1), increment(2));
+  const increment = 'update old set n = n + 1';
+  await concurrently(increment, increment);
   await untilLost('old', { count: 1 });
 });
 

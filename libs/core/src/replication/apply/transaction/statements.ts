@@ -475,6 +475,9 @@ const storedState = `case when r.state = 'superseded' and ${isNewSibling} then '
  */
 const isPublished = `((${isNewSibling}) or (r.kind = 'returned' and r.id = any($2::uuid[])))`;
 
+/** Two updates by SQL that add 1 to the same value write equal rows, and one of them is lost all the same. */
+const mayDependOnRowSql = `r.kind = 'update-update' and r.loser_request is null`;
+
 /** Whether the table has the losing row of the record `r`, so that nothing of it is lost. */
 function hasLoserRowSql(table: TargetTable): string {
   const key = table.key.map(
@@ -492,7 +495,8 @@ function hasLoserRowSql(table: TargetTable): string {
 export const upsertConflictsSql = (table: TargetTable): string =>
   `insert into pgquorum.conflict as old (${conflictList}, applied, lost)
   select ${conflictColumns.map((name) => (name === 'state' ? storedState : `r.${name}`)).join(', ')},
-    not ${isPublished}, case when r.id = any($3::uuid[]) then not ${hasLoserRowSql(table)} else false end
+    not ${isPublished}, case when r.id <> all($3::uuid[]) then false
+      when ${mayDependOnRowSql} then true else not ${hasLoserRowSql(table)} end
   from jsonb_populate_recordset(null::pgquorum.conflict, $1::jsonb) r order by r.id
   on conflict (id) do update set state = excluded.state, state_hlc = excluded.state_hlc,
   state_origin = excluded.state_origin, decided_by = excluded.decided_by, reason = excluded.reason, applied = true
