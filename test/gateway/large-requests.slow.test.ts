@@ -11,9 +11,20 @@ import protobuf from 'protobufjs';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { startGateway } from '../support/gateway-fixture.ts';
 import { failureOf } from '../support/grpc-client.ts';
 
-const turnMsMax = 250;
+/** The processor time for parsing 500,000 numbers. */
+function parsingMs(): number {
+  const text = JSON.stringify(Array.from({ length: 500_000 }, (_, at) => at / 7));
+  const before = process.threadCpuUsage();
+  JSON.parse(text);
+  const { user, system } = process.threadCpuUsage(before);
+  return (user + system) / 1000;
+}
+
+/** The promise holds for a processor that needs at most 50 ms for that. A slower one gets more time in proportion. */
+const turnMsMax = 250 * Math.max(1, Math.min(parsingMs(), parsingMs(), parsingMs()) / 50);
 const mega = 1_000_000;
 
 let fresh: FreshNodes;
@@ -352,4 +363,24 @@ test.each(cases)('%s: %s', async (name, outcome, request) => {
     process.stderr.write(`${Math.round(longestMs)} ms: ${name}: ${answer}\n`);
   expect(answer).toBe(outcome);
   expect(longestMs).toBeLessThan(turnMsMax);
+});
+
+test('the largest operation of a transaction is passed on to another gateway, and received from one', async () => {
+  await using other = await startGateway(fresh);
+  const gateways = [http, `http://127.0.0.1:${other.gateway.httpPort}`];
+  const body = `{"op":"upsert","collection":"dense",${rows(1250, dense('0.12345678'))}}`;
+  const headers = { 'content-type': 'application/json' };
+  for (const [owner, sender] of [gateways, gateways.toReversed()]) {
+    const begun = await fetch(`${owner}/v1/transactions?timeoutMs=120000`, { method: 'POST' });
+    const path = `/v1/transactions/${((await begun.json()) as { id: string }).id}`;
+    await app.ask('longest turn');
+    const answer = await fetch(`${sender}${path}/execute?timeoutMs=120000`, {
+      method: 'POST',
+      headers,
+      body,
+    });
+    expect(await answer.json()).toMatchObject({ count: 1250 });
+    expect((await app.ask<{ longestMs: number }>('longest turn')).longestMs).toBeLessThan(turnMsMax);
+    await fetch(`${owner}${path}/rollback`, { method: 'POST' });
+  }
 });

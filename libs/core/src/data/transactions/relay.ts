@@ -14,7 +14,9 @@ import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { pause } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
-import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import { readJsonBytes, ValueBudget } from '../../platform/event-loop/bounded-json.ts';
+import { mapInTurns } from '../../platform/event-loop/turns.ts';
+import { isObject } from '../../platform/requests/fields.ts';
 import { troubleError } from '../../postgres/request-error.ts';
 import {
   parseTransactionId,
@@ -103,7 +105,12 @@ export class Relay {
     this.#mailbox = new Mailbox(nodes, {
       name: coordinator.owner,
       keptMs: sentMax * repeatTicks * tickMs,
-      onMessage: (body, via) => this.#receive(parseLossless(body) as Message, via),
+      onMessage: (body, via) => {
+        const serving = this.#receive(body, via)
+          .catch(this.#onError)
+          .finally(() => this.#serving.delete(serving));
+        this.#serving.add(serving);
+      },
     });
   }
 
@@ -190,7 +197,7 @@ export class Relay {
   /** Returns null if the owner is gone or silent, or if the signal aborts. The owner watches the request's time. */
   async #ask(work: Work, signal?: AbortSignal): Promise<Answer | null> {
     const id = randomUUID();
-    const body = encode({ kind: 'request', id, from: this.#coordinator.owner, ...work });
+    const body = await encodeRequest({ kind: 'request', id, from: this.#coordinator.owner, ...work });
     await this.#listen();
     const { problem } = this.#mailbox;
     if (problem !== null)
@@ -222,14 +229,11 @@ export class Relay {
     }
   }
 
-  #receive(message: Message, via: Node): void {
-    if (message.kind === 'request') {
-      const serving = this.#serve(message, via)
-        .catch(this.#onError)
-        .finally(() => this.#serving.delete(serving));
-      this.#serving.add(serving);
-      return;
-    }
+  async #receive(body: string, via: Node): Promise<void> {
+    // The sender has counted the values.
+    const options = { name: 'the message of another gateway', budget: new ValueBudget(Infinity) };
+    const message = (await readJsonBytes(Buffer.from(body), options)) as Message;
+    if (message.kind === 'request') return this.#serve(message, via);
     const awaited = this.#awaited.get(message.id);
     if (awaited === undefined) return;
     awaited.sent = 0;
@@ -275,8 +279,17 @@ function valueOf(answer: Answer): unknown {
   throw new PgquorumError(code, detail, { extra });
 }
 
+/** The vectors of an upsert may have millions of numbers, so they are encoded in turns. */
+async function encodeRequest({ operation, ...request }: Request): Promise<string> {
+  if (!isObject(operation) || !Array.isArray(operation['vectors'])) return encode({ ...request, operation });
+  const { vectors, ...rest } = operation;
+  const end = ']}}';
+  const start = encode({ ...request, operation: { ...rest, vectors: [] } }).slice(0, -end.length);
+  return start + (await mapInTurns(vectors as unknown[], (one) => encode(one ?? null))).join() + end;
+}
+
 /** gRPC and the library pass embeddings as bytes. They are sent in the form that HTTP has for them. */
-function encode(message: Message): string {
+function encode(message: unknown): string {
   return JSON.stringify(message, function (this: Record<string, unknown>, key, value: unknown) {
     const given = this[key];
     if (!ArrayBuffer.isView(given)) return value;
