@@ -244,6 +244,16 @@ test('two runners share the work, run no job twice, and no more at once than eac
   expect(most).toBeLessThanOrEqual(2);
 });
 
+test('the jobs of a caller do not wait for all earlier ones of another', async () => {
+  const callers: unknown[] = [];
+  const ids: string[] = [];
+  for (const caller of ['acme', 'acme', 'acme', 'acme', 'acme', 'beta'])
+    ids.push((await startJob(db, { kind: 'of-caller', arguments: { caller }, secret: { caller } })).id);
+  run({ 'of-caller': async (handle) => void callers.push((handle.arguments as { caller: string }).caller) });
+  for (const id of ids) await reaches(id, 'done');
+  expect(callers.slice(0, 4)).toContain('beta');
+});
+
 test('a job that others may wait for is run however many wait', async () => {
   run({ forever: untilAborted, awaited: async () => null }, ['awaited']);
   for (const { id } of [await start('forever'), await start('forever')]) await reaches(id, 'running');

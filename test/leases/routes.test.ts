@@ -2,6 +2,8 @@
 import type { ServiceError } from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -262,6 +264,24 @@ describe.each(['one', 'quorum', 'all'])('writes at %s', (level) => {
     expect(answers).toMatchObject(places.map((at) => ({ status: statuses[at % 4] })));
     expect(await rowsLike(`${level}-409-%`)).toEqual([]);
   });
+});
+
+test('a caller holds only its share of the leases that a gateway can hold', async () => {
+  const { cluster, nodes } = scene.fresh;
+  const addresses = nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
+  const leases = new RenewedLeases(new PostgresLeaseNetwork(cluster, addresses), 4);
+  const take = (resource: string, principal: string) =>
+    leases.acquire(resource, { holder: 'a', ttlMs: long, waitMs: 0, caller: { principal, tenant: null } });
+  try {
+    await take('share-1', 'key:acme');
+    const second = await take('share-2', 'key:acme');
+    await expect(take('share-3', 'key:acme')).rejects.toMatchObject({ code: 'overloaded' });
+    expect(await take('share-3', 'key:beta')).toMatchObject({ kind: 'granted' });
+    await leases.release('share-2', (second as { lease: LeaseInfo }).lease.epoch);
+    await eventually('the place is free again', () => take('share-4', 'key:acme'));
+  } finally {
+    await leases.close();
+  }
 });
 
 test('an import stops at the first block after its lease has ended', async () => {

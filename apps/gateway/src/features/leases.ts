@@ -83,7 +83,7 @@ export class LeasesController implements OnModuleDestroy {
           ? undefined
           : createHash('sha256').update(`${caller.principal}\0${idempotencyKey}`).digest('base64url');
       const outcome = await this.#waiting.during(caller, (signal) =>
-        this.leases.acquire(resource, { holder, ttlMs, waitMs, request, signal }),
+        this.leases.acquire(resource, { holder, ttlMs, waitMs, request, signal, caller }),
       );
       if (outcome.kind === 'granted') return outcome.lease;
       throw new PgquorumError('lease_held', `${outcome.by.holder} holds the lease of ${resource}`, {
@@ -97,7 +97,7 @@ export class LeasesController implements OnModuleDestroy {
   renew({ resource, epoch: given }: Input<'renewLease'>, caller: Call): Promise<Result<'renewLease'>> {
     return this.#counted('renew', async () => {
       const epoch = String(given);
-      const outcome = await this.#renewals.during(caller, () => this.leases.renew(resource, epoch));
+      const outcome = await this.#renewals.during(caller, () => this.leases.renew(resource, epoch, caller));
       if (outcome.kind === 'lost') throw lostError(resource, epoch, outcome);
       return outcome.lease;
     });

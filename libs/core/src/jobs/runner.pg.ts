@@ -19,6 +19,7 @@ const openJobsSql = `exists (select from pgquorum.job j where j.state in ('waiti
 /** A holder counts as frozen after this many polls without a statement. A live one sends one for each poll. */
 const silentPollsMax = 20;
 const watchedMax = 50;
+const servedMax = 1000;
 /** The maximum number of running jobs of the kinds in `awaited`. */
 const awaitedMax = 10;
 
@@ -59,12 +60,15 @@ export async function runJobs(options: RunnerOptions, schedule: Schedule): Promi
   const ending = AbortSignal.any([schedule.signal, stop.signal]);
   const running = new Map<string, Promise<void>>();
   const others = new OthersJobs(options);
+  /** The callers whose jobs have run, the latest last. */
+  let served: string[] = [];
   try {
     await every(schedule, async () => {
       if (!(await checks.isAny(openJobsSql))) return sessions.close();
       const client = await sessions.on(home.name);
       for (const group of groups)
-        for (const id of await findJobs(client, group, [...running.keys()])) {
+        for (const { id, caller } of await findJobs(client, group, [...running.keys()], served)) {
+          if (caller !== null) served = [...served.filter((one) => one !== caller), caller].slice(-servedMax);
           group.running.add(id);
           const run = runJob({ ...options, id }, ending)
             .catch((cause: unknown) =>
@@ -125,23 +129,27 @@ interface Group {
 /**
  * Finds jobs that are due and that nobody runs: waiting jobs, and jobs in state `running` whose lock is free. The locks
  * that this query takes are released at its end.
+ *
+ * Callers take turns, so that nobody waits behind all jobs of another. A job names its `caller` in its secret.
  */
 async function findJobs(
   client: pg.Client,
   { kinds, max, running }: Group,
   without: readonly string[],
-): Promise<string[]> {
+  served: readonly string[],
+): Promise<{ id: string; caller: string | null }[]> {
   const limit = max - running.size;
   if (limit <= 0 || kinds.length === 0) return [];
-  const { rows } = await client.query<{ id: string }>({
+  const { rows } = await client.query<{ id: string; caller: string | null }>({
     name: 'due jobs',
     text: `with due as materialized (
-       select j.id from pgquorum.job j
+       select j.id, j.secret ->> 'caller' as caller from pgquorum.job j
        where j.state in ('waiting', 'running') and (j.state = 'running' or j.due_at <= clock_timestamp())
        and j.kind = any($1::text[]) and j.id <> all($2::uuid[])
-       order by j.created_at, j.id limit ${candidatesMax})
-     select d.id from due d where pg_try_advisory_xact_lock(${locks.job('d.id')}) limit $3`,
-    values: [kinds, without, limit],
+       order by array_position($4::text[], j.secret ->> 'caller') nulls first, j.created_at, j.id
+       limit ${candidatesMax})
+     select d.id, d.caller from due d where pg_try_advisory_xact_lock(${locks.job('d.id')}) limit $3`,
+    values: [kinds, without, limit, served],
   });
-  return rows.map(({ id }) => id);
+  return rows;
 }

@@ -6,6 +6,8 @@
  * ends in time if the gateway is frozen. There is one session for each of a few TTLs, so that a client with a short TTL
  * does not make the leases of all others fragile.
  */
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { Shares, type Claimant } from '../../platform/requests/shares.ts';
 import { Links } from './links.ts';
 import { checkResource, checkTtl, leaseInfo, parseEpoch, type LeaseInfo } from '../topology/lease-names.ts';
 import type { LeaseNetwork } from './port.ts';
@@ -29,6 +31,7 @@ export interface RenewedAcquire {
   /** All repeats of one request have the same value. Other clients must not be able to guess it. */
   readonly request?: string | undefined;
   readonly signal?: AbortSignal | undefined;
+  readonly caller?: Claimant | undefined;
 }
 
 export type Renewed = { readonly kind: 'granted'; readonly lease: LeaseInfo };
@@ -45,9 +48,13 @@ export class RenewedLeases {
   readonly #stores = new Map<number, LeaseStore>();
   /** By resource. */
   readonly #kept = new Map<string, Kept>();
+  readonly #shares = new Shares();
+  readonly #heldMax: number;
 
-  constructor(network: LeaseNetwork) {
+  /** The default of `heldMax` leaves room in a session for the callers that wait. */
+  constructor(network: LeaseNetwork, heldMax = 18_000) {
     this.#network = network;
+    this.#heldMax = heldMax;
     this.reader = new LeaseReader(new Links(network), network.timers);
   }
 
@@ -56,15 +63,23 @@ export class RenewedLeases {
     return this.#kept.size;
   }
 
-  async acquire(resource: string, { ttlMs, request, ...options }: RenewedAcquire): Promise<Renewed | Held> {
+  async acquire(
+    resource: string,
+    { ttlMs, request, caller, ...options }: RenewedAcquire,
+  ): Promise<Renewed | Held> {
     checkResource(resource);
     checkTtl(ttlMs);
+    if (!this.#shares.admits(caller, this.#heldMax))
+      throw new PgquorumError(
+        'overloaded',
+        `the caller has its share of the gateway's ${this.#heldMax} leases`,
+      );
     const acquire = async (waitMs: number): Promise<Renewed | Held> => {
       const onBehalf = { ttlMs, request };
       const outcome = await this.#storeFor(ttlMs).acquire(resource, { ...options, waitMs, onBehalf });
       if (outcome.kind === 'held') return outcome;
       const { holder, epoch, since } = outcome.lease;
-      this.#keep(outcome.lease, ttlMs);
+      this.#keep(outcome.lease, ttlMs, caller);
       return { kind: 'granted', lease: { resource, holder, epoch, since, ttlMs, waiting: [] } };
     };
     if (request === undefined) return acquire(options.waitMs);
@@ -80,23 +95,24 @@ export class RenewedLeases {
     if (first?.kind === 'granted') return first;
     const before = await this.reader.get(resource);
     if (before !== null && before.request === request && before.holder === options.holder) {
-      const repeated = await this.renew(resource, String(before.epoch));
+      const repeated = await this.renew(resource, String(before.epoch), caller);
       if (repeated.kind === 'granted') return repeated;
     }
     return acquire(options.waitMs);
   }
 
-  async renew(resource: string, epoch: string): Promise<Renewed | Lost> {
+  /** An adopted lease counts for the share of the caller, but is never refused for it. */
+  async renew(resource: string, epoch: string, caller?: Claimant): Promise<Renewed | Lost> {
     checkResource(resource);
     const wanted = parseEpoch(epoch);
     const now = await this.reader.get(resource);
     if (now?.epoch !== wanted) return lost(now);
     const own = this.#kept.get(resource)?.lease;
-    if (own?.isHeld === true && own.keeps(now)) this.#keep(own, now.ttlMs);
+    if (own?.isHeld === true && own.keeps(now)) this.#keep(own, now.ttlMs, caller);
     else {
       const adopted = await this.#storeFor(now.ttlMs).adopt(resource, epoch);
       if (adopted.kind === 'lost') return adopted;
-      this.#keep(adopted.lease, now.ttlMs);
+      this.#keep(adopted.lease, now.ttlMs, caller);
     }
     return { kind: 'granted', lease: leaseInfo(now) };
   }
@@ -115,7 +131,7 @@ export class RenewedLeases {
   }
 
   /** Releases the lease if this is not called again within the TTL. */
-  #keep(lease: WriterLease, ttlMs: number): void {
+  #keep(lease: WriterLease, ttlMs: number, caller: Claimant | undefined): void {
     const { resource, signal } = lease;
     if (signal.aborted) return;
     const before = this.#kept.get(resource);
@@ -124,7 +140,9 @@ export class RenewedLeases {
     kept.cancel = this.#network.timers.after(ttlMs, () => void lease.release());
     if (kept === before) return;
     this.#kept.set(resource, kept);
+    const leave = this.#shares.take(caller);
     signal.addEventListener('abort', () => {
+      leave();
       kept.cancel?.();
       if (this.#kept.get(resource) === kept) this.#kept.delete(resource);
     });

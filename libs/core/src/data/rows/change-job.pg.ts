@@ -37,7 +37,7 @@ interface RowsJob {
     readonly tenant?: string | undefined;
   };
   /** The change is JSON text, so that long numbers stay as they are. It has values of rows. */
-  readonly secret: Pick<WriteContext, 'fence'> & { readonly change: string };
+  readonly secret: Pick<WriteContext, 'fence'> & { readonly change: string; readonly caller: string };
   readonly unit: 'rows';
   /** The batch is found, and may or may not be written. `count` does not include it. */
   readonly checkpoint: Batch & { readonly count: number; readonly total: number };
@@ -48,7 +48,7 @@ export const deleteRowsJob = defineJob<RowsJob>({ kind: 'delete-rows', unit: 'ro
 export const patchRowsJob = defineJob<RowsJob>({ kind: 'patch-rows', unit: 'rows' });
 
 export const changeJobRequest = (
-  { collection: { name, epoch }, level, onTimeout, fence }: WriteContext,
+  { collection: { name, epoch }, level, onTimeout, fence, deadline: { caller } }: WriteContext,
   change: RowChange,
 ): JobRequest =>
   (change.metadata === null ? deleteRowsJob : patchRowsJob).request(
@@ -59,7 +59,7 @@ export const changeJobRequest = (
       onTimeout,
       tenant: splitTenant(change.filter).tenant ?? undefined,
     },
-    { change: JSON.stringify(change), fence },
+    { change: JSON.stringify(change), fence, caller: caller?.tenant ?? caller?.principal ?? '' },
   );
 
 const batchTimeoutMs = 120_000;
