@@ -118,6 +118,8 @@ describe('what a node wants', () => {
   test('the first node takes a free shard at once, and each other replica later', () => {
     expect(wants({})).toEqual(['take', null, null, null]);
     expect(wants({ freeMs: 400 })).toEqual(['take', 'take', null, null]);
+    expect(wants({ freeMs: 2000, isNew: true })).toEqual(['take', null, null, null]);
+    expect(wants({ freeMs: 60_000, isNew: true })).toEqual(['take', 'take', 'take', null]);
     expect(wants({ freeMs: 60_000, isUp: false })).toEqual(['take', 'take', 'take', null]);
   });
 

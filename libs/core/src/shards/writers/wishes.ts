@@ -141,6 +141,12 @@ const rankOf = (order: readonly string[], node: string): number =>
 /** A node leaves a free shard to each node before it for this long. That saves a hand-over if such a node is up. */
 const headStartMs = (shards: number): number => Math.max(300, shards);
 
+/**
+ * The nodes start their loops at different times when a transaction lease is first needed. The transaction that asks
+ * for it may have written on the first node, and would be aborted if another one were faster.
+ */
+const firstHeadStartMs = 5000;
+
 export interface Standing {
   readonly order: readonly string[];
   /** The lease as it is stored on this node. */
@@ -149,6 +155,8 @@ export interface Standing {
   readonly freeMs: number;
   /** The leader counts this node as up, so it has what it had missed. */
   readonly isUp: boolean;
+  /** A transaction lease that this node has never seen held, while the first node of the order is up. */
+  readonly isNew?: boolean;
   /** The number of shards of the collection. Many shards take longer to claim. */
   readonly shards?: number;
 }
@@ -156,11 +164,12 @@ export interface Standing {
 /** Says whether a node that does not hold the lease should take it, or wait in line for it. */
 export function wantOf(
   node: string,
-  { order, lease, freeMs, isUp, shards = 1 }: Standing,
+  { order, lease, freeMs, isUp, isNew = false, shards = 1 }: Standing,
 ): 'take' | 'wait' | null {
   const rank = rankOf(order, node);
   if (rank === Infinity) return null;
-  if (lease === undefined) return freeMs >= rank * headStartMs(shards) ? 'take' : null;
+  const leftMs = rank * headStartMs(shards) + (isNew && rank > 0 ? firstHeadStartMs : 0);
+  if (lease === undefined) return freeMs >= leftMs ? 'take' : null;
   // An earlier process for this node may still have the lease.
   return lease.holder === node || (isUp && rank < rankOf(order, lease.holder)) ? 'wait' : null;
 }

@@ -132,6 +132,8 @@ class NodeWriter implements AsyncDisposable {
   readonly #claims = new Map<string, Claim>();
   #leases = new Map<string, Lease>();
   #freeSinceMs = new Map<string, number>();
+  /** The transaction leases that have had a holder. */
+  readonly #everHeld = new Set<string>();
   readonly #tasks = new Map<string, Task>();
   /** A kind of task and its group -> its last failure. The same reason is logged only once. */
   readonly #failures = new Map<string, { readonly reason: string; readonly retryAtMs: number }>();
@@ -223,25 +225,24 @@ class NodeWriter implements AsyncDisposable {
   #claimShards(group: LeaseGroup, able: ReadonlySet<number>, before: ReadonlyMap<string, number>): void {
     const { node, placement } = this.#options;
     const orderOf = holderOrder(this.#topology, group, placement);
-    const self = nodeNamed(this.#topology, node.name);
-    const isUp = self !== undefined && livenessOf(this.#topology, self) === 'up';
+    const isUp = (name = ''): boolean => {
+      const one = nodeNamed(this.#topology, name);
+      return one !== undefined && livenessOf(this.#topology, one) === 'up';
+    };
+    const isForTransactions = group.kind === 'transactions';
     const nowMs = performance.now();
     for (let shard = 0; shard < group.shards; shard += 1) {
       const resource = shardLease(group, shard);
       const lease = this.#leases.get(resource);
       const claim = this.#claims.get(resource);
+      if (isForTransactions && lease !== undefined) this.#everHeld.add(resource);
       if (claim?.own !== undefined) continue;
       if (lease === undefined) this.#freeSinceMs.set(resource, before.get(resource) ?? nowMs);
       const freeMs = nowMs - (this.#freeSinceMs.get(resource) ?? nowMs);
-      const want = able.has(shard)
-        ? wantOf(node.name, {
-            order: orderOf(shard),
-            lease,
-            freeMs,
-            isUp,
-            shards: group.shards,
-          })
-        : null;
+      const order = able.has(shard) ? orderOf(shard) : [];
+      const isNew = isForTransactions && !this.#everHeld.has(resource) && isUp(order[0]);
+      const standing = { order, lease, freeMs, isUp: isUp(node.name), isNew, shards: group.shards };
+      const want = wantOf(node.name, standing);
       if (want !== null && claim === undefined) void this.#claim(resource, want === 'take' ? 0 : Infinity);
       else if (want === null && lease !== undefined && lease.holder !== node.name) claim?.giveUp.abort();
     }
