@@ -2,6 +2,7 @@
 import { expect, test } from '@jest/globals';
 import { copyRecords } from '#core/changelog/request-records.pg.ts';
 import { beginResync } from '#core/changelog/resync-state.pg.ts';
+import { batchRows } from '#core/data/rows/changer.pg.ts';
 import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
@@ -48,6 +49,58 @@ test('without the change log, the gateway brings a record to as many nodes as th
   expect((await remove(gateway, { ids: ['all'] }, 'one')).body).toMatchObject({
     results: [{ error: { code: 'vector_not_found' } }],
   });
+});
+
+test('of different plans under one key, only one that a majority has is carried out', async () => {
+  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  const body = { filter: { a: 1 } };
+  const first = await remove(gateway, body, 'all');
+  await cluster.everywhere(`insert into docs values ('x', '[1,2,3]', '{"a": 1}')`);
+  const setPlans = async (...plans: string[][]): Promise<void> => {
+    for (const [place, ids] of plans.entries())
+      await cluster.query(
+        place,
+        `with old as (delete from pgquorum.request_record where kind = 'plan' returning *)
+         insert into pgquorum.request_record select request, kind, name, body_hash, $1 from old`,
+        [JSON.stringify({ ids })],
+      );
+  };
+  for (const odd of [0, 1, 2]) {
+    await setPlans(...[0, 1, 2].map((place) => (place === odd ? ['x'] : [])));
+    expect((await remove(gateway, body, 'quorum')).body).toEqual(
+      expect.objectContaining({ count: (first.body as { count: number }).count }),
+    );
+  }
+  await setPlans(['x'], ['x', 'y'], ['x', 'z']);
+  expect((await remove(gateway, body, 'quorum')).body).toMatchObject({
+    code: 'consistency_not_met',
+    detail: expect.stringContaining('another try'),
+  });
+  for (const place of [0, 1, 2]) expect(await cluster.query(place, 'select from docs')).toHaveLength(1);
+});
+
+test('the job of a write by filter starts after its record has reached the level, and only once', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  await cluster.everywhere(`insert into docs select n, '[1,2,3]' from generate_series(0, ${batchRows}) n`);
+  const jobs = async () =>
+    (await Promise.all([0, 1].map((place) => cluster.query(place, 'select id from pgquorum.job')))).flat();
+  const blocker = await cluster.client(1);
+  await blocker.query('begin; lock table pgquorum.request_record in share mode');
+  const body = { all: true };
+  expect((await remove(gateway, body, 'quorum&timeoutMs=1500')).status).toBeGreaterThan(500);
+  expect(await jobs()).toEqual([]);
+
+  await blocker.query('rollback');
+  const answers = await Promise.all([remove(gateway, body, 'quorum'), remove(gateway, body, 'quorum')]);
+  const started = await jobs();
+  expect(started).toHaveLength(1);
+  for (const answer of answers) expect(answer.body).toMatchObject({ job: started[0]! });
+
+  await cluster.everywhere('delete from pgquorum.job');
+  expect((await remove(gateway, body, 'quorum')).body).toMatchObject({ code: 'job_not_found' });
+  expect(await jobs()).toEqual([]);
 });
 
 test('a node that may have lost records does not count for the majority of a repeat', async () => {

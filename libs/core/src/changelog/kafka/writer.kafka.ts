@@ -310,9 +310,12 @@ class Lane {
   /** Replaces a change that is too large for the topic. Readers of the gap copy the collection. */
   #gapOf(item: Item): Item {
     const { change } = item;
-    // The gateway has sent the whole record to as many nodes as its level needs.
-    if (change.kind === 'request' && change.record.content !== null)
-      return { ...item, change: { ...change, record: { ...change.record, content: null } } };
+    // The gateway has sent the whole record to as many nodes as its level needs. The short one has another name, so
+    // that it does not keep the whole one from a node.
+    if (change.kind === 'request' && change.record.content !== null) {
+      const record = { ...change.record, name: `${change.record.name} cut`, content: null };
+      return { ...item, change: { ...change, record } };
+    }
     if (!isDataChange(change))
       throw new PgquorumError('not_supported', `the topic ${this.#options.topic} refuses all messages`);
     const reason =

@@ -151,6 +151,11 @@ export class Nodes {
     return this.#all.filter((node) => node.isUp && !node.isAside);
   }
 
+  /** The nodes that count for a consistency level. A node that leaves still does. */
+  get counted(): readonly Node[] {
+    return this.all.filter((node) => !node.isJoining);
+  }
+
   /** The nodes that are neither joining nor leaving. */
   get serving(): readonly Node[] {
     return this.all.filter((node) => !node.isAside);

@@ -36,14 +36,19 @@ export class JobBoard {
     this.#failureTimeoutMs = options.failureTimeoutMs;
   }
 
-  /** Starts the job on a node that can be reached, but not on `without`. Prefers nodes whose replicator is alive. */
+  /** Starts the job on a node that can be reached, but not on `without`. */
   async start(request: JobRequest, without?: string): Promise<JobView> {
-    const served = await this.#served();
-    const order = this.#nodes.anyOrder().filter((node) => node.name !== without);
-    const first = [...order.filter((node) => served.has(node)), ...order.filter((node) => !served.has(node))];
-    return onFirst(first, deadlineIn(startWithinMs), async (client, node) =>
+    const homes = (await this.homes()).filter((node) => node.name !== without);
+    return onFirst(homes, deadlineIn(startWithinMs), async (client, node) =>
       jobView(await startJob(client, request), node.name),
     );
+  }
+
+  /** The nodes for a new job. Those whose replicator is alive come first. */
+  async homes(): Promise<Node[]> {
+    const served = await this.#served();
+    const order = this.#nodes.anyOrder();
+    return [...order.filter((node) => served.has(node)), ...order.filter((node) => !served.has(node))];
   }
 
   /** Nodes with a fresh heartbeat. The replicator of a node writes the heartbeat, and also runs the node's jobs. */

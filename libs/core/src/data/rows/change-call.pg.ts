@@ -3,16 +3,22 @@
  * Otherwise it writes nothing, and starts a job.
  *
  * The keys or the job are the plan of the request. With an idempotency key the plan is its record, which reaches the
- * level before anything is written (writes/records.pg.ts). So a repeat gets the first answer, and does not touch rows
- * that have begun to match since. Each request counts as a retry, because a repeat that finds no plan would change
- * other rows.
+ * level before a row is written or the job starts (writes/records.pg.ts). So a repeat gets the first answer, and does
+ * not touch rows that have begun to match since. Each request counts as a retry, because a repeat that finds no plan
+ * would change other rows.
  */
+import { randomUUID } from 'node:crypto';
+import { insertRecords, readRecords } from '../../changelog/request-records.pg.ts';
+import { onFirst } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { checkTenantField, tenantFieldOf } from '../../collections/tenants.ts';
-import { isFinished, type JobView } from '../../jobs/job.ts';
+import { jobView, type JobView } from '../../jobs/job.ts';
+import { startJob } from '../../jobs/job-store.pg.ts';
+import type { RequestRecord } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { keyReused } from '../../postgres/request-error.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
 import type { JobBoard } from '../jobs/board.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { passesAll, type Filter } from '../search/filter.ts';
@@ -36,7 +42,20 @@ import { batchRows, type ChangedRows, type RowChange, type RowChanger } from './
 /** A request looks at this many pages before it leaves the work to a job. */
 const pagesMax = 5;
 
-type Plan<Job> = { readonly ids: readonly string[] } | { readonly job: Job };
+interface JobPlan {
+  readonly job: string;
+  /** The node that is to run the job. */
+  readonly home: string;
+}
+
+type Plan = { readonly ids: readonly string[] } | JobPlan;
+
+/** If a plan has reached a majority, no other can. So a wrong choice among few answers only fails the request. */
+function commonestPlan(records: readonly RequestRecord[]): RequestRecord | undefined {
+  const plans = records.filter(({ kind, content }) => kind === 'plan' && content !== null);
+  const copies = [...Map.groupBy(plans, ({ content }) => content).values()];
+  return copies.toSorted((a, b) => b.length - a.length || a[0]!.atMs! - b[0]!.atMs!)[0]?.[0];
+}
 
 export interface ChangeRequest {
   readonly filter?: unknown;
@@ -77,47 +96,67 @@ export class ChangeCalls {
   }
 
   async run(context: WriteContext, change: RowChange): Promise<ChangedRows | { readonly job: JobView }> {
-    const { replicator, changer } = this.#parts;
+    const { replicator, changer, jobs } = this.#parts;
     await replicator.checkFence(context);
-    const plan = await (context.keyed === null
-      ? this.#plan(context, change)
-      : this.#planOnce(context, change));
-    return 'job' in plan ? plan : changer.write(asRetry(context), change, plan.ids);
+    const write = (ids: readonly string[]) => changer.write(asRetry(context), change, ids);
+    if (context.keyed === null) {
+      const ids = await this.#findAll(context, change);
+      return ids === null ? { job: await jobs.start(changeJobRequest(context, change)) } : write(ids);
+    }
+    const record = await this.#agreeOnPlan(context, change);
+    const plan = JSON.parse(record.content!) as Plan;
+    if ('ids' in plan) return write(plan.ids);
+    return {
+      job: (await this.#startOnce(context, change, { ...plan, record })) ?? (await jobs.get(plan.job)),
+    };
   }
 
-  async #plan(context: WriteContext, change: RowChange): Promise<Plan<JobView>> {
-    const ids = await this.#findAll(context, change);
-    return ids === null ? { job: await this.#parts.jobs.start(changeJobRequest(context, change)) } : { ids };
-  }
-
-  /** The plan that was stored first counts. Throws if the idempotency key was used with another body. */
-  async #planOnce(context: WriteContext, change: RowChange): Promise<Plan<JobView>> {
+  /** Returns the record of the plan that counts. Throws if the idempotency key was used with another body. */
+  async #agreeOnPlan(context: WriteContext, change: RowChange): Promise<RequestRecord> {
     const { router, jobs } = this.#parts;
     const { collection, deadline, level, onTimeout } = context;
     const identity = identify(context);
     const key = { request: keyIdOf(identity), bodyHash: identity.bodyHash! };
-    const records = await findRecords(router.nodes, key, { level, deadline, final: 'plan' });
-    const earlier = records.find(({ kind, content }) => kind === 'plan' && content !== null);
+    const earlier = commonestPlan(await findRecords(router.nodes, key, { level, deadline }));
     let stored: Stored | undefined = earlier && { record: earlier, holders: [] };
-    let started: JobView | undefined;
     if (stored === undefined) {
-      const own = await this.#plan(context, change);
-      if ('job' in own) started = own.job;
-      const content = JSON.stringify('job' in own ? { job: own.job.id } : own);
+      const ids = await this.#findAll(context, change);
+      const [home] = ids === null ? await jobs.homes() : [];
+      if (ids === null && home === undefined)
+        throw new PgquorumError('replicas_unavailable', 'no node could start the job');
+      const plan: Plan = ids === null ? { job: randomUUID(), home: home!.name } : { ids };
       const homes = homesOf(router, collection, { id: key.request });
-      try {
-        stored = await storeRecord(homes, deadline, { ...key, kind: 'plan', name: '', content });
-      } finally {
-        // The plan was not stored, or a repeat ran at the same time and was first.
-        if (started && stored?.record.content !== content && !isFinished((await jobs.get(started.id)).state))
-          await jobs.cancel(started.id);
-      }
+      stored = await storeRecord(homes, deadline, {
+        ...key,
+        kind: 'plan',
+        name: '',
+        content: JSON.stringify(plan),
+      });
       if (stored.record.bodyHash !== key.bodyHash) throw new PgquorumError(...keyReused);
     }
     const reached = await replicateRecord(router.nodes, stored, { level, deadline });
     if (reached !== level && onTimeout === 'fail') throw recordTooLate(level);
-    const plan = JSON.parse(stored.record.content!) as Plan<string>;
-    return 'job' in plan ? { job: plan.job === started?.id ? started : await jobs.get(plan.job) } : plan;
+    return stored.record;
+  }
+
+  /** Returns null if an earlier try has started the job. A second record says so, because old jobs are deleted. */
+  async #startOnce(
+    context: WriteContext,
+    change: RowChange,
+    { job, home, record }: JobPlan & { readonly record: RequestRecord },
+  ): Promise<JobView | null> {
+    const started = { ...record, name: 'started', content: null, atMs: null };
+    const node = this.#parts.router.nodes.byName(home);
+    // The jobs of a removed node are gone with it.
+    if (node === undefined) return null;
+    return onFirst([node], context.deadline, (client) =>
+      transaction(client, async () => {
+        await client.query('select pgquorum.lock_request($1)', [record.request]);
+        if ((await readRecords(client, [started])).length > 0) return null;
+        await insertRecords(client, [started], { isOrigin: true });
+        return jobView(await startJob(client, changeJobRequest(context, change), job), home);
+      }),
+    );
   }
 
   /** Returns null if that is work for a job. */

@@ -38,16 +38,25 @@ const recordOf = (
   content: string | null = null,
 ): RequestRecord => ({ request, bodyHash, kind, name, content, atMs: null });
 
+const contentOf = ({ kind, content }: RequestRecord): Committed[] =>
+  kind === 'commit' && content !== null ? [parseLossless(content) as Committed] : [];
+
+/** A commit in one phase may be superseded by a try under a later lease (fenced.pg.ts). Other commits are final. */
+const lineOf = ({ leases }: Committed): number =>
+  leases === undefined ? Number.MAX_SAFE_INTEGER : Math.max(0, ...leases.map(({ line }) => line));
+
 const find = (nodes: Nodes, key: KeyAtLevel, deadline: Deadline): Promise<RequestRecord[]> =>
-  findRecords(nodes, key, { level: key.level, deadline, final: 'commit' });
+  findRecords(nodes, key, {
+    level: key.level,
+    deadline,
+    isFinal: (record) => contentOf(record).some(({ leases }) => leases === undefined),
+  });
 
 /** The record of a redo has no answer. */
 function committedOf(records: readonly RequestRecord[], key: KeyAtLevel): Committed | null {
-  const commits = records.filter(({ kind }) => kind === 'commit');
-  const record = commits.find(({ content }) => content !== null) ?? commits[0];
-  if (record === undefined) return null;
-  if (record.content !== null) return parseLossless(record.content) as Committed;
-  return { id: record.name.split(' ')[0]!, level: null, rows: [], key };
+  const [latest] = records.flatMap(contentOf).toSorted((a, b) => lineOf(b) - lineOf(a));
+  const record = records.find(({ kind }) => kind === 'commit');
+  return latest ?? (record ? { id: record.name.split(' ')[0]!, level: null, rows: [], key } : null);
 }
 
 /** Finds the transaction that has committed with this key. */

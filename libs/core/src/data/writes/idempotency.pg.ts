@@ -129,7 +129,8 @@ async function ask<R>(
   try {
     return (await queue.run(question)).get(request.id) as Answer<R>;
   } catch (cause) {
-    if (isNodeFailure(cause) || isOverloaded(cause)) return null;
+    // A node that leaves may lose its tables at any moment.
+    if (isNodeFailure(cause) || isOverloaded(cause) || node.isAside) return null;
     throw busy ?? requestError(cause, table?.collection);
   } finally {
     stop?.();

@@ -112,7 +112,7 @@ export class Patcher {
   #recall(context: WriteContext, item: PatchItem, request: RequestIdentity): Promise<PatchRecord[]> {
     const { collection, deadline } = context;
     return askAboutRequest({
-      nodes: this.#router.nodes.serving,
+      nodes: this.#router.nodes.counted,
       sets: replicasToAsk(context, this.#router.nodes, [item]),
       table: collection.table,
       request,

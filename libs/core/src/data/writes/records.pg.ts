@@ -31,9 +31,7 @@ export interface RecordLevel {
   readonly sets?: ReplicaSets;
 }
 
-const everyNode = (nodes: Nodes): ReplicaSets => [
-  nodes.all.filter((node) => !node.isJoining).map(({ name }) => name),
-];
+const everyNode = (nodes: Nodes): ReplicaSets => [nodes.counted.map(({ name }) => name)];
 
 export const isMajorityUp = (nodes: Nodes): boolean =>
   isMet('quorum', everyNode(nodes), new Set(nodes.all.flatMap(({ name, isUp }) => (isUp ? [name] : []))));
@@ -49,21 +47,21 @@ export const recordsOn = async (
 ): Promise<RequestRecord[]> => (await run<RequestRecord>(client, recordsStatement, [request, bodyHash])).rows;
 
 /**
- * Asks all nodes for the records of a key, until one has a record of the kind `final` with its content. Beyond ONE,
- * throws if there is none and no majority has answered. Throws if the key was used with another body.
+ * Asks all nodes for the records of a key, until one has a record that `isFinal`. Beyond ONE, throws if there is none
+ * and no majority has answered. Throws if the key was used with another body.
  */
 export function findRecords(
   nodes: Nodes,
   key: Pick<RequestRecord, 'request' | 'bodyHash'>,
-  { level, deadline, final }: RecordLevel & { readonly final: RequestRecord['kind'] },
+  { level, deadline, isFinal = () => false }: RecordLevel & { isFinal?: (record: RequestRecord) => boolean },
 ): Promise<RequestRecord[]> {
   return askAboutRequest({
-    nodes: nodes.serving,
+    nodes: nodes.counted,
     sets: level === 'one' ? [] : everyNode(nodes),
     request: { id: key.request, bodyHash: key.bodyHash },
     deadline,
     read: (client) => recordsOn(client, key),
-    isAll: (records) => records.some(({ kind, content }) => kind === final && content !== null),
+    isAll: (records) => records.some(isFinal),
   });
 }
 
@@ -93,6 +91,9 @@ const resendPauseMs = 100;
  * Sends a record to the nodes that may lack it, until the level or the deadline is reached. Returns the level that it
  * has reached. If it belongs to no shard, ALL needs a majority and all nodes that are up: a node that has none of the
  * request's rows must not stop it.
+ *
+ * Two tries may store different plans, on different nodes. A node keeps the first that it gets, and counts only for
+ * that one. So at most one plan reaches a majority. Throws if this one cannot any more.
  */
 export async function replicateRecord(
   nodes: Nodes,
@@ -101,20 +102,32 @@ export async function replicateRecord(
 ): Promise<Consistency> {
   if (level === 'one') return level;
   const holders = new Set(known);
+  const rivals = new Set<string>();
   const sets = (): ReplicaSets => given ?? everyNode(nodes);
   const lacking = (): Node[] =>
     everyReplica(sets())
       .flatMap((name) => nodes.byName(name) ?? [])
-      .filter((node) => node.takesWrites && !holders.has(node.name));
+      .filter((node) => node.takesWrites && !holders.has(node.name) && !rivals.has(node.name));
   const isReached = (): boolean =>
     level === 'all' && given === undefined
       ? isMet('quorum', sets(), holders) && lacking().length === 0
       : isMet(level, sets(), holders);
   const send = async (node: Node): Promise<void> => {
-    await node.run(deadline, (client) => insertRecords(client, [record]));
-    holders.add(node.name);
+    const [, kept] = await node.run(deadline, (client) =>
+      settled([insertRecords(client, [record]), record.kind === 'plan' ? readRecords(client, [record]) : []]),
+    );
+    (kept.some(({ content }) => content !== record.content) ? rivals : holders).add(node.name);
   };
+  const isBeaten = (): boolean =>
+    rivals.size > 0 &&
+    !isMet('quorum', sets(), new Set(everyReplica(sets()).filter((one) => !rivals.has(one))));
   while (!isReached()) {
+    if (isBeaten())
+      throw new PgquorumError(
+        'consistency_not_met',
+        'another try with this idempotency key ran at the same time, and this one has changed nothing; repeat the ' +
+          'request, and use a new key if the error stays',
+      );
     if (isOver(deadline)) return reachedBy(sets(), holders) ?? 'one';
     await enough(lacking().map(send), isReached);
     if (!isReached()) await pause(Math.min(resendPauseMs, remainingMs(deadline)), deadline.signal);

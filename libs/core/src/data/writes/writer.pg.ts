@@ -344,7 +344,7 @@ export class Writer {
     const open = items.filter(({ id }) => !outcomes.results.has(id));
     // If an earlier write has lost, the nodes would only report that one again.
     if (open.length === 0 || request.bodyHash === null || (request.lost?.size ?? 0) > 0) return;
-    const nodes = this.#router.nodes.serving;
+    const nodes = this.#router.nodes.counted;
     const keys = open.map(({ id }) => id);
     const { collection, deadline } = context;
     const sets = replicasToAsk(context, this.#router.nodes, open);
