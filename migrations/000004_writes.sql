@@ -241,8 +241,8 @@ comment on table pgquorum.request_record is
   'What the repeat of a request with an idempotency key must know, and cannot learn from the versions of rows. Rows'
   ' never change. They are replicated to all nodes, and kept as long as pgquorum.request.';
 comment on column pgquorum.request_record.kind is
-  'plan: the keys or the job of a write by filter. unchanged: the keys that a write has left as they were. attempt,'
-  ' abort and commit: a transaction.';
+  'plan: the keys or the job of a write by filter, and that the job has started. unchanged: the keys that a write has'
+  ' left as they were. attempt, abort and commit: a transaction.';
 comment on column pgquorum.request_record.name is 'Tells the records of one request and kind apart.';
 comment on column pgquorum.request_record.applied is 'Another node has stored it first, so it is not published here.';
 

@@ -150,7 +150,7 @@ comment on function pgquorum.pass_gates(text, integer[]) is
   'For a transaction: raises an error if one of these shards is closed to it. Otherwise a move waits for its end.';
 revoke execute on function pgquorum.pass_gates(text, integer[]) from public;
 
-create function pgquorum.check_settled(of_collection text, wanted integer[]) returns void
+create function pgquorum.check_settled(of_collection text, wanted integer[], is_only_writer boolean) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
 declare
   own record;
@@ -169,6 +169,10 @@ begin
     select from (
       select p.id, p.node, p.shards from pgquorum.transaction_part p
       where not p.is_finished and p.collection = of_collection and p.node <> own.name
+        -- The holder of a transaction lease may have such parts at all times. Other replicas must not starve.
+        and (is_only_writer or not exists (
+          select from pgquorum.topology_node n where n.name = p.node and n.number = p.origin and n.liveness = 'up'
+        ))
       union all
       select p.id, p.node, p.shards from pgquorum.transaction_part p
       where p.node = own.name and p.origin < own.number and p.collection = of_collection
@@ -182,10 +186,10 @@ begin
   end if;
 end
 $$;
-comment on function pgquorum.check_settled(text, integer[]) is
+comment on function pgquorum.check_settled(text, integer[], boolean) is
   'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an'
   ' earlier transaction is committed, but neither its rows nor its locks may be here.';
-revoke execute on function pgquorum.check_settled(text, integer[]) from public;
+revoke execute on function pgquorum.check_settled(text, integer[], boolean) from public;
 
 create table pgquorum.commit_gate ();
 comment on table pgquorum.commit_gate is

@@ -401,10 +401,10 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_members(names text[]) IS 'Raises an error unless these are the members that this node knows, in byte order. They stay the same until the end of the transaction.';
 
 --
--- Name: check_settled(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: check_settled(text, integer[], boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) RETURNS void
+CREATE FUNCTION pgquorum.check_settled(of_collection text, wanted integer[], is_only_writer boolean) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET jit TO 'off'
@@ -426,6 +426,10 @@ begin
     select from (
       select p.id, p.node, p.shards from pgquorum.transaction_part p
       where not p.is_finished and p.collection = of_collection and p.node <> own.name
+        -- The holder of a transaction lease may have such parts at all times. Other replicas must not starve.
+        and (is_only_writer or not exists (
+          select from pgquorum.topology_node n where n.name = p.node and n.number = p.origin and n.liveness = 'up'
+        ))
       union all
       select p.id, p.node, p.shards from pgquorum.transaction_part p
       where p.node = own.name and p.origin < own.number and p.collection = of_collection
@@ -441,10 +445,10 @@ end
 $$;
 
 --
--- Name: FUNCTION check_settled(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION check_settled(of_collection text, wanted integer[], is_only_writer boolean); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) IS 'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
+COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[], is_only_writer boolean) IS 'For a transaction, before it uses shards whose transactions may have run on another node. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
 
 --
 -- Name: check_shards(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6677,7 +6681,7 @@ COMMENT ON TABLE pgquorum.request_record IS 'What the repeat of a request with a
 -- Name: COLUMN request_record.kind; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.request_record.kind IS 'plan: the keys or the job of a write by filter. unchanged: the keys that a write has left as they were. attempt, abort and commit: a transaction.';
+COMMENT ON COLUMN pgquorum.request_record.kind IS 'plan: the keys or the job of a write by filter, and that the job has started. unchanged: the keys that a write has left as they were. attempt, abort and commit: a transaction.';
 
 --
 -- Name: COLUMN request_record.name; Type: COMMENT; Schema: pgquorum; Owner: -

@@ -108,9 +108,7 @@ test('only pgquorum makes a commit a part of a transaction: no reader gets a log
   for (const isTransactional of [true, false])
     await archiving.query(`select pg_logical_emit_message(${isTransactional}, 'pgquorum transaction',
       '${forged} n1 n2' || repeat(' ', 1000000)); insert into docs values ('${isTransactional}', '[1,2,3]')`);
-  await archiving.query(`select pgquorum.mark_transaction($1, null, null, '{}', 60000, null, '{n1,n2}')`, [
-    real,
-  ]);
+  await archiving.query(`select pgquorum.mark_transaction($1, null, 60000, null, '{n1,n2}')`, [real]);
   await archiving.untilReached(backup, await archiving.moment());
 
   const parts = [];

@@ -111,7 +111,7 @@ test('jobs that change rows do not keep the other jobs of their node from runnin
   const { epoch } = await directory.get('held', deadlineIn(300_000));
   const request = deleteRowsJob.request(
     { collection: 'held', epoch, consistency: 'all', onTimeout: 'fail' },
-    { change: JSON.stringify({ filter: null, metadata: null }) },
+    { change: JSON.stringify({ filter: null, metadata: null }), caller: 'me' },
   );
   const [holder, , home] = cluster.clients;
   const ids: string[] = [];
@@ -136,7 +136,7 @@ test('a job leaves a later collection with the same name alone', async () => {
   const { epoch } = await directory.get('docs', deadlineIn(300_000));
   const request = deleteRowsJob.request(
     { collection: 'docs', epoch: epoch - 1, consistency: 'one', onTimeout: 'fail' },
-    { change: JSON.stringify({ filter: null, metadata: null }) },
+    { change: JSON.stringify({ filter: null, metadata: null }), caller: 'me' },
   );
   const { id } = await startJob(cluster.clients[0]!, request);
   await expect(client.jobs.wait(id, patient)).rejects.toMatchObject({ code: 'collection_not_found' });

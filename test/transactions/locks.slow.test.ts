@@ -137,6 +137,19 @@ test('a node that returns runs no locking read before those on the other node ha
   expect(await balances(name)).toEqual([111, 7]);
 });
 
+test('an unfinished part of a node that is up stops no transaction that only writes on another replica', async () => {
+  const check = (isOnlyWriter: boolean, origin: string) =>
+    withClient(n1(), (session) =>
+      session.query(`begin;
+        insert into pgquorum.transaction_part select gen_random_uuid(), name, 'busy', ${origin}, '{0}', '{}', false
+          from pgquorum.topology_node where name = 'n2';
+        select pgquorum.check_settled('busy', '{0}', ${isOnlyWriter}); rollback`),
+    );
+  await check(false, 'number');
+  await expect(check(true, 'number')).rejects.toThrow('may still lack');
+  await expect(check(false, 'number - 1')).rejects.toThrow('may still lack');
+});
+
 describe('transfers keep the money constant, and the ledger has exactly the acknowledged ones', () => {
   const stage = (more: object, suffix: string): Stage => ({
     client: (at = 0) => clients[at]!,

@@ -31,14 +31,8 @@ import { keyOf } from '../writes/item.ts';
 import { run } from '../writes/transaction.pg.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
 import { requireLeases, type ShardLease } from './fenced.pg.ts';
-import type { OperationResult } from './operations.ts';
-import {
-  commitContent,
-  findCommitted,
-  type Committed,
-  type CommittedRows,
-  type KeyAtLevel,
-} from './outcome.pg.ts';
+import type { CommittedRows, OperationResult } from './operations.ts';
+import { commitContent, findCommitted, type Committed, type KeyAtLevel } from './outcome.pg.ts';
 import type { Participant, Use } from './participant.pg.ts';
 import { levelOf, type Transaction, type TransactionParts } from './transaction.pg.ts';
 

@@ -19,7 +19,7 @@ import { readDigests } from '../reads/read-rows.pg.ts';
 import { replicaSets } from '../routing/expected-topology.pg.ts';
 import { earlierOutcomes, type EarlierOutcome, type EarlierWrite } from '../writes/lost-writes.pg.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
-import type { Committed } from './outcome.pg.ts';
+import type { CommittedRows } from './operations.ts';
 import type { TransactionParts } from './transaction.pg.ts';
 
 /** The lease of a shard's writer, or a transaction lease. */
@@ -53,7 +53,7 @@ export async function requireLeases(parts: TransactionParts, needed: readonly Sh
 /** Call it when a majority has the rows. Throws `write_outcome_unknown` or `transaction_superseded`. */
 export async function confirmCommit(
   parts: TransactionParts,
-  { id, rows, leases = [] }: Committed,
+  { id, rows, leases = [] }: { id: string; rows: readonly CommittedRows[]; leases?: readonly ShardLease[] },
   deadline: Deadline,
 ): Promise<void> {
   if (leases.length === 0) return;

@@ -103,12 +103,17 @@ export class LeaseHolders {
     );
   }
 
-  /** The holder that transactions of this process have used a moment ago. Asks no node. */
+  /**
+   * The holder that transactions of this process have used a moment ago, if it can write the shard. Asks no node. A
+   * leased collection has none: its routing knows the writers.
+   */
   recent({ collection, shard }: ShardOf): Node | undefined {
+    if (collection.writers !== undefined) return undefined;
     const known = this.#known.get(transactionGroup(collection).name);
     if (known === undefined || performance.now() > known.usedAtMs + recentMs) return undefined;
     const node = known.holders.get(transactionLease(collection, shard))?.node;
-    return node !== undefined && this.#canServe(node, collection) ? node : undefined;
+    if (node === undefined || !this.#canServe(node, collection)) return undefined;
+    return (collection.map?.[shard]?.replicas.includes(node.name) ?? true) ? node : undefined;
   }
 
   /** The next transactions ask the nodes again. */

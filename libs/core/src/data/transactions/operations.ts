@@ -55,6 +55,16 @@ export interface TransactionVector extends Omit<StoredVector, 'embedding' | 'met
   readonly metadata: unknown;
 }
 
+/** The rows that one node has written in one collection. */
+export interface CommittedRows {
+  readonly node: string;
+  readonly collection: string;
+  /** `row` is set if the last write was an operation on CRDT fields: the counter of the write of the row, if any. */
+  readonly keys: readonly (readonly [id: string, origin: number, counter: number, row?: number | null])[];
+  /** In a leased collection, by shard. */
+  readonly lines?: Readonly<Record<number, number>>;
+}
+
 export interface OperationResult {
   /** The rows that were written, deleted or found. */
   readonly count: number;

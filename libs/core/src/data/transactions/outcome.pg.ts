@@ -30,18 +30,8 @@ import { run } from '../writes/transaction.pg.ts';
 import { tokenOfWrites } from '../writes/write-token.pg.ts';
 import { outcomeUnknown } from './errors.ts';
 import { confirmCommit, type ShardLease } from './fenced.pg.ts';
-import type { OperationResult } from './operations.ts';
+import type { CommittedRows, OperationResult } from './operations.ts';
 import { levelOf, type TransactionParts } from './transaction.pg.ts';
-
-/** The rows that one node has written in one collection. */
-export interface CommittedRows {
-  readonly node: string;
-  readonly collection: string;
-  /** `row` is set if the last write was an operation on CRDT fields: the counter of the write of the row, if any. */
-  readonly keys: readonly (readonly [id: string, origin: number, counter: number, row?: number | null])[];
-  /** In a leased collection, by shard. */
-  readonly lines?: Readonly<Record<number, number>>;
-}
 
 /** With the level that the record of the key must reach. */
 export type KeyAtLevel = TransactionKey & { readonly level: Consistency };

@@ -78,7 +78,7 @@ export interface Written {
 
 export type Versioned = VersionColumns & { readonly id: string };
 
-const settledStatement = statement('select pgquorum.check_settled($1, $2)');
+const settledStatement = statement('select pgquorum.check_settled($1, $2, $3)');
 const gatesStatement = statement('select pgquorum.pass_gates($1, $2)');
 const findPageRows = 1000;
 const idleLimitStatement = statement(`select set_config('idle_in_transaction_session_timeout', $1, true)`);
@@ -152,6 +152,7 @@ export class Participant {
   ): Promise<unknown> {
     const { client } = this;
     const { name, map, writers } = collection;
+    const hasOneWriter = writers !== undefined || collection.definition.replicationFactor === 1;
     const begun =
       this.#state === 'new'
         ? beginWrite({ ...this.#options(collection), ...this.#limits }, this.#limits.request ?? '')
@@ -172,7 +173,9 @@ export class Participant {
     return settled([
       begun,
       ...expect(added.map((shard) => ({ shard }))).map((one) => assertTopology(client, one)),
-      map === undefined && writers === undefined ? undefined : run(client, settledStatement, [name, added]),
+      map === undefined && writers === undefined
+        ? undefined
+        : run(client, settledStatement, [name, added, hasOneWriter]),
     ]);
   }
 
@@ -197,7 +200,7 @@ export class Participant {
     return settled([
       shards.length > 0 && run(client, gatesStatement, [name, shards]),
       shards.length > 0 && assertTopology(client, { kind: 'writer', collection: name, shards, epochs }),
-      run(client, settledStatement, [collection.name, added.map(([shard]) => shard)]),
+      run(client, settledStatement, [collection.name, added.map(([shard]) => shard), true]),
     ]);
   }
 

@@ -72,14 +72,13 @@ export async function openShards(
 ): Promise<void> {
   const { node, group } = context;
   const taken = held.flatMap(({ shard, lease }) => (lease.line!.epoch === lease.epoch ? shard : []));
-  if (taken.length > 0) {
-    // This comes first: a part that is finished meanwhile is then on the other replicas.
-    const shards = group.collection === null ? null : taken;
-    await onNode(context, node, (client) =>
-      redoLacking(client, { ...context, collections: group.collections, shards }),
-    );
-    if (group.kind === 'writes') await gatherHalf(context, taken, sources);
-  }
+  // This comes first: a part that is finished meanwhile is then on the other replicas. The earlier holder may also have
+  // failed after a hand-over, or this node may have been away since.
+  const shards = group.collection === null ? null : held.map(({ shard }) => shard);
+  await onNode(context, node, (client) =>
+    redoLacking(client, { ...context, collections: group.collections, shards }),
+  );
+  if (taken.length > 0 && group.kind === 'writes') await gatherHalf(context, taken, sources);
   await onNode(context, node, (client) => putOpen(client, group, held));
 }
 
