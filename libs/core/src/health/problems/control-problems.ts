@@ -3,6 +3,7 @@
  * under leases. Elections and starts are normal, so most states count only after they have lasted. Pure.
  */
 import type { MemberStatus } from '../../cluster/topology/member-status.ts';
+import { steadyNeededMs } from '../../cluster/topology/liveness.ts';
 import { livenessNamed, livenessOf, presentNodes, witnessesOf } from '../../cluster/topology/topology.ts';
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
 import { isSilent, reportedTopology } from '../status/status.ts';
@@ -292,7 +293,7 @@ const judgements = {
   returning: ['node_returning', 'is back, but has not caught up yet'],
 } as const;
 
-function judgedByLeader({ nodes }: Evidence, group: Group, ofNodes: readonly Finding[]): Finding[] {
+function judgedByLeader({ nodes, limits }: Evidence, group: Group, ofNodes: readonly Finding[]): Finding[] {
   const topology = reportedTopology(nodes);
   const witnesses = witnessesOf(topology).map((one) => ({
     name: one.name,
@@ -304,19 +305,25 @@ function judgedByLeader({ nodes }: Evidence, group: Group, ofNodes: readonly Fin
     const ofWitness = group.witnesses.includes(name)
       ? advise`; its database must not be read-only or full; ${ifGone([name], group)}`
       : '';
+    const { since, failures = 0 } = livenessNamed(topology, name) ?? {};
+    const steadyMs = steadyNeededMs(failures, { ...limits, heartbeatIntervalMs: 0 });
+    const heldOff =
+      steadyMs === 0
+        ? ''
+        : `; it has failed ${failures} times lately, so it counts again only after it has answered for ` +
+          `${Math.ceil(steadyMs / 1000)} s, but gateways use it as soon as they reach it`;
     const usual: Explanation =
       state === 'returning'
         ? catchingUp(name)
         : {
             cause: 'connection',
-            why: `the leader has had no steady answers from node ${name}`,
+            why: `the leader has had no steady answers from node ${name}${heldOff}`,
             ...advise`check that node ${name} and its replicator run, and that the replicator of the leader reaches
               it${ofWitness}`,
           };
     const explanation = explanationOf(
       ofNodes.find((own) => own.node === name && absences.includes(own.code)) ?? usual,
     );
-    const since = livenessNamed(topology, name)?.since;
     const sinceMs = since === undefined ? undefined : Date.parse(since);
     const mayWait = state === 'returning' ? 'apply' : undefined;
     return [{ code, node: name, what: `node ${name} ${text}`, sinceMs, mayWait, ...explanation }];

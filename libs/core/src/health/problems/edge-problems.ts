@@ -181,10 +181,11 @@ function pauses({ edge, from, to }: Ends): OfEdge[] {
 
 function parked({ edge: { parked: count, parkedMs }, from, to, limits }: Ends): OfEdge[] {
   if (parkedMs === null || parkedMs <= limits.lagReadyMaxMs) return [];
+  const changes = count === 1 ? '1 change is' : `${count} changes are`;
   return [
     {
       code: 'changes_parked',
-      what: `${from.name} to ${to.name}: ${count} changes are parked, the oldest for ${parkedMs} ms`,
+      what: `${from.name} to ${to.name}: ${changes} parked, the oldest for ${parkedMs} ms`,
       sinceMs: to.facts!.parked.find(({ origin }) => origin === from.number)!.oldestMs,
       mayWait: 'parked',
       ...(whyUnwritable(to) ??

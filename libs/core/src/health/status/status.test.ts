@@ -427,6 +427,20 @@ describe('one cause is one problem', () => {
     const nodes = [following(1), following(2), third];
     return findProblems({ nodes, edges: edges(nodes, limits, nowMs), limits });
   };
+  test('a node that has failed often says how long it must answer', () => {
+    const topology = {
+      ...noTopology,
+      index: 1,
+      nodes: new Map([['3', { name: 'n3', member: 3, role: 'voter', removed: false } as never]]),
+      liveness: new Map([
+        ['3', { state: 'suspect', since: new Date(nowMs).toISOString(), failures: 4 }],
+      ] as const),
+    };
+    expect(withThird({ ...following(3, { topology }), liveness: 'suspect' })).toMatchObject([
+      { code: 'node_suspected', why: expect.stringMatching(/failed 4 times .* for 20 s/) },
+    ]);
+  });
+
   const pauses = [1, 2].map((origin) => ({ origin, collection: 'docs', code: 'schema_drift', reason: 'x' }));
   const dropped = {
     collection: 'docs',
