@@ -31,7 +31,7 @@ export type TransactionOperation = { readonly collection: string } & (
 );
 
 export interface RetryOptions {
-  /** No new attempt begins after this time. A commit is repeated for as long again. Default: 20 seconds. */
+  /** No new attempt begins after this time. A commit is repeated for as long again. Default: 40 seconds. */
   readonly retryForMs?: number;
   /** The largest number of retries. Default: as many as the time allows. */
   readonly retries?: number;
@@ -181,8 +181,8 @@ export class Transaction {
   }
 }
 
-/** Longer than the cluster needs to notice that a node has failed. */
-const retryForMsDefault = 20_000;
+/** Longer than the failure of a node takes, and than a dead client keeps its locks by default. */
+const retryForMsDefault = 40_000;
 const pauseMsMax = 1000;
 
 /** `busy`: the request has had no effect. `doubt`: it may have had its effect. */

@@ -23,8 +23,8 @@ from .transport import Transport
 
 T = TypeVar("T")
 
-# Longer than the cluster needs to notice that a node has failed.
-RETRY_FOR_MS = 20_000
+# Longer than the failure of a node takes, and than a dead client keeps its locks by default.
+RETRY_FOR_MS = 40_000
 ROLLBACK_MS = 2000
 
 
