@@ -193,6 +193,16 @@ const cases: [name: string, outcome: string, request: () => Promise<string>][] =
     'ok',
     () => post('small/vectors', `{${withMetadata(5, `{"a":[${times(45_000, '12345678901234567891')}]}`)}}`),
   ],
+  [
+    'one long text',
+    'invalid_metadata',
+    () => post('small/vectors', `{${withMetadata(1, `{"a":"${'a'.repeat(30 * mega)}"}`)}}`),
+  ],
+  [
+    'one long text of escapes',
+    'invalid_metadata',
+    () => post('small/vectors', `{${withMetadata(1, `{"a":"${'\\u0041'.repeat(5 * mega)}"}`)}}`),
+  ],
   ['the longest texts', 'ok', () => post('small/vectors', `{${withMetadata(32, longDigits)}}`)],
   [
     'a filter with the most values',

@@ -152,7 +152,7 @@ test('an unfinished part of a node that is up stops no transaction that only wri
 
 describe('transfers keep the money constant, and the ledger has exactly the acknowledged ones', () => {
   const stage = (more: object, suffix: string): Stage => ({
-    client: (at = 0) => clients[at]!,
+    client: (at?: number) => clients[at ?? 0]!,
     create: (prefix) => create(`${prefix}_${suffix}`, more),
   });
   const commits = (bank: Bank) => {

@@ -7,6 +7,9 @@ import { flag, integer, required, text } from '../options.ts';
 export const leases = command({
   use: 'leases',
   about: 'List the leases that are held',
+  details:
+    'The leases of pgquorum itself are left out. --prefix pgquorum: lists those, such as the leases of shards and of ' +
+    'transactions.',
   options: { prefix: text('text', 'Only resources whose name begins like this') },
   examples: ['pgquorum leases', 'pgquorum leases --prefix reports/'],
   run: async ({ prefix }, cli) => {
@@ -23,7 +26,9 @@ export const leases = command({
         SINCE: (one) => one.since,
         WAITING: (one) => one.waiting.join(', '),
       },
-      'no lease is held',
+      prefix?.startsWith('pgquorum:')
+        ? 'no lease is held'
+        : "no lease is held; --prefix pgquorum: lists pgquorum's own",
     );
     cli.print({ items }, table);
   },

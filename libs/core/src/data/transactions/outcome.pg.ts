@@ -239,7 +239,7 @@ export async function acknowledge(
   if (reached.some((one) => one.level !== 'one')) await confirmCommit(parts, committed, options.deadline);
   return {
     id,
-    consistency: weakest(reached.map((one) => one.level)) ?? level ?? 'one',
+    consistency: weakest(reached.map((one) => one.level)) ?? level ?? parts.settings.consistencyLevel,
     nodes,
     tokens: Object.fromEntries(reached.flatMap(({ name, token }) => (token === null ? [] : [[name, token]]))),
   };
