@@ -168,9 +168,12 @@ test('the chart has the version of the package', () => {
 
   test('has the alerts with whole links, and the dashboard', () => {
     expect(alertsIn(ofKind(full, 'PrometheusRule')[0]!.spec)).toEqual(
-      alertsIn(rules).map(({ annotations: { summary, runbook_url: path }, ...rest }) => ({
+      alertsIn(rules).map(({ annotations, ...rest }) => ({
         ...rest,
-        annotations: { summary, runbook_url: `https://example.com/pgquorum/${path}` },
+        annotations: {
+          ...annotations,
+          runbook_url: `https://example.com/pgquorum/${annotations.runbook_url}`,
+        },
       })),
     );
     expect(ofKind(full, 'ConfigMap')[0]!.data['pgquorum.json']).toBe(
