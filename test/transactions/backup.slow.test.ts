@@ -301,7 +301,7 @@ const available = !('missing' in found);
   test('a backup names a transaction that stays in doubt', async () => {
     await stopReplicator();
     const id = randomUUID();
-    const mark = `select pgquorum.mark_transaction('${id}', null, null, '{}', 60000, null, '{n1,n2}')`;
+    const mark = `select pgquorum.mark_transaction('${id}', null, 60000, null, '{n1,n2}')`;
     await cluster.query(0, mark);
     await withClient(cluster.nodes[1]!.address.url, async (client) => {
       await client.query(`begin; ${mark}`);

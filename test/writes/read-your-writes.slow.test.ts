@@ -163,7 +163,7 @@ async function replicate(): Promise<void> {
   );
 }
 
-test('a repeated delete of many, one of which is found elsewhere by now, is named as a whole', async () => {
+test('a repeated delete of many, one of which was found elsewhere, is named as a whole', async () => {
   const ids = Array.from({ length: 60 }, (_, at) => `gone${at}`);
   await gateways[0]!.send('POST', '/v1/collections/docs/vectors?consistency=all', {
     body: { vectors: ids.map((id) => ({ id, embedding: [1, 2, 3], metadata: { gone: true } })) },
@@ -184,10 +184,10 @@ test('a repeated delete of many, one of which is found elsewhere by now, is name
   const behind = ((await primaryOf('gone0')) + 1) % 3;
   const holder = await cluster.client(behind);
   await holder.query(`begin; select from docs where id = 'gone0' for update`);
-  await remove();
   const primary = await primaryOf('late');
   for (const place of [0, 1, 2].filter((one) => one !== primary))
     await cluster.query(place, `insert into docs (id, embedding) values ('late', '[1,2,3]')`);
+  await remove();
   const { token } = await remove();
   // The row still exists on this node, but a client that has deleted it must not see it.
   const gone = (extra: object, query = '') =>
