@@ -570,9 +570,9 @@ describe('when nodes write concurrently,', () => {
 
 test('a tenant gets no changes of an earlier collection with the same name, whose ids meant no tenant', async () => {
   await create('again', { tenant: undefined });
+  // While a stream is open, the gateway keeps recent changes, as a Kafka topic does. An earlier position may expire.
+  await using listener = await listen(url, { collection: 'again', key: 'root' });
   const from = await root.position('again');
-  // While a stream is open, the gateway keeps recent changes, as a Kafka topic does.
-  await using listener = await listen(url, { collection: 'again', from, key: 'root' });
   await root.vectors.upsert('again', [row('acme/old', 1)]);
   await listener.until(1);
   await root.collections.drop('again');
