@@ -19,7 +19,8 @@ const unknown = { status: 504, code: 'write_outcome_unknown' };
 const late = { status: 504, code: 'consistency_not_met', committed: true };
 
 test.each([
-  { step: 'execute', problem: aborted, forMs: 15_000, outcome: 'committed', isRetried: true },
+  // The locks of a dead client stay for 30 s.
+  { step: 'execute', problem: aborted, forMs: 31_000, outcome: 'committed', isRetried: true },
   { step: 'commit', problem: aborted, forMs: 15_000, outcome: 'committed', isRetried: true },
   { step: 'commit', problem: unknown, forMs: 15_000, outcome: 'committed', isRetried: false },
   { step: 'execute', problem: aborted, forMs: Infinity, outcome: aborted.code, isRetried: true },
@@ -27,7 +28,7 @@ test.each([
   { step: 'commit', problem: late, forMs: Infinity, outcome: late.code, isRetried: false },
 ])('after $problem.code from $step for $forMs ms, the outcome is $outcome', async (scene) => {
   const { step, problem, forMs, outcome, isRetried } = scene;
-  const endMs = nowMs + forMs;
+  const [startMs, endMs] = [nowMs, nowMs + forMs];
   const answer = (url: string): Response =>
     url.endsWith(step) && nowMs < endMs ? Response.json(problem, problem) : Response.json({ id: 'a' });
   const client = new PgquorumClient({ url: 'http://gateway', fetch: async (url) => answer(url as string) });
@@ -42,5 +43,6 @@ test.each([
       (error: { code: string }) => error.code,
     );
   expect({ ended, isRetried: runs > 1 }).toEqual({ ended: outcome, isRetried });
-  expect(runs).toBeLessThan(50);
+  // After the first quick ones, there are fewer than two attempts in a second.
+  expect(runs).toBeLessThan(10 + (nowMs - startMs) / 500);
 });
