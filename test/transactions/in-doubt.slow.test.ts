@@ -261,7 +261,17 @@ describe('without a replicator', () => {
 });
 
 describe('with a replicator', () => {
-  beforeAll(runReplicator);
+  beforeAll(async () => {
+    const select = 'select epoch from pgquorum.shard_writer o join pgquorum.lease l using (resource, epoch)';
+    const epoch = async () => (await gateway.sql<{ epoch: string }>(0, select))[0]?.epoch;
+    const before = await epoch();
+    await runReplicator();
+    // A node that opens the transaction lease redoes parts itself, and recovery would then count one less.
+    await eventually(
+      'n1 has opened the lease anew',
+      async () => ![undefined, before].includes(await epoch()),
+    );
+  });
 
   const recovered = async (outcome: string) =>
     metricIn(await metricsAt(metricsPortIn(replicatorLog)), 'pgquorum_transaction_parts_recovered_total', {
