@@ -149,7 +149,7 @@ export async function* readAfter(source: ArchiveSource, mark: Mark): AsyncGenera
   }
 }
 
-/** What the last heartbeat up to the mark says. Null if there is none. */
+/** Returns how far the node had received its peers' writes, by the last heartbeat up to the mark. Null without one. */
 export async function receivedBefore(source: ArchiveSource, mark: Mark): Promise<Received | null> {
   if (mark.position === snapshotOf(source).position) return null;
   const { files } = await readChain(source);

@@ -11,7 +11,7 @@ export interface ReceivedFrom {
   readonly readMs: number;
   /** It has also applied all of that up to this time. */
   readonly appliedMs: number;
-  /** What the node has not applied. Null if it only waits for the change log. */
+  /** The reason why the node has not applied later changes. Null if it only waits for the change log. */
   readonly obstacle: 'parked' | 'dead_letter' | 'missed' | 'resync' | null;
   /** The collections that the obstacle concerns. Null: all. The others are complete up to `readMs`. */
   readonly collections: readonly string[] | null;

@@ -94,7 +94,7 @@ export async function attemptKey(
   for (const { kind, name, content } of records) {
     const others = kind === 'attempt' && content ? content.split(' ') : [];
     if (committed !== null || ended.has(name) || others.some((other) => names.includes(other))) continue;
-    // What only a removed node had committed is lost with it.
+    // If all nodes of the attempt were removed, a commit that only they had is lost.
     const members = others.flatMap((other) => nodes.byName(other) ?? []);
     if (members.length === 0) continue;
     committed = await endAttempt(members, { uuid: name, key, deadline });

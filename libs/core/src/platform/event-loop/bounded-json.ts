@@ -14,7 +14,7 @@ const valuesMaxDefault = 5000 * valuesPerItem;
 export const valuesMaxOf = ({ batchItemsMax }: { readonly batchItemsMax: number }): number =>
   Math.max(valuesMaxDefault, valuesPerItem * batchItemsMax);
 
-/** What a number of a sparse embedding counts. Those of a dense one count nothing. */
+/** A number of a sparse embedding counts as this part of a value. The numbers of a dense one do not count. */
 export const sparseWeight = 1 / 16;
 /** The largest dimension. In a longer list, every number counts. */
 const embeddingLengthMax = 16_000;
@@ -47,7 +47,7 @@ export class ValueBudget {
 }
 
 export interface JsonOptions {
-  /** What the text is, for errors: `the body`. */
+  /** Errors call the text by this name, such as `the body`. */
   readonly name: string;
   readonly budget: ValueBudget;
   /** The text is data, such as metadata. No list in it is an embedding. */

@@ -39,7 +39,7 @@ export class Shares {
     return fits(this.#heldBy(caller), this.#share) && fits(ofPrincipal, (1 + this.#share) / 2);
   }
 
-  /** Of the waiting callers that may take a place, the one that has the fewest. Among equals, the first. */
+  /** Returns the waiter whose caller has the fewest places and may take another. Among equals, the first wins. */
   next<T>(waiting: Iterable<T>, callerOf: (one: T) => Claimant | undefined, max: number): T | undefined {
     if (this.#taken >= max) return undefined;
     let [next, fewest] = [undefined as T | undefined, Infinity];
