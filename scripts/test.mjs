@@ -74,7 +74,7 @@ const dailyShareMax = 0.05;
 /**
  * There is one worker more than there are processors, because tests spend part of their time waiting for servers.
  */
-const workers = Math.min(availableParallelism() + 1, 8);
+const workers = Number(process.env.PGQUORUM_TEST_WORKERS ?? Math.min(availableParallelism() + 1, 8));
 
 const options = process.argv.slice(2).filter((argument) => argument.startsWith('--'));
 const words = process.argv.slice(2).filter((argument) => !argument.startsWith('--'));
