@@ -2,13 +2,13 @@
 import { join } from 'node:path';
 import { backoffMs } from '#core/platform/backoff.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
+import { pause } from '#core/platform/runtime.ts';
 import { serverAccount } from './account.ts';
 import type { EmbeddedNodeView, NodeRequest } from './channel.ts';
 import { choosePostgres, type ChoiceOptions } from './choice.pg.ts';
 import { writeDumpProgram } from './docker.ts';
 import type { Installation, Origin } from './installation.ts';
 import { EmbeddedNode, majorOfData } from './node.pg.ts';
-import { pause } from '#core/platform/loops.ts';
 
 const places = [1, 2, 3].map((number) => ({ name: `n${number}`, zone: `z${number}` }));
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };

@@ -4,10 +4,10 @@
  *
  * Invariant: a version is stored, and an offset is committed, only after the handler has returned.
  */
-import { setTimeout as delay } from 'node:timers/promises';
 import kafkajs, { type ConsumerConfig, type KafkaConfig } from 'kafkajs';
 import { header } from '#core/changelog/encoding/codec.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
+import { sleep } from '#core/platform/runtime.ts';
 import { addCodecs } from './compression.kafka.ts';
 import { isCausedBy, Member, type Group } from './member.kafka.ts';
 import {
@@ -97,7 +97,7 @@ export async function consumeChanges<Row = VectorRow>(options: ConsumeOptions<Ro
       .logger()
       .error(`the consumer connects again in ${retryInMs} ms`, { groupId, error: failure.message });
     // An abort ends the loop by its condition.
-    await delay(retryInMs, undefined, { signal }).catch(() => undefined);
+    await sleep(retryInMs, signal).catch(() => undefined);
   }
 }
 

@@ -9,7 +9,6 @@
  * A topic that has lost its end gives the same offsets to other messages. So the id of the last message is committed
  * with the offset, and that message is read again after each assignment, and when the partition has a new leader.
  */
-import { setTimeout as delay } from 'node:timers/promises';
 import kafkajs, {
   type Admin,
   type Consumer,
@@ -19,6 +18,7 @@ import kafkajs, {
   type KafkaMessage,
   type PartitionAssigner,
 } from 'kafkajs';
+import { clearTimer, pause, setRepeatingTimer } from '#core/platform/runtime.ts';
 import { header } from '#core/changelog/encoding/codec.ts';
 import { gapIn, headerOf, type Gap, type Partition, type ReceivedMessage } from './message.ts';
 
@@ -125,7 +125,9 @@ export class Member {
       await this.#consumer.run({ autoCommit: false, eachBatchAutoResolve: false, eachBatch });
     }
     // The pause ends early when the member ends.
-    while (await delay(topicsEveryMs, true, { signal }).catch(() => false)) {
+    for (;;) {
+      await pause(topicsEveryMs, signal);
+      if (signal.aborted) return;
       if (String(await this.#topics()) !== String(topics) || (await this.#wasOverwritten())) return;
     }
   }
@@ -194,8 +196,8 @@ export class Member {
   async #batch(payload: EachBatchPayload): Promise<void> {
     // A slow handler must not lose its place in the group. The heartbeat after the handler reports a failure.
     const beat = (): void => void payload.heartbeat().catch(() => undefined);
-    const timer = setInterval(beat, this.#group.config.heartbeatInterval ?? 3000);
-    await this.#inTurn(() => this.#take(payload)).finally(() => clearInterval(timer));
+    const timer = setRepeatingTimer(beat, this.#group.config.heartbeatInterval ?? 3000);
+    await this.#inTurn(() => this.#take(payload)).finally(() => clearTimer(timer));
   }
 
   async #take(payload: EachBatchPayload): Promise<void> {

@@ -8,6 +8,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import type { ClusterEvent, EventType } from '#core/jobs/events/event.ts';
 import { anonymous, Rights } from '#core/platform/access/rights.ts';
+import { pause } from '#core/platform/runtime.ts';
 import type { ReplicaView } from '#core/health/status/replica-status.ts';
 import type { ItemResult } from '#core/data/writes/writer.pg.ts';
 import type { Operations } from '../../apps/gateway/src/embedded.ts';
@@ -20,7 +21,6 @@ import {
   type ReplicaAddress,
   type ReplicationConfig,
 } from './replication-config.ts';
-import { pause } from '#core/platform/loops.ts';
 
 export interface VectorEntry {
   readonly id: string;

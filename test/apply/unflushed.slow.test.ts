@@ -100,7 +100,7 @@ test.each([
       'unflushed',
       servers.nodes.map((node) => ({ ...node, weight: 1 })),
     );
-    const fencing = new Fencing(new RenewedLeases(network).reader, performance);
+    const fencing = new Fencing(new RenewedLeases(network).reader);
     const replicator = new QuorumReplicator({ router, states, fencing, logger });
     const lsn = async (what: 'flush' | 'insert'): Promise<bigint> => {
       const text = `select (pg_current_wal_${what}_lsn() - '0/0')::text as at`;

@@ -7,7 +7,7 @@ import { MemoryRaftDisk, MemoryNetwork } from '#core/raft/memory.ts';
 import { RaftNode } from '#core/raft/raft-node.ts';
 import type { StateMachine } from '#core/raft/ports.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { pause } from '#core/platform/loops.ts';
+import { pause } from '#core/platform/runtime.ts';
 import { Prng } from '../simulation/prng.ts';
 import { check, hasGo, microseconds, type Operation } from '../leases/linearizability/check.ts';
 

@@ -1,7 +1,7 @@
 /** For tests of imports that are large enough to remove the vector index. */
 import { expect } from '@jest/globals';
-import { pause } from '#core/platform/loops.ts';
 import { eventually } from '#testing/wait.ts';
+import { pause } from '#core/platform/runtime.ts';
 import { linesOf, openImport, type Report } from './line-client.ts';
 import type { ShardedCluster } from '../shards/cluster.ts';
 

@@ -46,6 +46,25 @@ const banned: readonly Banned[] = [
     broken: { path: 'apps/gateway/src/grpc/x.ts', text: 'const { decoder } = call as unknown as Inner;' },
   },
   {
+    what: 'the clocks, timers and random numbers of JavaScript and Node',
+    pattern:
+      /\b(performance\.(now|timeOrigin)|Date\.now|new Date\(\)|hrtime|AbortSignal\.timeout|Math\.random)|(?<![.\w])(set|clear)(Timeout|Interval)\b|\brandom(UUID|Int)\b/,
+    instead: 'platform/runtime.ts',
+    where: product,
+    // The client and the console are not part of the server. The others deal with real processes and networks.
+    except:
+      /^(libs\/(testing|client|embedded)|apps\/console)\/|\/(platform\/(runtime|faults\/delays)|cli\/src\/(watchdog|guarded-command))\.ts$/,
+    broken: inProduct('const deadline = performance.now() + 1000;'),
+  },
+  {
+    what: 'randomBytes for what is no secret',
+    pattern: /\brandomBytes\(/,
+    instead: 'randomHex of platform/runtime.ts',
+    where: product,
+    except: /^libs\/(testing|embedded)\/|\/(runtime|seal-address|setup-script|setup\/(keys|questions))\.ts$/,
+    broken: inProduct('const slot = randomBytes(4);'),
+  },
+  {
     what: 'a formula for growing pauses',
     pattern:
       /Ms \* \d(\.\d+)? (\*\*|\^)|\b2 \*\* [(a-zA-Z].*Math\.random|(?<!this\.)\b(\w+Ms) = Math\.min\(.*(\3 \*|\* \3\b)/,

@@ -6,6 +6,7 @@
 import { once } from 'node:events';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
+import { setTimer } from '#core/platform/runtime.ts';
 import { dataFolderPaths } from '#embedded/data-folder.ts';
 import { PgquorumClient, type Job, type StartedJob } from '../../../libs/client/index.ts';
 import { CommandError, exitCodes, Finished, usageError } from './exit.ts';
@@ -28,7 +29,7 @@ interface Page<Row> {
 }
 
 /** The longest time that a timer can have. */
-export const foreverMs = 2 ** 31 - 1;
+const foreverMs = 2 ** 31 - 1;
 
 export class Cli {
   readonly options: FrameOptions;
@@ -205,7 +206,7 @@ export class Cli {
     const listener = (): void => {
       if (!isFirst) return;
       isFirst = false;
-      setTimeout(dispose, 500).unref();
+      setTimer(dispose, 500).unref();
       react();
     };
     process.on('SIGINT', listener);

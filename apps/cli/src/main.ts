@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { debuglog } from 'node:util';
 import { packageVersion } from '#core/platform/config/project-root.ts';
 import { isNodeNewEnough } from '#core/platform/node-version.ts';
+import { clearTimer, setTimer, type Timer } from '#core/platform/runtime.ts';
 import { CommandError, exitCodes, Finished } from './exit.ts';
 import { explained, failureOf, printFailure } from './failure.ts';
 import { helpHint } from './help.ts';
@@ -51,7 +52,7 @@ function endOnStrayErrors(isJson: boolean): void {
 async function run({ command, path, given }: Call): Promise<number> {
   endWithParent(command.serves === true);
   endOnSignalsAsFirstProcess();
-  const { Cli, foreverMs } = await import('./cli.ts');
+  const { Cli } = await import('./cli.ts');
   const over = new AbortController();
   const cli = new Cli(given, over.signal);
   const report = async (cause: unknown): Promise<number> => {
@@ -64,25 +65,25 @@ async function run({ command, path, given }: Call): Promise<number> {
     printFailure(isBare ? { ...failure, hint: helpHint(path) } : failure, given.json);
     return failure.exitCode;
   };
-  let timer: NodeJS.Timeout | undefined;
+  let timer: Timer | undefined;
   if (given.timeout !== undefined) {
     const detail = `not done after ${durationText(given.timeout)}`;
     const late = new CommandError('timeout', detail, { exitCode: exitCodes.notInTime });
     const giveUp = (): void => {
       over.abort(late);
       // Work on the databases does not watch the signal.
-      timer = setTimeout(() => void report(late).then((code) => process.exit(code)), cli.graceMs);
+      timer = setTimer(() => void report(late).then((code) => process.exit(code)), cli.graceMs);
     };
-    timer = setTimeout(giveUp, Math.min(given.timeout, foreverMs));
+    timer = setTimer(giveUp, given.timeout);
   }
   try {
     return (await command.run!(given as never, cli)) ?? exitCodes.done;
   } catch (cause) {
     if (cause instanceof Finished) return exitCodes.done;
-    clearTimeout(timer);
+    clearTimer(timer);
     return await report(over.signal.aborted ? over.signal.reason : cause);
   } finally {
-    clearTimeout(timer);
+    clearTimer(timer);
   }
 }
 

@@ -1,5 +1,6 @@
 /** Shows how far a piece of work is, on standard error: a bar on a terminal, otherwise a plain line now and then. */
 import { TimeLeft } from '#core/platform/time-left.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
 import type { JobProgress } from '../../../libs/client/index.ts';
 import { colored, widthOfStream } from './terminal.ts';
 import { dim, green, jsonLine, oneLine, progressText, shortened } from './text.ts';
@@ -28,12 +29,12 @@ export class Progress implements Disposable {
     this.#label = label;
     this.#isJson = isJson;
     this.#hasBar = process.stderr.isTTY && !isJson;
-    this.#nextAtMs = performance.now() + (this.#hasBar ? 0 : lineEveryMs);
+    this.#nextAtMs = monotonicMs() + (this.#hasBar ? 0 : lineEveryMs);
   }
 
   /** May be called often. Estimates the rate and the time left if they are missing. `state` replaces the numbers. */
   update(given: JobProgress, state?: string): void {
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     const secondsLeft = this.#timeLeft.seconds(given.done, given.total ?? 0, nowMs) ?? undefined;
     if (nowMs < this.#nextAtMs) return;
     this.#nextAtMs = nowMs + (this.#hasBar ? barEveryMs : lineEveryMs);

@@ -4,6 +4,7 @@
  * Text may come from rows, so no control character of it may reach a terminal. Styles are therefore not escape
  * sequences but marks, which `forTerminal` replaces after it has made the text harmless.
  */
+import { wallClockMs } from '#core/platform/runtime.ts';
 import type { JobProgress } from '../../../libs/client/index.ts';
 import type { Upgrade } from '#core/cluster/versions/versions.ts';
 
@@ -60,7 +61,7 @@ export function durationText(ms: number): string {
   return seconds < 172_800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86_400)} days`;
 }
 
-export const agoText = (time: string, nowMs = Date.now()): string =>
+export const agoText = (time: string, nowMs = wallClockMs()): string =>
   `${durationText(Math.max(1000, nowMs - Date.parse(time)))} ago`;
 
 export function progressText({ done, total, unit, perSecond, secondsLeft }: JobProgress): string {

@@ -85,7 +85,7 @@ const shared = [
     QuorumReplicator,
     [ReplicaRouter, ReplicaStates, RenewedLeases, loggerToken],
     (router, states, { reader }, logger) =>
-      new QuorumReplicator({ router, states, fencing: new Fencing(reader, performance), logger }),
+      new QuorumReplicator({ router, states, fencing: new Fencing(reader), logger }),
   ),
   provide(SharedWrites, [], () => new SharedWrites()),
   provide(

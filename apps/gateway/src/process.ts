@@ -4,6 +4,7 @@ import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
+import { setTimer } from '#core/platform/runtime.ts';
 import { supervisorOf } from '#embedded/channel.ts';
 import { createGateway } from './gateway.ts';
 
@@ -31,7 +32,7 @@ async function run(): Promise<void> {
     if (closing) return;
     closing = true;
     logger.info({ signal }, 'stopping');
-    setTimeout(() => process.exit(1), closeTimeoutMs).unref();
+    setTimer(() => process.exit(1), closeTimeoutMs).unref();
     gateway.close({ graceMs }).then(
       () => process.exit(exitCode),
       (cause: unknown) => {

@@ -19,6 +19,7 @@ import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import { Paces } from '#core/platform/bandwidth/pace.ts';
 import { createRegistry } from '#core/platform/observability/metrics.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
 import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
@@ -107,7 +108,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   logMissing(opened, logger);
   const served = servedOf(nodes, settings);
   const metrics = new ReplicationMetrics(createRegistry({ app: 'replicator', cluster: settings.cluster }));
-  const paces = new Paces(limitsOf(settings), () => performance.now());
+  const paces = new Paces(limitsOf(settings), () => monotonicMs());
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
   const nodesChanged = (): void => supervisor.nodesChanged();
   const members: Replication['members'] = new Set();

@@ -15,6 +15,7 @@ import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import type { ChangeLogReader, ChangeLogWriter, Positions } from '#core/changelog/port.ts';
 import { lsnText } from '#core/changelog/lsn.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { timeoutSignal } from '#core/platform/runtime.ts';
 import { deleteTopics, topicEnd, topicEndIfAny } from '#core/changelog/kafka/topic.kafka.ts';
 import { hasAppliedTopic, type TopicApplied } from '#core/replication/resync/hand-over.pg.ts';
 import {
@@ -256,7 +257,7 @@ async function endOfTopic(
       codec: changeCodec(),
       wholeBytesMax,
     });
-    const late = AbortSignal.timeout(10_000);
+    const late = timeoutSignal(10_000);
     try {
       return await reader.hasTransaction({ from, until: positions, signal: AbortSignal.any([signal, late]) });
     } catch (cause) {

@@ -16,6 +16,7 @@ import { pruneEvents } from '#core/jobs/events/log.pg.ts';
 import { pruneJobs } from '#core/jobs/job-store.pg.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
@@ -33,9 +34,9 @@ export const runHousekeeping =
       let forgotAt = -Infinity;
       schedule.healthy?.();
       return every(schedule, async () => {
-        if (performance.now() - forgotAt >= forgetEveryMs) {
+        if (monotonicMs() - forgotAt >= forgetEveryMs) {
           await forget(r, client, logger);
-          forgotAt = performance.now();
+          forgotAt = monotonicMs();
         }
         await publish(client, logger);
         for (const collection of await repartitioned(client)) await follow(address, collection, logger);

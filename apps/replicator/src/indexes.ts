@@ -6,6 +6,7 @@ import type pg from 'pg';
 import { ownLeases } from '#core/cluster/leases/own.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
@@ -65,14 +66,14 @@ class IndexCheck {
     const { node, client, later } = this.#place;
     for (const index of await vectorIndexes(client)) {
       const name = `${node.name} ${index.index}`;
-      if (signal.aborted || performance.now() < (later.get(name) ?? 0)) continue;
+      if (signal.aborted || monotonicMs() < (later.get(name) ?? 0)) continue;
       try {
         if (await this.#isBroken(index)) await this.#rebuild(index, signal);
         later.delete(name);
       } catch (cause) {
         // For example the disk is full or a search takes too long. Continue with the other indexes.
         if (isConnectionError(cause) || isPgquorumError(cause)) throw cause;
-        later.set(name, performance.now() + afterFailureMs);
+        later.set(name, monotonicMs() + afterFailureMs);
         this.#replication.logger.error(
           { node: node.name, index: index.index, err: cause },
           'a vector index could not be checked or rebuilt; the next attempt is in an hour',
@@ -119,7 +120,7 @@ class IndexCheck {
     const { logger, metrics } = this.#replication;
     const { node, client } = this.#place;
     const { collection } = index;
-    const startedAt = performance.now();
+    const startedAt = monotonicMs();
     if (!(await rebuildIndex(node.address, client, index, signal))) {
       logger.info(
         this.#about(index),
@@ -128,7 +129,7 @@ class IndexCheck {
       return;
     }
     const state = await this.#check({ ...index, state: 'rebuilding' });
-    const ms = Math.round(performance.now() - startedAt);
+    const ms = Math.round(monotonicMs() - startedAt);
     metrics.indexRebuilds.inc({ node: node.name, collection });
     const whole = state === 'whole';
     await emitEvent(client, 'index', { happened: 'rebuilt', collection, index: index.index, whole, ms });

@@ -7,6 +7,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
+import { setTimer } from '#core/platform/runtime.ts';
 import { startReplicator } from './app.module.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 
@@ -28,7 +29,7 @@ async function main(): Promise<void> {
     if (stopping) return;
     stopping = true;
     logger.info({ signal }, 'draining');
-    setTimeout(() => {
+    setTimer(() => {
       logger.error('a loop did not stop in time: exiting without it');
       process.exit(1);
     }, stopWithinMs).unref();

@@ -4,12 +4,12 @@
  * other nodes go on.
  */
 import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
-import { pause } from '#core/platform/loops.ts';
 import type { Replication } from './tokens.ts';
 import { wantedLoops, keyOf, servedOf, type LoopOptions } from './loops.ts';
 import { ClusterView } from './cluster-view.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { monotonicMs, pause } from '#core/platform/runtime.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { ProcessReporter } from '#core/cluster/versions/processes.pg.ts';
 
@@ -123,13 +123,13 @@ class Loop {
     let logged = '';
     metrics.running.set({ loop: name }, 0);
     while (!signal.aborted) {
-      const started = performance.now();
+      const started = monotonicMs();
       try {
         await run(schedule);
       } catch (error) {
         if (signal.aborted) break;
         metrics.restarts.inc({ loop: name });
-        if (performance.now() - started > healthyMs) {
+        if (monotonicMs() - started > healthyMs) {
           pauses = 0;
           logged = '';
         }

@@ -1,4 +1,5 @@
 /** `pgquorum bench`: a bounded load on a collection of its own. */
+import { monotonicMs, random, randomId } from '#core/platform/runtime.ts';
 import type { PgquorumClient } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
@@ -23,8 +24,7 @@ interface Phase {
 
 function phasesOf(client: PgquorumClient, name: string, given: Given<typeof options>): Phase[] {
   const { rows, batch, requests } = given;
-  const vector = (): Float32Array =>
-    Float32Array.from({ length: given.dimension }, () => Math.random() - 0.5);
+  const vector = (): Float32Array => Float32Array.from({ length: given.dimension }, () => random() - 0.5);
   const write = async (first: number, count: number): Promise<void> => {
     const items = Array.from({ length: count }, (_, at) => ({ id: `r${first + at}`, embedding: vector() }));
     const { results } = await client.vectors.upsert(name, items, { consistency: given.consistency });
@@ -50,17 +50,17 @@ async function measure(phase: Phase, concurrency: number, cli: Cli) {
   const { name, requests, rows } = phase;
   using bar = cli.progress(name);
   const timesMs: number[] = [];
-  const startMs = performance.now();
+  const startMs = monotonicMs();
   let next = 0;
   const work = async (): Promise<void> => {
     while (next < requests) {
-      const sentMs = performance.now();
+      const sentMs = monotonicMs();
       await phase.send(next++);
-      bar.update({ done: timesMs.push(performance.now() - sentMs), total: requests, unit: 'requests' });
+      bar.update({ done: timesMs.push(monotonicMs() - sentMs), total: requests, unit: 'requests' });
     }
   };
   await Promise.all(Array.from({ length: concurrency }, work));
-  const perSecond = Math.round((1000 * rows) / (performance.now() - startMs));
+  const perSecond = Math.round((1000 * rows) / (monotonicMs() - startMs));
   timesMs.sort((a, b) => a - b);
   const at = (share: number): number => Math.round(10 * timesMs[Math.ceil(share * requests) - 1]!) / 10;
   return { name, requests, perSecond, p50Ms: at(0.5), p95Ms: at(0.95), p99Ms: at(0.99), maxMs: at(1) };
@@ -73,7 +73,7 @@ export const bench = command({
   options,
   examples: ['pgquorum bench', 'pgquorum bench --rows 100000 --dimension 768 --consistency all'],
   run: async (given, cli) => {
-    const name = `bench_${crypto.randomUUID().slice(0, 8)}`;
+    const name = `bench_${randomId().slice(0, 8)}`;
     const stop = new AbortController();
     using _ = cli.onInterrupt(() =>
       stop.abort(new CommandError('interrupted', 'the benchmark was interrupted')),

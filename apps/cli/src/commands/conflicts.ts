@@ -1,4 +1,5 @@
 /** The commands for writes that have lost a conflict, and for changes that a node could not apply. */
+import { wallClockMs } from '#core/platform/runtime.ts';
 import type { BulkDecisionJob } from '#core/data/conflicts/bulk-decision.pg.ts';
 import { pairsOf, type Row } from '#core/data/conflicts/differences.ts';
 import type { Conflict, ConflictSelection } from '../../../../libs/client/index.ts';
@@ -12,7 +13,7 @@ import { embedding, metadata, model } from './vectors.ts';
 /** The gateway checks a time. */
 const moment = (about: string) =>
   option('time', about, (given) =>
-    /^[\d.]+[a-z]+$/.test(given) ? new Date(Date.now() - readDuration(given)).toISOString() : given,
+    /^[\d.]+[a-z]+$/.test(given) ? new Date(wallClockMs() - readDuration(given)).toISOString() : given,
   );
 
 const filters = {

@@ -1,4 +1,5 @@
 /** `pgquorum restore`. Before it overwrites rows, it shows a dry run and asks. */
+import { wallClockMs } from '#core/platform/runtime.ts';
 import type { RestoreResult } from '#core/backup/restore/restore-job.ts';
 import type { PgquorumClient, RestoreRequest } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
@@ -64,7 +65,10 @@ export const restore = command({
 export async function timeOf(given: string): Promise<string> {
   const { parseMoment } = await import('#core/backup/restore/moment.ts');
   try {
-    return parseMoment(given, { nowMs: Date.now(), zone: Intl.DateTimeFormat().resolvedOptions().timeZone });
+    return parseMoment(given, {
+      nowMs: wallClockMs(),
+      zone: Intl.DateTimeFormat().resolvedOptions().timeZone,
+    });
   } catch (cause) {
     throw usageError(failureOf(cause).detail);
   }

@@ -1,4 +1,5 @@
 /** `pgquorum status`. It asks the gateway if one is named, and otherwise or after a failure the databases. */
+import { wallClockMs } from '#core/platform/runtime.ts';
 import type { PgquorumClient, PgquorumError } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
@@ -67,7 +68,10 @@ export const status = command({
   run: async ({ all }, cli) => {
     const found = await read(cli);
     const width = Math.min(100, widthOfStream(process.stdout));
-    cli.print(found.health, all ? allProblemsText(found) : statusText(found, { width, nowMs: Date.now() }));
+    cli.print(
+      found.health,
+      all ? allProblemsText(found) : statusText(found, { width, nowMs: wallClockMs() }),
+    );
     return found.health.status === 'healthy' ? exitCodes.done : exitCodes.failed;
   },
 });

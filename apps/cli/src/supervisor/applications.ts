@@ -13,9 +13,9 @@ import type { DataFolder } from '#embedded/data-folder.ts';
 import type { Regions } from '#embedded/regions.ts';
 import { portOr } from '#embedded/ports.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
+import { monotonicMs, pause, timeoutSignal } from '#core/platform/runtime.ts';
 import { settingsAsEnvironment } from '../settings.ts';
 import { SupervisedChild } from './child.ts';
-import { pause } from '#core/platform/loops.ts';
 
 const drainMs = 15_000;
 const probeEveryMs = 50;
@@ -98,7 +98,7 @@ export class Applications {
    * `onStuck` every ten seconds while the gateway serves, but an edge does not work.
    */
   async waitUntilReady(board: StatusBoard, signal: AbortSignal, onStuck: () => void): Promise<void> {
-    let printedAt = performance.now();
+    let printedAt = monotonicMs();
     while (!signal.aborted) {
       const ofGateway = await this.#probe();
       const reason = ofGateway ?? (await whyNotReplicating(board));
@@ -112,10 +112,10 @@ export class Applications {
           'embedded_failed',
           `${failing.name} crashed ${failuresMax} times: ${failing.lastError}`,
         );
-      if (performance.now() - printedAt > printEveryMs) {
+      if (monotonicMs() - printedAt > printEveryMs) {
         if (ofGateway === undefined) onStuck();
         this.#options.print(`not ready yet: ${reason}`);
-        printedAt = performance.now();
+        printedAt = monotonicMs();
       }
       await pause(probeEveryMs, signal);
     }
@@ -208,7 +208,7 @@ interface ReadyAnswer {
 async function askReady(base: string): Promise<ReadyAnswer> {
   const url = `${base}/readyz`;
   if (url.startsWith('https:')) return askSecurely(url);
-  const answer = await fetch(url, { signal: AbortSignal.timeout(probeTimeoutMs) });
+  const answer = await fetch(url, { signal: timeoutSignal(probeTimeoutMs) });
   return { status: answer.status, body: await answer.text() };
 }
 
@@ -220,7 +220,7 @@ function askSecurely(url: string): Promise<ReadyAnswer> {
   return new Promise((resolve, reject) => {
     const sent = get(
       url,
-      { rejectUnauthorized: false, signal: AbortSignal.timeout(probeTimeoutMs), agent: false },
+      { rejectUnauthorized: false, signal: timeoutSignal(probeTimeoutMs), agent: false },
       (answer) => {
         let body = '';
         answer.setEncoding('utf8');

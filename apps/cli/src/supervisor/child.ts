@@ -7,6 +7,7 @@
 import { spawn, type ChildProcess } from 'node:child_process';
 import { createInterface } from 'node:readline';
 import { backoffMs } from '#core/platform/backoff.ts';
+import { clearTimer, monotonicMs, setTimer, type Timer } from '#core/platform/runtime.ts';
 import { replyTo, supervisedFlag, type AskSupervisor } from '#embedded/channel.ts';
 import { LogFile, readLogLine } from './log.ts';
 
@@ -34,7 +35,7 @@ export class SupervisedChild {
   #stopping = false;
   #failures = 0;
   #lastError = '';
-  #retry: NodeJS.Timeout | undefined;
+  #retry: Timer | undefined;
 
   constructor(options: ChildOptions) {
     this.name = options.name;
@@ -60,7 +61,7 @@ export class SupervisedChild {
     const env = await environment();
     if (this.#stopping) return;
     const log = new LogFile(logFile, { print });
-    const startedAt = performance.now();
+    const startedAt = monotonicMs();
     const child = spawn(process.execPath, onRequest === undefined ? [entry] : [entry, supervisedFlag], {
       env,
       stdio: ['ignore', 'pipe', 'pipe', onRequest === undefined ? 'ignore' : 'ipc'],
@@ -83,7 +84,7 @@ export class SupervisedChild {
       log.close();
       this.#child = undefined;
       onChange();
-      this.#ended(how, performance.now() - startedAt);
+      this.#ended(how, monotonicMs() - startedAt);
     };
     child.once('error', (cause) => end(cause.message));
     child.once('close', (code, by) => end(by === null ? `code ${code}` : by));
@@ -96,17 +97,17 @@ export class SupervisedChild {
    */
   async stop(timeoutMs: number): Promise<boolean> {
     this.#stopping = true;
-    clearTimeout(this.#retry);
+    clearTimer(this.#retry);
     const child = this.#child;
     if (child === undefined) return true;
     return new Promise((resolve) => {
       let clean = true;
-      const timer = setTimeout(() => {
+      const timer = setTimer(() => {
         clean = false;
         child.kill('SIGKILL');
       }, timeoutMs);
       child.once('close', (code) => {
-        clearTimeout(timer);
+        clearTimer(timer);
         resolve(clean && code === 0);
       });
       child.kill('SIGTERM');
@@ -128,7 +129,7 @@ export class SupervisedChild {
     this.#options.print(
       `${this.name} ended unexpectedly (${how}) and will be restarted in ${waitMs} ms; see ${this.#options.logFile}`,
     );
-    this.#retry = setTimeout(() => {
+    this.#retry = setTimer(() => {
       this.start().catch((cause: unknown) => this.#ended((cause as Error).message, 0));
     }, waitMs);
   }

@@ -1,6 +1,7 @@
 /** The identity of a caller, and how long it is valid. */
 import type { Rights } from '#core/platform/access/rights.ts';
 import type { Claimant } from '#core/platform/requests/shares.ts';
+import { timeoutSignal, wallClockMs } from '#core/platform/runtime.ts';
 
 export interface Identity {
   /** `key:…`, `jwt:<subject>` or `anonymous`. It is shown in logs, and limits are counted for it. */
@@ -13,17 +14,13 @@ export interface Identity {
 
 export const callerOf = ({ principal, rights }: Identity): Claimant => ({ principal, tenant: rights.tenant });
 
-/** The longest time for which a timer can be set. */
-const timerMaxMs = 2 ** 31 - 1;
-
 /**
  * A signal that also aborts when the caller's token expires. Used for streams, which may last longer than the token.
  */
 export function whileKnown({ expiresAtMs }: Identity, signal: AbortSignal): AbortSignal {
   if (expiresAtMs === undefined) return signal;
-  const leftMs = Math.min(timerMaxMs, Math.max(0, expiresAtMs - Date.now()));
-  return AbortSignal.any([signal, AbortSignal.timeout(leftMs)]);
+  return AbortSignal.any([signal, timeoutSignal(expiresAtMs - wallClockMs())]);
 }
 
 export const isOver = ({ expiresAtMs }: Identity): boolean =>
-  expiresAtMs !== undefined && Date.now() >= expiresAtMs;
+  expiresAtMs !== undefined && wallClockMs() >= expiresAtMs;

@@ -6,6 +6,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Slot } from '../serving/caller.ts';
 import { callerOf, type Identity } from './identity.ts';
 import { WaitingRoom, type Leave } from '#core/platform/requests/waiting-room.ts';
+import { clearTimer, monotonicMs, setTimer } from '#core/platform/runtime.ts';
 
 export type LimitSettings = Pick<
   Settings,
@@ -75,14 +76,14 @@ export class Limits {
       leave?.();
       leave = place;
     };
-    const timer = refuse && setTimeout(onSlow, slowBodyMs);
+    const timer = refuse && setTimer(onSlow, slowBodyMs);
     return {
       leave: () => {
-        clearTimeout(timer);
+        clearTimer(timer);
         leave?.();
       },
       arrived: () => {
-        clearTimeout(timer);
+        clearTimer(timer);
         if (first === undefined) leave?.();
       },
       moveAside: async ({ bytes, rows }, gone) => {
@@ -103,7 +104,7 @@ export class Limits {
 
   /** Throws `rate_limited`. */
   count({ principal }: Identity): void {
-    const waitMs = this.#rates?.take(principal, performance.now()) ?? 0;
+    const waitMs = this.#rates?.take(principal, monotonicMs()) ?? 0;
     if (waitMs > 0)
       throw new PgquorumError(
         'rate_limited',

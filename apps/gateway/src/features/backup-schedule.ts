@@ -14,6 +14,7 @@ import {
 } from '#core/cluster/topology/backup-schedule.ts';
 import type { Topology } from '#core/cluster/topology/topology.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
+import { wallClockText } from '#core/platform/runtime.ts';
 import { settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
@@ -36,7 +37,7 @@ export class BackupScheduleController {
     { principal }: Call,
   ): Promise<Result<'setBackupSchedule'>> {
     const { place } = await openTarget(this.settings, target);
-    const since = new Date().toISOString();
+    const since = wallClockText();
     return statusOf(await this.#decide({ everyMs, keep, target: place, verify, since }, principal));
   }
 

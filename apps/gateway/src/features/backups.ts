@@ -11,6 +11,7 @@ import { verifyBackupJob } from '#core/backup/verify/verify-job.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
+import { wallClockMs } from '#core/platform/runtime.ts';
 import { settingsToken } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 
@@ -46,7 +47,7 @@ export class BackupsController {
     to: moment,
     ...request
   }: Input<'restoreBackup'>): Promise<Result<'restoreBackup'>> {
-    const to = moment === undefined ? undefined : parseTo(moment, Date.now());
+    const to = moment === undefined ? undefined : parseTo(moment, wallClockMs());
     const { place } = await openTarget(this.settings, target);
     return { job: await this.jobs.start(restoreJob.request({ ...request, to, target: place })) };
   }

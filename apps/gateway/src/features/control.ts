@@ -19,7 +19,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
-import { pause } from '#core/platform/loops.ts';
+import { monotonicMs, pause } from '#core/platform/runtime.ts';
 import { provide, settingsToken } from '../core.module.ts';
 import { waitMsOf, type Call, type Caller } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
@@ -172,11 +172,11 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     withinMs: number,
     caller: Caller,
   ): Promise<ControlReading> {
-    const calledMs = performance.now();
+    const calledMs = monotonicMs();
     return this.#waiting.during(caller, async (signal) => {
       for (; !signal.aborted; await pause(pollEveryMs, signal)) {
         const reading = await this.board.read();
-        const isOver = performance.now() >= calledMs + withinMs;
+        const isOver = monotonicMs() >= calledMs + withinMs;
         if (reading.beganMs >= calledMs && (isOver || isDone(reading))) return reading;
       }
       throw endOf(signal);

@@ -22,6 +22,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { integerIn, invalid } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
+import { monotonicMs, wallClockMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { sessionTimeoutMs } from '#core/postgres/timeouts.ts';
 import { settingsToken } from '../core.module.ts';
@@ -57,7 +58,7 @@ export class ShardsController {
       this.#view(collection, shard as ShardNumber),
     );
     const measured = await this.#measure(collection, views);
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     return views.map((view) => {
       const { rows = null, bytes = null, writesPerSecond = null } = measured.get(view.id) ?? {};
       const readsPerSecond = this.reads.perSecond(name, view.id, nowMs);
@@ -77,7 +78,7 @@ export class ShardsController {
         const shards = held.map(({ id }) => id);
         if (node === undefined) return undefined;
         const deadline = deadlineIn(sessionTimeoutMs(node.address, measuredWithinMs));
-        return node.run(deadline, (client) => measureShards(client, table, { shards, nowMs: Date.now() }));
+        return node.run(deadline, (client) => measureShards(client, table, { shards, nowMs: wallClockMs() }));
       }),
     );
     return new Map(
@@ -137,7 +138,7 @@ export class ShardsController {
     const plan = await survey.plan({
       by,
       rebalanceAfterMs: settings.rebalanceAfterMs,
-      readsPerSecond: (collection, shard) => reads.perSecond(collection, shard, performance.now()),
+      readsPerSecond: (collection, shard) => reads.perSecond(collection, shard, monotonicMs()),
     });
     return dryRun ? plan : { job: await jobs.start(survey.jobFor(plan)) };
   }

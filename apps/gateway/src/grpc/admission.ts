@@ -13,6 +13,7 @@ import {
 } from '@grpc/grpc-js';
 import { operationOfMethod } from '#api/catalog.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
+import { clearTimer, setTimer, type Timer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
 import type { HeldSlot } from '../access/limits.ts';
@@ -34,7 +35,7 @@ export interface Admitted {
 }
 
 interface Waiting extends Admitted {
-  readonly timer: NodeJS.Timeout;
+  readonly timer: Timer;
 }
 
 /** `path`: `<full service name>/<method>`. */
@@ -92,7 +93,7 @@ export class Admission {
     const first =
       operation?.stream === true ? undefined : await limits.roomOf(operation).enter(gone, callerOf(identity));
     const slot = limits.hold(first, identity, refuse);
-    const timer = setTimeout(
+    const timer = setTimer(
       () => refuse(new PgquorumError('timeout', `no message arrived within ${messageWithinMs} ms`)),
       messageWithinMs,
     );
@@ -109,7 +110,7 @@ export class Admission {
     const admitted = this.#waiting.get(metadata);
     if (admitted === undefined) throw new PgquorumError('unauthenticated', 'the call was refused');
     this.#waiting.delete(metadata);
-    clearTimeout(admitted.timer);
+    clearTimer(admitted.timer);
     return admitted;
   }
 }

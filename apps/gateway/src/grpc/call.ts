@@ -1,5 +1,4 @@
 /** One gRPC call, from its admission to its status: its deadline, its answer, its metrics and its audit line. */
-import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 import {
   Metadata,
@@ -15,6 +14,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { ValueBudget, valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
+import { monotonicMs, randomId, timeoutSignal, wallClockMs } from '#core/platform/runtime.ts';
 import { deadlineIn, within } from '#core/postgres/session.pg.ts';
 import type { Access } from '../access/access.ts';
 import { isOver, whileKnown, type Identity } from '../access/identity.ts';
@@ -67,8 +67,8 @@ export class RpcCall {
   readonly #path: string;
   readonly #call: OpenCall;
   readonly #parts: CallParts;
-  readonly #requestId = randomUUID();
-  readonly #startedAt = performance.now();
+  readonly #requestId = randomId();
+  readonly #startedAt = monotonicMs();
   readonly #isStream: boolean;
   readonly #gone = new AbortController();
   /** Aborts when the caller has disconnected. For a stream, also when its token expires. */
@@ -123,7 +123,7 @@ export class RpcCall {
   context(): CallContext {
     const { identity, slot } = this.#admitted!;
     const at = Number(this.#call.getDeadline());
-    const leftMs = Math.max(1, at - Date.now());
+    const leftMs = Math.max(1, at - wallClockMs());
     const timeoutMs = Number.isFinite(at)
       ? Math.min(longestTimeoutMs, Math.ceil(leftMs - Math.min(answerMsMax, leftMs / 5)))
       : undefined;
@@ -186,7 +186,7 @@ export class RpcCall {
 
   #end(code: string, outcome: string): void {
     const { metrics, access } = this.#parts;
-    metrics.observeCall({ method: this.#path, code }, (performance.now() - this.#startedAt) / 1000);
+    metrics.observeCall({ method: this.#path, code }, (monotonicMs() - this.#startedAt) / 1000);
     if (this.#admitted === undefined) return;
     this.#admitted.slot.leave();
     access.audit.write({
@@ -208,7 +208,7 @@ export function refusalOf(
   { metrics, logger }: Omit<CallParts, 'admission'>,
 ): ServiceError {
   const error = toPgquorumError(cause);
-  const failure = failureOf(error, { error, path, requestId: randomUUID() }, logger);
+  const failure = failureOf(error, { error, path, requestId: randomId() }, logger);
   metrics.observeCall({ method: path, code: grpcStatus[failure.code] }, 0);
   return failure;
 }
@@ -223,7 +223,7 @@ function failureOf(
 }
 
 async function drained(call: OpenStream, signal: AbortSignal): Promise<void> {
-  const slow = AbortSignal.timeout(silenceMaxMs);
+  const slow = timeoutSignal(silenceMaxMs);
   await once(call, 'drain', { signal: AbortSignal.any([signal, slow]) }).catch((cause: unknown) => {
     throw slow.aborted
       ? new PgquorumError('timeout', `the caller read nothing of the answer for ${silenceMaxMs} ms`)

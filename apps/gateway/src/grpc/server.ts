@@ -12,6 +12,7 @@ import { HealthImplementation } from 'grpc-health-check';
 import protobuf from 'protobufjs';
 import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
 import { valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
+import { clearTimer, setTimer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
 import { Admission, streamsPerConnectionMax } from './admission.ts';
 import { refusalOf, RpcCall, type CallParts, type OpenCall } from './call.ts';
@@ -86,9 +87,9 @@ export class GrpcServer extends ServerGrpc {
     const server = this.grpcClient as grpc.Server | undefined;
     if (server === undefined) return;
     for (const name of healthNames) this.#health.setStatus(name, 'NOT_SERVING');
-    const timer = setTimeout(() => server.forceShutdown(), closeTimeoutMs);
+    const timer = setTimer(() => server.forceShutdown(), closeTimeoutMs);
     await new Promise((resolve) => server.tryShutdown(resolve));
-    clearTimeout(timer);
+    clearTimer(timer);
   }
 }
 

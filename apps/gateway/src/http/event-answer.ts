@@ -1,6 +1,7 @@
 /** Writes an answer of server-sent events, only as fast as the client reads it. */
 import { once } from 'node:events';
 import type { FastifyReply } from 'fastify';
+import { timeoutSignal } from '#core/platform/runtime.ts';
 
 /** The answer is ended if the client reads nothing for this time. */
 const slowMs = 60_000;
@@ -27,7 +28,7 @@ export function beginEvents(
   return async (text) => {
     if (raw.write(text)) return;
     try {
-      await once(raw, 'drain', { signal: AbortSignal.any([signal, AbortSignal.timeout(slowMaxMs)]) });
+      await once(raw, 'drain', { signal: AbortSignal.any([signal, timeoutSignal(slowMaxMs)]) });
     } catch (cause) {
       // Destroyed, because a normal end would wait until the client has read everything.
       raw.destroy();

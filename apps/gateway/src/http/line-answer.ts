@@ -3,6 +3,7 @@ import { once } from 'node:events';
 import type { Writable } from 'node:stream';
 import { constants, createGzip } from 'node:zlib';
 import type { FastifyReply, FastifyRequest } from 'fastify';
+import { timeoutSignal } from '#core/platform/runtime.ts';
 import { linesType } from '#api/features/lines.ts';
 
 /** The answer is broken off if the client reads nothing for this time. */
@@ -40,7 +41,7 @@ export function beginLines(
     write: async (text) => {
       if (raw.destroyed) return false;
       if (out.write(text)) return true;
-      const signal = AbortSignal.any([gone.signal, AbortSignal.timeout(slowMaxMs)]);
+      const signal = AbortSignal.any([gone.signal, timeoutSignal(slowMaxMs)]);
       const isTaken = await once(out, 'drain', { signal }).then(
         () => true,
         () => false,

@@ -9,6 +9,7 @@ import type { FastifyInstance, FastifyRequest } from 'fastify';
 import { operationOfRoute } from '#api/catalog.ts';
 import { linesType } from '#api/features/lines.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
+import { clearTimer, setTimer } from '#core/platform/runtime.ts';
 
 /**
  * After the last line of the answer, a client may go on sending for this time. If the connection were reset at once,
@@ -75,8 +76,8 @@ export function lineBodyOf({ body, headers, raw }: FastifyRequest): LineBody {
       // `resume` alone is not enough: the reader of `parts` may still wait for the next part. When it stops, the stream
       // would pause. The listener keeps it flowing.
       raw.on('data', () => undefined).resume();
-      const timer = setTimeout(() => raw.destroy(), lingerMs);
-      raw.once('close', () => clearTimeout(timer));
+      const timer = setTimer(() => raw.destroy(), lingerMs);
+      raw.once('close', () => clearTimer(timer));
     },
   };
 }

@@ -2,7 +2,6 @@
  * Configures Fastify for the gateway: our JSON parser, an id on every answer, access checks before the body is read,
  * and one form for all errors, including those of the framework.
  */
-import { randomUUID } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { Readable } from 'node:stream';
 import { callbackify } from 'node:util';
@@ -15,6 +14,7 @@ import type { Logger } from '#core/platform/observability/logger.ts';
 import { readJsonBytes, ValueBudget, valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import { jsonParts } from '#core/platform/requests/json-text.ts';
 import { Turn } from '#core/platform/event-loop/turns.ts';
+import { clearTimer, randomId, setRepeatingTimer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
 import { httpsOptions } from '../access/transport.ts';
 import type { GatewayMetrics } from '../metrics.ts';
@@ -46,7 +46,7 @@ const requestIdPattern = /^[\w.:-]{1,64}$/;
 
 const requestIdOf = (request: { headers: Record<string, unknown> }): string => {
   const given = request.headers['x-request-id'];
-  return typeof given === 'string' && requestIdPattern.test(given) ? given : randomUUID();
+  return typeof given === 'string' && requestIdPattern.test(given) ? given : randomId();
 };
 
 export interface ServedRoute {
@@ -194,8 +194,8 @@ function installClosing(instance: FastifyInstance): void {
   instance.addHook('preClose', (done) => {
     closing = true;
     // Answers that began earlier have no `connection: close`, so their connections become idle later. Close these, too.
-    const timer = setInterval(() => instance.server.closeIdleConnections(), idleEveryMs);
-    instance.server.once('close', () => clearInterval(timer));
+    const timer = setRepeatingTimer(() => instance.server.closeIdleConnections(), idleEveryMs);
+    instance.server.once('close', () => clearTimer(timer));
     done();
   });
   instance.addHook('onSend', (_request, reply, payload, done) => {

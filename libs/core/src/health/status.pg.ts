@@ -2,9 +2,8 @@
  * Reads the state of the cluster from its databases, with one statement per node. The result is kept for a moment, so
  * that polling is cheap.
  */
-import { performance } from 'node:perf_hooks';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { BreakerState } from '../cluster/nodes/breaker.ts';
+import { monotonicMs, setTimer, wallClockMs } from '../platform/runtime.ts';
 import { connectionProblem } from '../postgres/connect.pg.ts';
 import type { HealthLimits } from './problems/evidence.ts';
 import { Examiner } from './problems/examiner.pg.ts';
@@ -77,8 +76,7 @@ export class StatusBoard {
   }
 
   read(): Promise<ClusterStatus> {
-    if (this.#kept !== null && performance.now() < this.#kept.untilMs)
-      return Promise.resolve(this.#kept.status);
+    if (this.#kept !== null && monotonicMs() < this.#kept.untilMs) return Promise.resolve(this.#kept.status);
     return this.#readNow();
   }
 
@@ -86,8 +84,7 @@ export class StatusBoard {
   readRarely(): Promise<ClusterStatus> {
     const kept = this.#kept;
     const rests = this.#isIdle && this.#nodes.all.some((node) => node.isResting);
-    const isGood =
-      kept !== null && rests && performance.now() < kept.untilMs + (restingTimes - 1) * this.#keptMs;
+    const isGood = kept !== null && rests && monotonicMs() < kept.untilMs + (restingTimes - 1) * this.#keptMs;
     return isGood ? Promise.resolve(kept.status) : this.read();
   }
 
@@ -97,10 +94,11 @@ export class StatusBoard {
    */
   async notReady(): Promise<string[]> {
     const kept = this.#kept;
-    const isFresh = kept !== null && performance.now() < kept.untilMs;
+    const isFresh = kept !== null && monotonicMs() < kept.untilMs;
     if (isFresh && notReadyReasons(kept.status.reports).length === 0) return [];
     const reading = this.#readNow();
-    const early = await Promise.race([reading, sleep(readinessPatienceMs, null, { ref: false })]);
+    const late = new Promise<null>((resolve) => setTimer(() => resolve(null), readinessPatienceMs).unref());
+    const early = await Promise.race([reading, late]);
     if (early === null && this.#canServeWithAnswered()) return [];
     return notReadyReasons((await reading).reports);
   }
@@ -120,7 +118,7 @@ export class StatusBoard {
 
   /** All problems with their causes. This asks the nodes for more than `read` does. */
   health(): Promise<Health> {
-    if (this.#health !== null && performance.now() < this.#health.untilMs) return this.#health.answer;
+    if (this.#health !== null && monotonicMs() < this.#health.untilMs) return this.#health.answer;
     let untilMs = 0;
     const answer = this.read()
       .then(({ reports, edges }) => {
@@ -172,12 +170,12 @@ export class StatusBoard {
       liveness: livenessNamed(topology, report.name)?.state,
     }));
     const reports = withClockOffsets(read, this.#limits);
-    const readAtMs = Date.now();
+    const readAtMs = wallClockMs();
     const status = { reports, edges: edges(reports, this.#limits, readAtMs), readAtMs };
     this.#isIdle =
       status.edges.every(({ state, ms }) => state === 'active' && ms === 0) &&
       dotsOf(status) === dotsOf(this.#kept?.status);
-    this.#kept = { status, untilMs: performance.now() + this.#keptMs };
+    this.#kept = { status, untilMs: monotonicMs() + this.#keptMs };
     return status;
   }
 }

@@ -10,6 +10,7 @@ import { failpoint } from '../platform/faults/failpoint.ts';
 import type { Logger } from '../platform/observability/logger.ts';
 import { TimeLeft } from '../platform/time-left.ts';
 import { every } from '../platform/loops.ts';
+import { monotonicMs, setTimer } from '../platform/runtime.ts';
 import { withConnection } from '../postgres/connect.pg.ts';
 import { locks } from '../postgres/locks.ts';
 import { troubleError } from '../postgres/request-error.ts';
@@ -144,7 +145,7 @@ class JobRun {
 
   #end(ending: Ending): void {
     if (this.#ending === null || ending === 'lost') this.#ending = ending;
-    if (ending !== 'cancelled') setTimeout(() => this.#leftBehind.resolve(null), endWithinMs).unref();
+    if (ending !== 'cancelled') setTimer(() => this.#leftBehind.resolve(null), endWithinMs).unref();
     this.#abort.abort(
       new PgquorumError(ending === 'cancelled' ? 'job_cancelled' : 'shutting_down', `the job is ${ending}`),
     );
@@ -212,7 +213,7 @@ class JobRun {
    */
   async #report(progress: ReportedProgress, checkpoint: unknown): Promise<void> {
     this.#abort.signal.throwIfAborted();
-    const now = performance.now();
+    const now = monotonicMs();
     if (checkpoint === undefined && now - this.#reportedAt < progressEveryMs) return;
     this.#reportedAt = now;
     const { done, total = null, unit } = progress;

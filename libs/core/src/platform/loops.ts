@@ -1,5 +1,5 @@
 /** Loops that repeat their work until a signal aborts, and waiting until a condition holds. */
-import { setTimeout as sleep } from 'node:timers/promises';
+import { monotonicMs, pause, sleep, wallClockMs } from './runtime.ts';
 import { toCommonMoment } from './common-moment.ts';
 
 /** How often a loop runs, and how it is stopped. */
@@ -11,17 +11,9 @@ export interface Schedule {
   readonly healthy?: (() => void) | undefined;
 }
 
-/** Waits for this time, or until the signal aborts. Never rejects. */
-export async function pause(ms: number, signal: AbortSignal | undefined): Promise<void> {
-  await sleep(ms, undefined, { signal }).catch(() => undefined); // the caller checks the signal
-}
-
-/** A random time around `ms`, so that sessions that failed together do not retry together. */
-export const jittered = (ms: number): number => ms * (0.5 + Math.random());
-
 /** Like `pause`, for work that is repeated all the time: it ends at a moment when other such work begins, too. */
 export const pauseTogether = (ms: number, signal: AbortSignal | undefined): Promise<void> =>
-  pause(toCommonMoment(ms, Date.now()), signal);
+  pause(toCommonMoment(ms, wallClockMs()), signal);
 
 /**
  * Runs rounds until the signal aborts. A round may return the pause before the next one, in ms. If a round fails, the
@@ -54,10 +46,10 @@ export async function until(
   condition: () => boolean | Promise<boolean>,
   { everyMs, withinMs = Infinity, signal }: Patience,
 ): Promise<boolean> {
-  const deadline = performance.now() + withinMs;
+  const deadline = monotonicMs() + withinMs;
   while (!(await condition())) {
-    if (performance.now() > deadline) return false;
-    await sleep(everyMs, undefined, { signal });
+    if (monotonicMs() > deadline) return false;
+    await sleep(everyMs, signal);
   }
   return true;
 }

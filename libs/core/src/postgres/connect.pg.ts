@@ -9,6 +9,7 @@ import pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { delayedSocketsOf } from '../platform/faults/delays.ts';
+import { clearTimer, monotonicMs, setTimer } from '../platform/runtime.ts';
 import type { ExpectedNode } from './cluster-node.ts';
 import { destroySocket, useLiveOptions } from './driver/fields.pg.ts';
 import type { Querying } from './driver/statements.pg.ts';
@@ -76,11 +77,11 @@ const byKeyOptions = '-c enable_seqscan=off -c jit=off';
  * the refusal of a machine whose server is stopped.
  */
 function measureRoundTrip(node: Pick<NodeAddress, 'url'>, socket: Socket): Socket {
-  let sentMs = performance.now();
-  const note = (): void => noteRoundTrip(node, performance.now() - sentMs);
+  let sentMs = monotonicMs();
+  const note = (): void => noteRoundTrip(node, monotonicMs() - sentMs);
   socket.on('error', ({ code }: NodeJS.ErrnoException) => code === 'ECONNREFUSED' && note());
   return socket.once('connect', () => {
-    sentMs = performance.now();
+    sentMs = monotonicMs();
     socket.once('data', note);
   });
 }
@@ -245,9 +246,9 @@ export async function connect(node: Server, options: ConnectOptions): Promise<pg
 
 /** Closes a connection. If the server does not answer within a second, destroys the socket. */
 export async function closeClient(client: pg.Client): Promise<void> {
-  const killTimer = setTimeout(() => destroySocket(client), 1000);
+  const killTimer = setTimer(() => destroySocket(client), 1000);
   await client.end().catch(() => undefined); // it may be lost already
-  clearTimeout(killTimer);
+  clearTimer(killTimer);
 }
 
 /** Runs `work` on a new connection. Closes the connection afterwards, or when the signal aborts. */

@@ -8,6 +8,7 @@
  */
 import type pg from 'pg';
 import { WaitingRoom } from '../platform/requests/waiting-room.ts';
+import { clearTimer, setTimer } from '../platform/runtime.ts';
 import type { ConnectionPlaces } from './connect.pg.ts';
 import { destroySocket, resizePool, poolMax } from './driver/fields.pg.ts';
 import { noConnection } from './session.pg.ts';
@@ -81,7 +82,7 @@ export class ConnectionBudget implements ConnectionPlaces {
   /** Call this when a connection of the pool was cut off. */
   cutOff(): void {
     resizePool(this.#pool, -1);
-    setTimeout(() => this.#grow(), lingerMs).unref();
+    setTimer(() => this.#grow(), lingerMs).unref();
   }
 
   /** Closes the next connection that becomes free. */
@@ -94,12 +95,12 @@ export class ConnectionBudget implements ConnectionPlaces {
       this.#closing -= 1;
     }
     await new Promise<void>((resolve) => {
-      const killTimer = setTimeout(() => {
+      const killTimer = setTimer(() => {
         destroySocket(client);
         resolve();
       }, endWithinMs);
       client.once('end', () => {
-        clearTimeout(killTimer);
+        clearTimer(killTimer);
         resolve();
       });
       client.release(true);

@@ -1,5 +1,5 @@
 /** Waits until the WAL of a server is on disk. */
-import { setTimeout as sleep } from 'node:timers/promises';
+import { monotonicMs, sleep } from '../platform/runtime.ts';
 import type pg from 'pg';
 
 /**
@@ -30,7 +30,7 @@ export async function waitFlushed(
     everyMs: 1,
   },
 ): Promise<void> {
-  const began = performance.now();
+  const began = monotonicMs();
   for (let lsn: string | null = null; ;) {
     const { rows }: pg.QueryResult<{ lsn: string; done: boolean }> = await client.query(
       `select coalesce($1::pg_lsn, pg_current_wal_insert_lsn())::text as lsn,
@@ -39,7 +39,7 @@ export async function waitFlushed(
     );
     if (rows[0]!.done) return;
     // Measures time instead of counting queries: on a busy machine, a single query may take longer than `patienceMs`.
-    if (performance.now() - began >= patienceMs) break;
+    if (monotonicMs() - began >= patienceMs) break;
     lsn = rows[0]!.lsn;
     await sleep(everyMs);
   }

@@ -10,6 +10,7 @@
 import type pg from 'pg';
 import { toCommonMoment } from '../platform/common-moment.ts';
 import type { NodeAddress } from '../platform/config/settings.ts';
+import { clearTimer, monotonicMs, setTimer, wallClockMs, type Timer } from '../platform/runtime.ts';
 import { closeClient, connect } from './connect.pg.ts';
 import { sqlStateOf } from './sqlstate.ts';
 
@@ -38,14 +39,14 @@ export type SharedSession = keyof typeof sessions;
 export class LockSession {
   readonly #client: pg.Client;
   readonly #lost = new AbortController();
-  #renewing: NodeJS.Timeout | undefined;
+  #renewing: Timer | undefined;
   /**
    * Postgres grants the same lock to one session any number of times. Without this set, two loops of one process could
    * both get it.
    */
   readonly #held = new Set<string>();
   readonly #onClosed: () => void;
-  #answeredMs = performance.now();
+  #answeredMs = monotonicMs();
   #checking: Promise<void> | null = null;
   /** How many callers hold a lock here, or are about to take one. */
   #users = 1;
@@ -126,14 +127,14 @@ export class LockSession {
   /** Throws if the connection is gone. Callers share the statement, because their rounds begin at the same moment. */
   async check(): Promise<void> {
     this.lost.throwIfAborted();
-    if (performance.now() - this.#answeredMs < answerValidMs) return;
+    if (monotonicMs() - this.#answeredMs < answerValidMs) return;
     this.#checking ??= this.#checkNow().finally(() => (this.#checking = null));
     await this.#checking;
   }
 
   async #checkNow(): Promise<void> {
     await this.query('select');
-    this.#answeredMs = performance.now();
+    this.#answeredMs = monotonicMs();
   }
 
   #renewLater(): void {
@@ -141,7 +142,7 @@ export class LockSession {
       void this.check().catch(() => undefined); // whoever uses the session learns it from `lost`
       this.#renewLater();
     };
-    this.#renewing = setTimeout(renew, toCommonMoment(renewEveryMs, Date.now())).unref();
+    this.#renewing = setTimer(renew, toCommonMoment(renewEveryMs, wallClockMs())).unref();
   }
 
   /** Returns false if somebody else has the lock, in this process or in another one. */
@@ -189,7 +190,7 @@ export class LockSession {
 
   #close(): Promise<void> {
     if (this.#closing !== null) return this.#closing;
-    clearTimeout(this.#renewing);
+    clearTimer(this.#renewing);
     this.#onClosed();
     this.#closing = closeClient(this.#client);
     return this.#closing;

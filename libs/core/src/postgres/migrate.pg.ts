@@ -7,11 +7,10 @@
  */
 import { readFile, readdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { ClientBase } from 'pg';
 import { projectRoot } from '../platform/config/project-root.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
-import { jittered } from '../platform/loops.ts';
+import { jittered, monotonicMs, sleep } from '../platform/runtime.ts';
 import { programVersions } from '../platform/config/versions.ts';
 import { locks } from './locks.ts';
 import {
@@ -46,12 +45,12 @@ export async function migrate(
   withinMs = 60_000,
 ): Promise<number[]> {
   const migrations = known ?? (await loadMigrations());
-  const untilMs = performance.now() + withinMs;
+  const untilMs = monotonicMs() + withinMs;
   for (;;) {
     try {
       return await transaction(client, () => runPending(client, migrations));
     } catch (cause) {
-      if (!isPgquorumError(cause) || !isLockConflict(cause.cause) || performance.now() > untilMs) throw cause;
+      if (!isPgquorumError(cause) || !isLockConflict(cause.cause) || monotonicMs() > untilMs) throw cause;
       await sleep(jittered(retryAfterMs));
     }
   }

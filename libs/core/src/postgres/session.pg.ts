@@ -2,10 +2,9 @@
  * A connection of a pool for one piece of work, with a deadline. If the work is still running at the deadline, its
  * connection is cut, so that the server rolls it back. But a commit that was already sent may still take effect.
  */
-import { performance } from 'node:perf_hooks';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
+import { clearTimer, monotonicMs, setTimer, sleep } from '../platform/runtime.ts';
 import { timeOver, type Deadline } from './deadline.ts';
 import { destroySocket, socketOf } from './driver/fields.pg.ts';
 import { isConnectionError, isPoolExhausted, isStalePlan } from './sqlstate.ts';
@@ -14,12 +13,12 @@ import { isReadOnly } from './unwritable.pg.ts';
 const retryMs = 200;
 
 export const deadlineIn = (timeoutMs: number, signal?: AbortSignal): Deadline => ({
-  atMs: performance.now() + timeoutMs,
+  atMs: monotonicMs() + timeoutMs,
   timeoutMs,
   ...(signal ? { signal } : {}),
 });
 
-export const remainingMs = (deadline: Deadline): number => Math.max(0, deadline.atMs - performance.now());
+export const remainingMs = (deadline: Deadline): number => Math.max(0, deadline.atMs - monotonicMs());
 
 /** Whether the time is over, or the caller is gone. */
 export const isOver = (deadline: Deadline): boolean =>
@@ -31,13 +30,13 @@ export async function within<T>(deadline: Deadline, work: Promise<T>): Promise<T
   const over = new Promise<never>((_, reject) => {
     end = () => reject(timeOver(deadline));
   });
-  const timer = setTimeout(end, remainingMs(deadline));
+  const timer = setTimer(end, remainingMs(deadline));
   deadline.signal?.addEventListener('abort', end, { once: true });
   if (deadline.signal?.aborted === true) end();
   try {
     return await Promise.race([work, over]);
   } finally {
-    clearTimeout(timer);
+    clearTimer(timer);
     deadline.signal?.removeEventListener('abort', end);
   }
 }
@@ -102,7 +101,7 @@ export async function withSession<T>(
     end(reason);
   };
   const onAbort = () => cut(new PgquorumError('timeout', 'the caller closed the request'));
-  const timer = setTimeout(() => cut(timeOver(deadline)), remainingMs(deadline));
+  const timer = setTimer(() => cut(timeOver(deadline)), remainingMs(deadline));
   const unregister = options.onLost?.(() => cut(goneSilent()));
   deadline.signal?.addEventListener('abort', onAbort, { once: true });
   let client: pg.PoolClient | null = null;
@@ -124,10 +123,10 @@ export async function withSession<T>(
   } catch (cause) {
     isBroken = isConnectionError(cause);
     // A session stays read-only if its database or role was when it began.
-    if (isStalePlan(cause) || isReadOnly(cause)) alteredMs.set(pool, performance.now());
+    if (isStalePlan(cause) || isReadOnly(cause)) alteredMs.set(pool, monotonicMs());
     throw cutOff ?? cause;
   } finally {
-    clearTimeout(timer);
+    clearTimer(timer);
     unregister?.();
     deadline.signal?.removeEventListener('abort', onAbort);
     if (client !== null) {
@@ -167,7 +166,7 @@ const usedMs = new WeakMap<pg.PoolClient, number>();
 
 function hasOldPlans(pool: pg.Pool, client: pg.PoolClient): boolean {
   let sinceMs = usedMs.get(client);
-  if (sinceMs === undefined) usedMs.set(client, (sinceMs = performance.now()));
+  if (sinceMs === undefined) usedMs.set(client, (sinceMs = monotonicMs()));
   return sinceMs <= (alteredMs.get(pool) ?? -Infinity);
 }
 

@@ -7,9 +7,9 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
+import { pause } from '../platform/runtime.ts';
 import { closeClient, withConnection } from './connect.pg.ts';
 import { hasCondition } from './sqlstate.ts';
-import { pause } from '../platform/loops.ts';
 import { answerTimeoutMs } from './timeouts.ts';
 
 export interface WatchedSession {

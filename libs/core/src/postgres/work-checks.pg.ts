@@ -5,6 +5,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
+import { setTimer } from '../platform/runtime.ts';
 import { closeClient, connect } from './connect.pg.ts';
 import type { Querying } from './driver/statements.pg.ts';
 
@@ -46,7 +47,7 @@ export class WorkChecks implements AsyncDisposable {
   /** Returns whether the condition, an SQL expression, holds. It must be cheap, and must not wait for anything. */
   isAny(condition: string): Promise<boolean> {
     const asked = this.#asked.get(condition) ?? Promise.withResolvers<boolean>();
-    if (this.#asked.size === 0) setTimeout(() => void this.#send(), batchMs);
+    if (this.#asked.size === 0) setTimer(() => void this.#send(), batchMs);
     this.#asked.set(condition, asked);
     return asked.promise;
   }

@@ -14,10 +14,10 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
-import { pause } from '../platform/loops.ts';
 import { runPrepared } from '../postgres/driver/statements.pg.ts';
 import { settled } from '../postgres/settled.ts';
 import { toCommonMoment } from '../platform/common-moment.ts';
+import { clearTimer, monotonicMs, pause, setTimer, wallClockMs, type Timer } from '../platform/runtime.ts';
 import type { NodeId } from './core/quorum.ts';
 import type { Envelope } from './core/recovery.ts';
 import type { RaftTransport } from './ports.ts';
@@ -121,7 +121,7 @@ class Outbox {
   #isSending = false;
   /** The batches that have no answer yet. They never reject. */
   readonly #flights = new Set<Promise<void>>();
-  #lingering: NodeJS.Timeout | undefined;
+  #lingering: Timer | undefined;
 
   constructor(options: MailboxOptions, receiver: NodeId, receive: (envelope: Envelope) => void) {
     this.#sender = options.member;
@@ -138,15 +138,15 @@ class Outbox {
   }
 
   send(envelope: Envelope): void {
-    if (performance.now() < this.#restsUntil || this.#waiting.length >= waitingMax) return;
+    if (monotonicMs() < this.#restsUntil || this.#waiting.length >= waitingMax) return;
     this.#waiting.push(envelope);
-    if (mayLinger(envelope)) this.#lingering ??= setTimeout(() => this.#flush(), lingerMs);
+    if (mayLinger(envelope)) this.#lingering ??= setTimer(() => this.#flush(), lingerMs);
     // Messages that the core sends at the same moment go in one batch.
     else queueMicrotask(() => this.#flush());
   }
 
   #flush(): void {
-    clearTimeout(this.#lingering);
+    clearTimer(this.#lingering);
     this.#lingering = undefined;
     if (this.#isSending) return;
     this.#isSending = true;
@@ -179,7 +179,7 @@ class Outbox {
 
   /** Messages may get lost. Raft resends those that matter. */
   async #rest(): Promise<undefined> {
-    this.#restsUntil = Math.max(this.#restsUntil, performance.now() + restMs);
+    this.#restsUntil = Math.max(this.#restsUntil, monotonicMs() + restMs);
     this.#waiting = [];
     this.#client = undefined;
     await this.#connections.drop(this.#receiver);
@@ -203,7 +203,7 @@ class Outbox {
     const values = [this.#sender, this.#last];
     this.#last += batch.length;
     this.#repeatable = isUrgent(batch.at(-1)!) ? undefined : bodies.at(-1);
-    const beganMs = performance.now();
+    const beganMs = monotonicMs();
     // Two transactions, but one round trip.
     const [inserted] = await settled([
       isRepeat
@@ -213,7 +213,7 @@ class Outbox {
         ? runPrepared(client, { name: 'raft hint', text: hintSql, values: [] })
         : undefined,
     ]);
-    this.#tookMs = performance.now() - beganMs;
+    this.#tookMs = monotonicMs() - beganMs;
     // The next connection reads the last number again.
     if (inserted !== undefined && inserted.rowCount !== bodies.length)
       throw new PgquorumError('lock_lost', 'another process has sent messages for this member');
@@ -307,19 +307,19 @@ export class PostgresMailbox implements RaftTransport {
     try {
       await client.query(`listen ${channel}`);
       const positions = new Map<NodeId, Position>();
-      let deletedAt = performance.now();
+      let deletedAt = monotonicMs();
       while (!signal.aborted) {
         this.#hint = Promise.withResolvers();
         const isMore = await this.#read(client, positions);
         this.#started.resolve();
-        if (performance.now() - deletedAt > deleteEveryMs) {
+        if (monotonicMs() - deletedAt > deleteEveryMs) {
           await this.#delete(client, positions);
-          deletedAt = performance.now();
+          deletedAt = monotonicMs();
         }
         if (isMore || signal.aborted) continue;
-        const timer = setTimeout(this.#hint.resolve, toCommonMoment(everyMs, Date.now()));
+        const timer = setTimer(this.#hint.resolve, toCommonMoment(everyMs, wallClockMs()));
         await this.#hint.promise;
-        clearTimeout(timer);
+        clearTimer(timer);
       }
     } finally {
       client.off('notification', onHint);

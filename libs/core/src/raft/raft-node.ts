@@ -4,9 +4,17 @@
  * A single loop does everything in order. What happens meanwhile (messages, ticks, calls) waits, and then goes into one
  * write together. If the storage or the state machine fails, the node stops: nobody knows what is written then.
  */
-import { randomBytes, randomUUID } from 'node:crypto';
 import { PgquorumError } from '../platform/errors/error.ts';
-import { pause } from '../platform/loops.ts';
+import {
+  clearTimer,
+  monotonicMs,
+  pause,
+  random,
+  randomHex,
+  randomId,
+  setRepeatingTimer,
+  setTimer,
+} from '../platform/runtime.ts';
 import { membersOf, noMembers, type Membership, type MembershipStep } from './core/membership.ts';
 import { generationOf, placeOf, type Entry, type LogPosition, type Snapshot } from './core/message.ts';
 import type { NodeId } from './core/quorum.ts';
@@ -56,7 +64,7 @@ export interface Waiting {
   readonly isContradicted: boolean;
   /** Null unless this node and those who have answered are a majority. Otherwise it can `resume`. */
   readonly majority: {
-    /** By `performance.now()`. */
+    /** By `monotonicMs()`. */
     readonly sinceMs: number;
     /** The last entry that one of them has. */
     readonly index: number;
@@ -66,7 +74,6 @@ export interface Waiting {
 const keyBytes = 16;
 const termBytes = 8;
 /** From 0 up to 1. */
-const chance = (): number => randomBytes(6).readUIntLE(0, 6) / 2 ** 48;
 const refused = Symbol('refused');
 const unknown = Symbol('unknown');
 
@@ -167,7 +174,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
 
   /** On the leader: whether it has lately heard of this node, and the node has all entries that are applied. */
   isCaughtUp(node: NodeId): boolean {
-    const heardMs = performance.now() - (this.#heardAt.get(node) ?? -Infinity);
+    const heardMs = monotonicMs() - (this.#heardAt.get(node) ?? -Infinity);
     const matched = this.#raft?.followers.get(node)?.matched ?? -1;
     return (
       node === this.id || (heardMs < this.#settings.electionTimeoutMinMs && matched >= this.#applied.index)
@@ -200,7 +207,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     this.#recovery = this.#recoveryOf(stored);
     this.#writtenStarts = stored.starts;
     await transport.start((envelope) => {
-      this.#heardAt.set(envelope.from, performance.now());
+      this.#heardAt.set(envelope.from, monotonicMs());
       if (envelope.kind === 'message' && envelope.message.kind === 'heartbeat-answer')
         this.#options.onAnswer?.(envelope.from);
       this.#do((raft) => {
@@ -229,7 +236,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
    * be applied later.
    */
   async propose(command: Uint8Array): Promise<Awaited<ReturnType<S['apply']>>> {
-    const key = Buffer.from(randomUUID().replaceAll('-', ''), 'hex'); // drawn from a cache, unlike randomBytes
+    const key = Buffer.from(randomId().replaceAll('-', ''), 'hex');
     const result = await this.#proposed(key, (raft) => raft.propose(wrap(key, raft.hardState.term, command)));
     return result as Awaited<ReturnType<S['apply']>>;
   }
@@ -239,15 +246,15 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
    * is as good as on the leader.
    */
   async readIndex(): Promise<number> {
-    const request = randomBytes(keyBytes).toString('hex');
+    const request = randomHex(keyBytes);
     const ask = (): void => this.#do((raft) => raft.readIndex(request));
     ask();
     // The request can get lost with a message or a leader.
-    const asking = setInterval(ask, this.#settings.electionTimeoutMinMs);
+    const asking = setRepeatingTimer(ask, this.#settings.electionTimeoutMinMs);
     try {
       return await this.#wait<number>(request, 'no leader has confirmed the read');
     } finally {
-      clearInterval(asking);
+      clearTimer(asking);
     }
   }
 
@@ -279,13 +286,13 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   async #change(step: MembershipStep): Promise<void> {
-    const deadline = performance.now() + this.#settings.requestTimeoutMs;
+    const deadline = monotonicMs() + this.#settings.requestTimeoutMs;
     for (;;) {
-      const context = randomBytes(keyBytes);
+      const context = Buffer.from(randomHex(keyBytes), 'hex');
       const change = { way: 'single', steps: [step], context } as const;
       const result = await this.#proposed(context, (raft) => raft.proposeMembership(change));
       if (result !== refused) return;
-      if (performance.now() > deadline)
+      if (monotonicMs() > deadline)
         throw new PgquorumError('membership_busy', 'another change of the Raft group is not finished');
       await pause(this.#settings.heartbeatIntervalMs, this.#stopping.signal);
     }
@@ -299,7 +306,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
         if (!this.#pending.has(name)) return;
         const { term } = raft.hardState;
         pending.term = propose(raft) === 'done' ? term : undefined;
-        if (pending.term === undefined) setTimeout(attempt, tickMs(this.#settings));
+        if (pending.term === undefined) setTimer(attempt, tickMs(this.#settings));
       });
     const pending: Pending = { term: undefined, propose: attempt };
     const late = (): PgquorumError =>
@@ -355,7 +362,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   #recoveryOf({ starts, mayHaveLost }: StoredRaft): Recovery {
-    return new Recovery({ id: this.id, starts, mayHaveLost, chance });
+    return new Recovery({ id: this.id, starts, mayHaveLost, chance: random });
   }
 
   #core(stored: StoredRaft): Raft {
@@ -370,7 +377,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
         membership: stored.snapshot.membership,
       },
       latestSnapshot: () => this.#snapshotForAll(),
-      chooseElectionTicks: () => electionTicks(settings, chance()),
+      chooseElectionTicks: () => electionTicks(settings, random()),
     });
   }
 
@@ -427,7 +434,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
       const next = this.#takeInputs(raft);
       const recovery = this.#recovery;
       const resumed = recovery.resumed(raft);
-      const { sinceMs = performance.now() } = this.#majority ?? {};
+      const { sinceMs = monotonicMs() } = this.#majority ?? {};
       this.#majority = resumed === undefined ? null : { sinceMs, index: placeOf(resumed.floor) };
       const recovered = recovery.recovered(raft) ?? (this.#resumes ? resumed : undefined);
       if (recovered !== undefined || recovery.hasOutgoing())
@@ -555,7 +562,7 @@ class Waiters {
     return new Promise<T>((resolve, reject) => {
       if (this.#failure !== undefined) return reject(this.#failure);
       const leave = (): void => {
-        clearTimeout(timer);
+        clearTimer(timer);
         const waiting = this.#waiting.get(name);
         waiting?.delete(waiter);
         if (waiting?.size === 0) this.#waiting.delete(name);
@@ -570,7 +577,7 @@ class Waiters {
           reject(cause);
         },
       };
-      const timer = setTimeout(() => waiter.reject(late()), withinMs);
+      const timer = setTimer(() => waiter.reject(late()), withinMs);
       const waiting = this.#waiting.get(name) ?? new Set();
       this.#waiting.set(name, waiting.add(waiter));
     });

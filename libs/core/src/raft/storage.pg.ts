@@ -8,9 +8,9 @@
  *   these begin with a start of its server. So after each start the member first asks the others (core/recovery.ts),
  *   unless its process remembers its last write and finds it.
  */
-import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
+import { randomId } from '../platform/runtime.ts';
 import { closeClient, connect, type Server } from '../postgres/connect.pg.ts';
 import { noMembers, type Membership, type MembershipChange } from './core/membership.ts';
 import type { Entry, Proposal } from './core/message.ts';
@@ -161,7 +161,7 @@ export class PostgresRaftStorage implements RaftStorage {
     const lastKept = replaceFrom === undefined ? null : replaceFrom + entries.length - 1;
     // A member that waits promises nothing. It leaves the mark to a process that may remember it.
     this.#mayHaveLost &&= floor === undefined;
-    const mark = this.#mayHaveLost ? null : randomUUID();
+    const mark = this.#mayHaveLost ? null : randomId();
     if (mark !== null) this.#memory.marks = [...this.#memory.marks, mark];
     const { rowCount } = await this.#client!.query({
       name: 'raft write',

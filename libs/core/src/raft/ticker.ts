@@ -4,6 +4,7 @@
  * that have passed are then given at once.
  */
 import { toCommonMoment } from '../platform/common-moment.ts';
+import { clearTimer, monotonicMs, random, setTimer, wallClockMs, type Timer } from '../platform/runtime.ts';
 import { type RaftNodeSettings, tickMs, coreSettings } from './raft-node-settings.ts';
 import type { Raft } from './core/raft.ts';
 import type { NodeId } from './core/quorum.ts';
@@ -14,10 +15,10 @@ export class Ticker {
   readonly #tick: (raft: Raft) => void;
   readonly #travelMs: () => number;
   /** The time up to which ticks were given. */
-  #givenMs = performance.now();
+  #givenMs = monotonicMs();
   #leaderHeardMs = -Infinity;
   #candidateTicks = 0;
-  #timer: NodeJS.Timeout | undefined;
+  #timer: Timer | undefined;
   #isStopped = false;
 
   /**
@@ -37,24 +38,24 @@ export class Ticker {
   }
 
   start(): void {
-    this.#givenMs = performance.now();
+    this.#givenMs = monotonicMs();
     this.#wakeIn(tickMs(this.#settings));
   }
 
   stop(): void {
     this.#isStopped = true;
-    clearTimeout(this.#timer);
+    clearTimer(this.#timer);
   }
 
   /** Call this before a message is received, so that the time before it does not count as silence after it. */
   beforeReceive(raft: Raft, from: NodeId): void {
     if (raft.standing.role === 'leader') return;
     this.#giveDue(raft);
-    if (from === raft.standing.leader) this.#leaderHeardMs = performance.now();
+    if (from === raft.standing.leader) this.#leaderHeardMs = monotonicMs();
   }
 
   #wakeIn(ms: number): void {
-    if (!this.#isStopped) this.#timer = setTimeout(() => this.#run((raft) => this.#wake(raft)), ms);
+    if (!this.#isStopped) this.#timer = setTimer(() => this.#run((raft) => this.#wake(raft)), ms);
   }
 
   #wake(raft: Raft): void {
@@ -63,11 +64,11 @@ export class Ticker {
     // A leader sends one heartbeat each time, however early or late the timer is.
     if (isLeader) this.#givenMs = -Infinity;
     this.#giveDue(raft);
-    const silentMs = performance.now() - this.#leaderHeardMs;
+    const silentMs = monotonicMs() - this.#leaderHeardMs;
     const isCalm = isLeader || silentMs + heartbeatIntervalMs < electionTimeoutMinMs;
-    const nextTickMs = this.#givenMs + tickMs(this.#settings) - performance.now();
+    const nextTickMs = this.#givenMs + tickMs(this.#settings) - monotonicMs();
     this.#wakeIn(
-      isCalm ? toCommonMoment(heartbeatIntervalMs, Date.now()) : Math.max(0, Math.ceil(nextTickMs)),
+      isCalm ? toCommonMoment(heartbeatIntervalMs, wallClockMs()) : Math.max(0, Math.ceil(nextTickMs)),
     );
   }
 
@@ -75,8 +76,8 @@ export class Ticker {
   #giveDue(raft: Raft): void {
     const { heartbeatTicks, electionTicks } = coreSettings(this.#settings);
     const eachMs = tickMs(this.#settings);
-    const due = Math.floor((performance.now() - this.#givenMs) / eachMs);
-    this.#givenMs = due > heartbeatTicks + 1 ? performance.now() : this.#givenMs + due * eachMs;
+    const due = Math.floor((monotonicMs() - this.#givenMs) / eachMs);
+    this.#givenMs = due > heartbeatTicks + 1 ? monotonicMs() : this.#givenMs + due * eachMs;
     for (let tick = 0; tick < Math.min(due, heartbeatTicks); tick += 1) {
       this.#tick(raft);
       this.#retryElection(raft, electionTicks);
@@ -90,11 +91,11 @@ export class Ticker {
   #retryElection(raft: Raft, electionTicks: number): void {
     const { role } = raft.standing;
     this.#candidateTicks = role === 'candidate' || role === 'pre-candidate' ? this.#candidateTicks + 1 : 0;
-    const isRecent = performance.now() - this.#leaderHeardMs < 2 * this.#settings.electionTimeoutMaxMs;
+    const isRecent = monotonicMs() - this.#leaderHeardMs < 2 * this.#settings.electionTimeoutMaxMs;
     if (!isRecent || this.#candidateTicks < electionTicks / 8) return;
     // A new campaign discards the votes that are still on their way.
     const travelTicks = this.#travelMs() / tickMs(this.#settings);
-    if (this.#candidateTicks < electionTicks / 8 + travelTicks || Math.random() < 0.5) return;
+    if (this.#candidateTicks < electionTicks / 8 + travelTicks || random() < 0.5) return;
     this.#candidateTicks = 0;
     raft.campaign();
   }

@@ -27,6 +27,7 @@ import { peerConnection } from '../collections/shard-map.pg.ts';
 import { transactionWith } from '../postgres/transaction.pg.ts';
 import { lockCollections, readCollection } from '../collections/catalog.pg.ts';
 import { isPgquorumError } from '../platform/errors/error.ts';
+import { monotonicMs } from '../platform/runtime.ts';
 import { spreadTimeoutMs } from '../postgres/timeouts.ts';
 import { hasOldTemplatesSql, placeSchemaChanges } from './changes/place.pg.ts';
 import { endAbandonedQuiet, hasQuietSql } from './changes/quiet.pg.ts';
@@ -175,7 +176,7 @@ async function reconcileCollections(
   let isDone = true;
   for (const decided of behind) {
     const attempt = `${decided.name} ${decided.revision}`;
-    const beganMs = performance.now();
+    const beganMs = monotonicMs();
     // The change log brings the schema change, and health reports an edge that does not.
     const isEarly =
       decided.followed !== undefined && decided.followed.number > (await readSchemaNumber(client));
@@ -188,7 +189,7 @@ async function reconcileCollections(
         await reconcileLate(client, decided, { ...options, sessions: peers });
     } catch (cause) {
       if (isUnreachable(cause)) throw cause;
-      options.retryAt?.set(attempt, beganMs + backoffFactor * (performance.now() - beganMs));
+      options.retryAt?.set(attempt, beganMs + backoffFactor * (monotonicMs() - beganMs));
       await recordProblem(client, decided, cause, options);
       isDone = false;
     }

@@ -2,7 +2,6 @@
  * Imports of any length, written block by block. A gateway serves a limited number at once. When it stops, they end
  * with an error.
  */
-import { randomUUID } from 'node:crypto';
 import type { OnModuleDestroy } from '@nestjs/common';
 import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
@@ -21,7 +20,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
-import { pause } from '#core/platform/loops.ts';
+import { monotonicMs, pause, randomId, setTimer } from '#core/platform/runtime.ts';
 import { deadlineIn, patiently, remainingMs, within } from '#core/postgres/session.pg.ts';
 import { type GatewayMetrics } from '../../metrics.ts';
 import type { WriteCall } from '../../serving/caller.ts';
@@ -100,7 +99,7 @@ export class ImportOperations implements OnModuleDestroy {
         first === undefined ? 0 : integerParameter('from', first, { min: 0, max: Number.MAX_SAFE_INTEGER });
       checkIdempotencyKey(idempotencyKey);
       const cut = new AbortController();
-      signal.addEventListener('abort', () => setTimeout(() => cut.abort(), endMs).unref(), { once: true });
+      signal.addEventListener('abort', () => setTimer(() => cut.abort(), endMs).unref(), { once: true });
       const options = { timeoutMs: blockTimeoutMs, ...given };
       // An import that continues may have written some of the next lines.
       const keyed = { idempotencyKey, isRetry: from > 0 || isRetry };
@@ -138,7 +137,7 @@ export class ImportOperations implements OnModuleDestroy {
     for await (const { names, ...progress } of reports) {
       const report = { ...progress, ...(tenant === null && (await this.#loads.view(collection))) };
       const total = linesAll();
-      const seconds = total === null ? null : left.seconds(report.line, total, performance.now());
+      const seconds = total === null ? null : left.seconds(report.line, total, monotonicMs());
       if (report.done)
         yield { ...report, token: tokenText(names ?? null) ?? (await this.#tokenOfAll(collection, signal)) };
       else yield seconds === null ? report : { ...report, secondsLeft: seconds };
@@ -174,7 +173,7 @@ export class ImportOperations implements OnModuleDestroy {
       );
     const contextOf = async (round: number): Promise<WriteContext> => {
       const { keyed, ...rest } = await context();
-      if (keyed === null) return { ...rest, keyed, requestId: randomUUID() };
+      if (keyed === null) return { ...rest, keyed, requestId: randomId() };
       const idempotencyKey = [keyed.idempotencyKey, block.before, round].join('\n');
       return { ...rest, keyed: { ...keyed, idempotencyKey, verb: 'import', body: digest } };
     };

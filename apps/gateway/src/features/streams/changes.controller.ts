@@ -6,6 +6,7 @@ import { changeCodec, changeType } from '#core/changelog/encoding/codec.ts';
 import { changeJson, operationOf } from '#core/changelog/encoding/change-json.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { unknownField } from '#core/platform/requests/fields.ts';
+import { monotonicMs, wallClockText } from '#core/platform/runtime.ts';
 import { whileKnown } from '../../access/identity.ts';
 import type { CallContext } from '../../grpc/call.ts';
 import { identityOf } from '../../http/call.ts';
@@ -91,7 +92,7 @@ export class ChangesController {
         caller: { ...caller, signal },
       });
       yield { position: textOf(position) };
-      let sentAt = performance.now();
+      let sentAt = monotonicMs();
       for await (const { changes, batch, origin, position: reached, isLast } of steps) {
         const position = batch?.position === null ? '' : textOf(reached);
         for (const [at, { change, commit, place }] of changes.entries()) {
@@ -103,9 +104,9 @@ export class ChangesController {
           };
         }
         if (isLast) return yield { position: textOf(reached) };
-        if (changes.length === 0 && performance.now() - sentAt <= silenceMaxMs) continue;
+        if (changes.length === 0 && monotonicMs() - sentAt <= silenceMaxMs) continue;
         if (changes.length === 0) yield { position: textOf(reached) };
-        sentAt = performance.now();
+        sentAt = monotonicMs();
       }
       // The status OK would say that the stream is complete.
       if (until !== '') throw endOf(ended);
@@ -119,15 +120,15 @@ export class ChangesController {
     { position, steps, textOf }: OpenChangeStream,
   ): Promise<void> {
     await write(`retry: 1000\n\n${showPosition(textOf(position), new Map())}`);
-    let writtenAt = performance.now();
+    let writtenAt = monotonicMs();
     for await (const step of steps) {
       if (step.changes.length > 0)
         for (const text of this.#show(step, textOf(step.position))) await write(text);
-      else if (performance.now() - writtenAt > silenceMaxMs)
+      else if (monotonicMs() - writtenAt > silenceMaxMs)
         await write(showPosition(textOf(step.position), step.waiting));
       else if (!step.isLast) continue;
       if (step.isLast) await write(`id: ${textOf(step.position)}\nevent: end\ndata: {}\n\n`);
-      writtenAt = performance.now();
+      writtenAt = monotonicMs();
     }
   }
 
@@ -148,6 +149,6 @@ export class ChangesController {
 
 const showPosition = (position: string, waiting: ReadonlyMap<string, string>): string =>
   `id: ${position}\nevent: position\ndata: ${JSON.stringify({
-    at: new Date().toISOString(),
+    at: wallClockText(),
     waiting: Object.fromEntries(waiting),
   })}\n\n`;

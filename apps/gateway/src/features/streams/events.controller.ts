@@ -4,6 +4,7 @@ import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
 import type { ClusterEvent } from '#core/jobs/events/event.ts';
 import { unknownField } from '#core/platform/requests/fields.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
 import { callerOf, whileKnown } from '../../access/identity.ts';
 import type { CallContext } from '../../grpc/call.ts';
 import { identityOf } from '../../http/call.ts';
@@ -61,12 +62,12 @@ export class EventsController {
 
 async function send(write: (text: string) => Promise<void>, { pages }: OpenStream): Promise<void> {
   await write('retry: 1000\n: from here on\n\n');
-  let writtenAt = performance.now();
+  let writtenAt = monotonicMs();
   for await (const page of pages) {
     if (page.length > 0) await write(page.map(showEvent).join(''));
-    else if (performance.now() - writtenAt > silenceMaxMs) await write(': nothing new\n\n');
+    else if (monotonicMs() - writtenAt > silenceMaxMs) await write(': nothing new\n\n');
     else continue;
-    writtenAt = performance.now();
+    writtenAt = monotonicMs();
   }
 }
 

@@ -35,6 +35,7 @@ import type { Consistency } from '#core/platform/config/levels.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { checkFields, invalid, isObject, unknownField } from '#core/platform/requests/fields.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
 import type { Deadline } from '#core/postgres/deadline.ts';
 import { type GatewayMetrics } from '../../metrics.ts';
 import { deadlineOf, type PatchCall, type ReadCall, type WriteCall } from '../../serving/caller.ts';
@@ -201,7 +202,7 @@ export class VectorOperations {
     const { tenant } = call.caller;
     const stored = storedIds(collection, tenant)(key);
     const shard = shardOf(stored, collection.definition);
-    this.#reads.note(name, shard, performance.now());
+    this.#reads.note(name, shard, monotonicMs());
     const reading = this.#reader.get(collection, { id: stored, shard }, { deadline, siblings, level, token });
     return plainRow(tenant, await reading.catch(throwPlain(tenant)));
   }
@@ -212,7 +213,7 @@ export class VectorOperations {
     const collection = await this.#collection(name, deadline, siblings ? 'siblings' : undefined);
     const { tenant } = call.caller;
     const wanted = parseIds(ids, collection.definition, storedIds(collection, tenant));
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     for (const one of wanted) if (one.ok) this.#reads.note(name, one.item.shard, nowMs);
     const found = await this.#reader.getAll(collection, wanted, { deadline, siblings, level, token });
     return plainResults(tenant, wanted, found);
@@ -222,7 +223,7 @@ export class VectorOperations {
     const { collection, deadline } = await this.#searchContext(name, call);
     const { tenant } = call.caller;
     const request = storedSearch(collection, parseSearch(body, collection.definition), tenant);
-    this.#reads.note(name, null, performance.now());
+    this.#reads.note(name, null, monotonicMs());
     const found = await this.#searcher.search(collection, request, deadline).catch(throwPlain(tenant));
     return plainOutcome(tenant, found) as SearchResult;
   }
@@ -234,7 +235,7 @@ export class VectorOperations {
     const requests = parseSearches(body, collection.definition).map((request) =>
       isPgquorumError(request) ? request : attempt(() => storedSearch(collection, request, tenant)),
     );
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     for (const request of requests) if (!isPgquorumError(request)) this.#reads.note(name, null, nowMs);
     const outcomes = await this.#searcher.searchAll(collection, requests, deadline);
     return outcomes.map((outcome) => plainOutcome(tenant, outcome));

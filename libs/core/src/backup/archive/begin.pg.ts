@@ -5,7 +5,6 @@
  * The caller never has to clean up. It holds a lock until it is done or killed. After that, the node's replicator keeps
  * the archive if the backup has a manifest, and otherwise drops the slot (keeper.pg.ts).
  */
-import { randomBytes } from 'node:crypto';
 import type pg from 'pg';
 import { lsnFromText } from '../../changelog/lsn.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
@@ -13,6 +12,7 @@ import { watchSlotCreation, type SlotWait } from '../../changelog/wal/create-slo
 import type { Position } from '../../model/changes/change.ts';
 import { archiveSlot } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { randomHex } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
@@ -43,7 +43,7 @@ const application = 'pgquorum archive snapshot';
 
 export async function beginArchive(request: ArchiveRequest): Promise<BegunArchive> {
   const { cluster, node, backup, place } = request;
-  const slot = archiveSlot(cluster, node.number, randomBytes(4).toString('hex'));
+  const slot = archiveSlot(cluster, node.number, randomHex(4));
   // This connection understands only simple queries, and its next one would end the exported snapshot.
   const holder = await connect(node.address, { application, replication: true });
   try {

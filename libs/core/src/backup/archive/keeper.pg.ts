@@ -11,8 +11,9 @@ import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { every, pause, type Schedule } from '../../platform/loops.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
@@ -160,14 +161,14 @@ class Task {
   ): Promise<void> {
     const { signal } = this.#abort;
     for (let pauses = 0; !signal.aborted; pauses += 1) {
-      const startedMs = performance.now();
+      const startedMs = monotonicMs();
       try {
         return await work(signal);
       } catch (cause) {
         if (signal.aborted) return;
         onFailure(cause);
       }
-      if (performance.now() - startedMs > 6 * retryBackoff.maxMs) pauses = 0;
+      if (monotonicMs() - startedMs > 6 * retryBackoff.maxMs) pauses = 0;
       await pause(backoffMs(retryBackoff, pauses), signal);
     }
   }

@@ -6,6 +6,7 @@ import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Sessions } from '../../postgres/sessions.pg.ts';
 import { isOutOfService } from '../../postgres/unwritable.pg.ts';
@@ -75,7 +76,7 @@ export class ArchiveWatch {
   /** If one archive after the other ends at once, the nodes must not be dumped without a pause. */
   #paced(reason: string | null, backup: string | undefined): string | null {
     if (reason === null) return null;
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     const last = this.#asked;
     if (last !== null && last.backup === backup) return reason;
     const times = last === null || nowMs - last.atMs > 2 * pauseMaxMs ? 0 : last.times;
@@ -94,9 +95,9 @@ export class ArchiveWatch {
     if (lacking) return `node ${lacking} is not archived, but may hold shards`;
     const reason = whyStalled(newest, nodes);
     if (reason !== this.#awaited?.reason)
-      this.#awaited = reason === null ? null : { reason, sinceMs: performance.now() };
+      this.#awaited = reason === null ? null : { reason, sinceMs: monotonicMs() };
     const patienceMs = patienceIntervals * this.#options.settings.archiveIntervalMs;
-    return this.#awaited !== null && performance.now() - this.#awaited.sinceMs > patienceMs ? reason : null;
+    return this.#awaited !== null && monotonicMs() - this.#awaited.sinceMs > patienceMs ? reason : null;
   }
 
   #lackingNode({ backup, parts, wholeMs }: BackupArchive, nodes: readonly Surveyed[]): string | undefined {

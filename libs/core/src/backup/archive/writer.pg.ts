@@ -15,6 +15,7 @@ import { SlotStream } from '../../changelog/wal/slot.pg.ts';
 import type { Position } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
+import { monotonicMs, timeoutSignal } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { manifestName } from '../format/manifest.ts';
 import type { BackupTarget } from '../targets/target.ts';
@@ -147,8 +148,8 @@ export class ArchiveWriter {
   /** What the last heartbeat has said: of those that are committed, and with the open transaction. */
   #received: Received | null = null;
   #openReceived: Received | null = null;
-  #writtenAtMs = performance.now();
-  #checkedAtMs = performance.now();
+  #writtenAtMs = monotonicMs();
+  #checkedAtMs = monotonicMs();
 
   constructor(options: WriterOptions) {
     const { node, client, slot, tables, stored } = options;
@@ -184,7 +185,7 @@ export class ArchiveWriter {
       await this.#flush();
     } catch (cause) {
       // The node may be gone for good. If this fails too, the next writer reads these commits again.
-      await this.#writeCommitted(AbortSignal.timeout(lastFileWithinMs)).catch(() => undefined);
+      await this.#writeCommitted(timeoutSignal(lastFileWithinMs)).catch(() => undefined);
       throw cause;
     } finally {
       signal.removeEventListener('abort', close);
@@ -202,7 +203,7 @@ export class ArchiveWriter {
       const pending = message && this.#take(message);
       if (pending) await pending;
       if (this.#open.bytes >= fileBytes) await this.#writeOpen();
-      else if (this.#committed.bytes >= fileBytes || performance.now() - this.#writtenAtMs >= intervalMs)
+      else if (this.#committed.bytes >= fileBytes || monotonicMs() - this.#writtenAtMs >= intervalMs)
         await this.#flush();
       if (count % messagesPerTurn === 0) await yieldToOthers();
     }
@@ -244,7 +245,7 @@ export class ArchiveWriter {
   }
 
   async #flush(): Promise<void> {
-    this.#writtenAtMs = performance.now();
+    this.#writtenAtMs = monotonicMs();
     const { target, backup, node, signal } = this.#options;
     if (await this.#writeCommitted(signal)) {
       await this.#store();
@@ -253,7 +254,7 @@ export class ArchiveWriter {
         plain: true,
       });
     }
-    if (performance.now() - this.#checkedAtMs >= intervalsPerCheck * this.#options.intervalMs)
+    if (monotonicMs() - this.#checkedAtMs >= intervalsPerCheck * this.#options.intervalMs)
       await this.#check();
   }
 
@@ -314,7 +315,7 @@ export class ArchiveWriter {
       [lsnText(end.position)],
     );
     if (!rows[0]!.has) throw this.#otherHistory(end);
-    this.#checkedAtMs = performance.now();
+    this.#checkedAtMs = monotonicMs();
     return {
       end,
       unfinished: files

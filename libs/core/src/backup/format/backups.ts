@@ -3,6 +3,7 @@ import { pipeline, Readable } from 'node:stream';
 import { buffer } from 'node:stream/consumers';
 import { createGunzip } from 'node:zlib';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
 import type { BackupTarget, Cancellable } from '../targets/target.ts';
 import {
   backupIdPattern,
@@ -85,7 +86,7 @@ export async function listBackups(target: BackupTarget): Promise<BackupList> {
 export async function removeBackup(target: BackupTarget, id: string): Promise<void> {
   await target.remove(manifestName(id));
   await target.removeFolder(id);
-  await target.removeUnfinished(id, new Date());
+  await target.removeUnfinished(id, new Date(wallClockMs()));
 }
 
 function fileOf(target: BackupTarget, manifest: Manifest, name: string): BackupFile {

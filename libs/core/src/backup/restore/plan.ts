@@ -8,6 +8,7 @@ import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
 import type { Mark } from '../archive/files.ts';
 import { archiveReach, markBefore, timeText } from '../archive/read.ts';
 import { listBackups, readManifest } from '../format/backups.ts';
@@ -170,7 +171,7 @@ async function candidateOf(
     const { last } = await archiveReach({ target, backup: manifest.id, node, signal });
     lastMs = Math.min(lastMs, last.timeMs);
   }
-  return { manifest, collections, nodes, lastMs, isOpen: Date.now() - lastMs < archiveLagMs };
+  return { manifest, collections, nodes, lastMs, isOpen: wallClockMs() - lastMs < archiveLagMs };
 }
 
 const isWhole = ({ incomplete, short }: Completion): boolean => incomplete.length + short.length === 0;

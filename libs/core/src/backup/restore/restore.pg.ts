@@ -5,7 +5,6 @@
  * Invariant: nothing is changed before all files were read once and found whole. Each step is one transaction on each
  * node, so after a crash the next run repeats the step that was not committed, with the stored plan.
  */
-import { randomUUID } from 'node:crypto';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import { standsFor, type AliasChange } from '../../cluster/topology/aliases.ts';
 import type { PlacementSettings } from '../../cluster/topology/shard-placement.ts';
@@ -16,6 +15,7 @@ import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs, randomId } from '../../platform/runtime.ts';
 import { settled } from '../../postgres/settled.ts';
 import { classifySqlState, hasCondition, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { begin, dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
@@ -86,7 +86,7 @@ export const restoreWork =
 
 export function restore(request: RestoreRequest, place: RestorePlace): Promise<RestoreResult> {
   const { target, nodes, signal, job, placement = { placement: 'ketama', virtualNodes: 64 } } = place;
-  const id = job?.id ?? randomUUID();
+  const id = job?.id ?? randomId();
   const run = async ({ open }: { readonly open: readonly OpenNode[] }): Promise<RestoreResult> => {
     if (open.length === 0) throw new PgquorumError('replicas_unavailable', 'no node can be reached');
     await using store = new TopologyStore(nodes);
@@ -320,12 +320,12 @@ class Restore {
         `node ${name} cannot be reached: writes that only it has will arrive after the restore`,
       );
     const marks = await markNow(open);
-    const deadline = performance.now() + withinMs;
+    const deadline = monotonicMs() + withinMs;
     for (const { name: collection } of planned) {
       const options = { collection, away: away.map(({ number }) => number), signal };
       const behind = await waitForCatchUp(marks, open, {
         ...options,
-        withinMs: deadline - performance.now(),
+        withinMs: deadline - monotonicMs(),
       });
       const names = [...new Set(behind.map(([, node]) => node))].join(', ');
       if (behind.length > 0)

@@ -5,6 +5,7 @@
  * backup that it must keep, and removes only whole backups that are older. It never removes a backup that was made by
  * hand, one of another cluster, one whose manifest it cannot read, or one that is held (targets/hold.ts).
  */
+import { wallClockMs } from '../../platform/runtime.ts';
 import type { BackupRetention } from '../../cluster/topology/backup-schedule.ts';
 import { backupFolders, listBackups } from '../format/backups.ts';
 import { manifestName, type Manifest } from '../format/manifest.ts';
@@ -70,7 +71,7 @@ export async function removeExpired(target: BackupTarget, options: RetentionOpti
     backups.push({ id: manifest.id, fromMs: fromMsOf(manifest), isCounted });
   }
   let isComplete = true;
-  for (const id of expiredBackups(backups, keep, Date.now()))
+  for (const id of expiredBackups(backups, keep, wallClockMs()))
     if (!archiving.includes(id) && (await removeUnlessHeld(target, id, signal))) await options.onRemoved(id);
     else isComplete = false;
   return isComplete;
@@ -99,7 +100,7 @@ export async function removeLeftovers(
   target: BackupTarget,
   {
     signal,
-    idleSince = new Date(Date.now() - leftoverAfterMs),
+    idleSince = new Date(wallClockMs() - leftoverAfterMs),
   }: Cancellable & { readonly idleSince?: Date } = {},
 ): Promise<string[]> {
   const removed: string[] = [];

@@ -5,7 +5,6 @@
  * Each step is a decision of the cluster (topology/backup-schedule.ts) that names the revision on which it is based. So
  * the next leader continues where this one was, and a former holder of the lease cannot start a second backup.
  */
-import { randomUUID } from 'node:crypto';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { ownLeases } from '../../cluster/leases/own.pg.ts';
@@ -30,6 +29,7 @@ import type { JobError, JobRequest } from '../../jobs/job.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { randomId, wallClockMs, wallClockText } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
@@ -147,15 +147,15 @@ class Scheduler {
   async #beginIfDue(schedule: BackupSchedule, reason: string | null): Promise<void> {
     const { running } = this.#runs;
     const isNeeded = reason !== null;
-    if (!beginsAt(Date.now(), schedule, this.#runs, isNeeded)) return;
+    if (!beginsAt(wallClockMs(), schedule, this.#runs, isNeeded)) return;
     if (running !== null) await this.#abandon(running);
     const run: BackupRun = {
       step: 'backup',
-      job: randomUUID(),
+      job: randomId(),
       node: this.#options.node.name,
       target: schedule.target,
-      startedAt: new Date().toISOString(),
-      isRegular: !isNeeded || Date.now() >= regularAtMs(schedule, this.#runs),
+      startedAt: wallClockText(),
+      isRegular: !isNeeded || wallClockMs() >= regularAtMs(schedule, this.#runs),
     };
     await this.#store({ running: run });
     await this.#announce('started', {
@@ -192,7 +192,7 @@ class Scheduler {
     const backup = run.backup ?? (result as BackupResult).id;
     if (run.step === 'backup' && schedule.verify !== 'off') {
       const node = this.#options.node.name;
-      return this.#store({ running: { ...run, step: 'verify', job: randomUUID(), node, backup } });
+      return this.#store({ running: { ...run, step: 'verify', job: randomId(), node, backup } });
     }
     const { target, startedAt, isRegular } = run;
     try {
@@ -203,9 +203,7 @@ class Scheduler {
       if (cause.code !== this.#runs.failure?.code) await this.#fail(run, cause, { goesOn: true });
       return;
     }
-    const last = isRegular
-      ? { backup, target, startedAt, finishedAt: new Date().toISOString() }
-      : this.#runs.last;
+    const last = isRegular ? { backup, target, startedAt, finishedAt: wallClockText() } : this.#runs.last;
     await this.#store({ running: null, last, failure: null });
     this.#retention.atMs = 0;
     await this.#announce('finished', { backup, target, verified: run.step === 'verify' });
@@ -213,7 +211,7 @@ class Scheduler {
 
   async #fail(run: BackupRun, { code, detail }: JobError, { goesOn = false } = {}): Promise<void> {
     const { step, job, target, backup } = run;
-    const at = new Date().toISOString();
+    const at = wallClockText();
     const { since = at, runs = 0 } = this.#runs.failure ?? {};
     const failure = { step, code, detail, since, at, runs: runs + Number(!goesOn) };
     await this.#store({ running: goesOn ? run : null, failure });
@@ -232,7 +230,7 @@ class Scheduler {
   }
 
   async #retain({ target: place, keep, since }: BackupSchedule, archiving: readonly string[]): Promise<void> {
-    if (since === this.#retention.since && Date.now() < this.#retention.atMs) return;
+    if (since === this.#retention.since && wallClockMs() < this.#retention.atMs) return;
     const { cluster, settings, logger } = this.#options;
     const before = this.#runs.retentionFailure;
     const signal = this.#signal;
@@ -251,10 +249,10 @@ class Scheduler {
       detail = cause.detail;
       pauseMs = retentionPauseMs.afterFailure;
     }
-    this.#retention = { atMs: Date.now() + pauseMs, since };
+    this.#retention = { atMs: wallClockMs() + pauseMs, since };
     if ((detail === null) !== (before === null))
       await this.#store({
-        retentionFailure: detail === null ? null : { detail, since: new Date().toISOString() },
+        retentionFailure: detail === null ? null : { detail, since: wallClockText() },
       });
   }
 

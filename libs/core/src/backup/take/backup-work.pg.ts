@@ -7,7 +7,7 @@ import { readTopology } from '../../cluster/control/tables.pg.ts';
 import type { Topology } from '../../cluster/topology/topology.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { pause } from '../../platform/loops.ts';
+import { pause, wallClockMs, wallClockText } from '../../platform/runtime.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { settled } from '../../postgres/settled.ts';
 import { beginArchive } from '../archive/begin.pg.ts';
@@ -74,7 +74,7 @@ export const backupWork =
       await removeLeftovers(target, { signal: job.signal }).catch((err: unknown) =>
         needs.logger.warn({ err }, 'the remains of interrupted backups could not be removed'),
       );
-    const startedAt = new Date();
+    const startedAt = new Date(wallClockMs());
     const id = backupId(startedAt, ending);
     try {
       return resultOf(await takeBackup({ ...needs, ...place, job, target, id, startedAt }));
@@ -131,7 +131,7 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
       id,
       cluster: settings.cluster,
       startedAt: attempt.startedAt.toISOString(),
-      finishedAt: new Date().toISOString(),
+      finishedAt: wallClockText(),
       isOfAll: collections === undefined,
       isScheduled: scheduled,
       hasArchive,

@@ -10,6 +10,7 @@ import type { Readable } from 'node:stream';
 import type * as Sdk from '@aws-sdk/client-s3';
 import { placeText, type Place } from '../../platform/config/backup-place.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { timeoutSignal } from '../../platform/runtime.ts';
 import type { ListedFile, Storage } from './port.ts';
 
 const mebibyte = 1024 * 1024;
@@ -101,7 +102,7 @@ export class BucketStorage implements Storage {
     } catch (cause) {
       failed.abort();
       // The first error says more, and `removeUnfinished` finds an upload that stays.
-      await this.#abort(name, UploadId, AbortSignal.timeout(abortWithinMs)).catch(() => undefined);
+      await this.#abort(name, UploadId, timeoutSignal(abortWithinMs)).catch(() => undefined);
       throw cause;
     }
   }

@@ -4,11 +4,11 @@
  * The folder that the settings allow may be a symbolic link. Below it no link is followed, so a link cannot lead a
  * read, a write or a removal to another place.
  */
-import { randomUUID } from 'node:crypto';
 import { constants, type Dirent } from 'node:fs';
 import { lstat, mkdir, open, readdir, rename, rm } from 'node:fs/promises';
 import { dirname, join, relative } from 'node:path';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { randomId } from '../../platform/runtime.ts';
 import type { ListedFile, Storage } from './port.ts';
 
 const temporaryPrefix = '.unfinished-';
@@ -34,7 +34,7 @@ export class FolderStorage implements Storage {
     return this.#doing('write', name, async (path) => {
       const folder = dirname(path);
       const firstCreated = await mkdir(folder, { recursive: true, mode: 0o700 });
-      const temporary = join(folder, `${temporaryPrefix}${randomUUID()}`);
+      const temporary = join(folder, `${temporaryPrefix}${randomId()}`);
       try {
         await using file = await open(temporary, 'wx', 0o600);
         for await (const chunk of content) await file.writeFile(chunk, { signal });

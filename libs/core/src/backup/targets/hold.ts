@@ -7,7 +7,7 @@
  * holds again. So a reader that has got the manifest keeps all files.
  */
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/loops.ts';
+import { pause, wallClockMs, wallClockText } from '../../platform/runtime.ts';
 import type { BackupTarget, Cancellable } from './target.ts';
 
 const renewEveryMs = 60_000;
@@ -29,8 +29,7 @@ export interface Hold extends AsyncDisposable {
 export async function holdBackup(target: BackupTarget, id: string, holder: string): Promise<Hold> {
   const name = `${holdsFolder(id)}/${holder}`;
   const ended = new AbortController();
-  const renew = () =>
-    target.write(name, `${new Date().toISOString()}\n`, { plain: true, signal: ended.signal });
+  const renew = () => target.write(name, `${wallClockText()}\n`, { plain: true, signal: ended.signal });
   await renew().catch((cause: unknown) => {
     if (!isPgquorumError(cause) || !['backup_target_refused', 'backup_target_full'].includes(cause.code))
       throw cause;
@@ -59,6 +58,6 @@ export async function holdBackup(target: BackupTarget, id: string, holder: strin
 
 export async function isHeld(target: BackupTarget, id: string, options: Cancellable = {}): Promise<boolean> {
   for await (const { modifiedAt } of target.list(holdsFolder(id), options))
-    if (modifiedAt.getTime() > Date.now() - holdLastsMs) return true;
+    if (modifiedAt.getTime() > wallClockMs() - holdLastsMs) return true;
   return false;
 }

@@ -3,12 +3,12 @@
  * connection is for one topic and has one owner. Destroying it closes its sockets immediately, also while a request is
  * running.
  */
-import { setTimeout as delay } from 'node:timers/promises';
 import type * as KafkaLibrary from '@platformatic/kafka';
 import type { Admin, ClusterTopicMetadata, Connection, ConnectionOptions } from '@platformatic/kafka';
 import { backoffMs } from '../../platform/backoff.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { randomPause } from '../../platform/faults/delays.ts';
+import { sleep } from '../../platform/runtime.ts';
 import { connectTimeoutMs } from '../../postgres/timeouts.ts';
 
 let loaded: Promise<typeof KafkaLibrary> | undefined;
@@ -163,7 +163,7 @@ export class Retries {
   async wait(error: Error, signal: AbortSignal): Promise<void> {
     const retryInMs = backoffMs(retryBackoff, this.#failures++);
     this.#observer.failed?.({ ...this.#about, error, retryInMs });
-    await delay(retryInMs, undefined, { signal }).catch((reason: unknown) => {
+    await sleep(retryInMs, signal).catch((reason: unknown) => {
       if (!signal.aborted) throw reason;
     });
   }

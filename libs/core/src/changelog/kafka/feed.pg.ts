@@ -7,6 +7,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
@@ -161,14 +162,14 @@ class Feed {
 
   private async held(position: bigint): Promise<void> {
     this.appended = position;
-    if (performance.now() - this.savedMs < this.options.idleProgressMs) return;
+    if (monotonicMs() - this.savedMs < this.options.idleProgressMs) return;
     await this.saveHeld();
   }
 
   private async saveHeld(): Promise<void> {
     if (this.appended === null) return;
     const position = this.appended;
-    this.savedMs = performance.now();
+    this.savedMs = monotonicMs();
     const old = await this.sent.save(position, this.writer.end);
     failpoint('feed-position-saved');
     if (old !== null) this.reader.confirm(0, old);

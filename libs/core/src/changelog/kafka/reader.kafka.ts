@@ -17,6 +17,7 @@ import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { keepPace } from '../../platform/bandwidth/keep-pace.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { header, type ChangeCodec } from '../encoding/codec.ts';
 import type { DecodedChange } from '../encoding/message.ts';
 import type { ChangeLogReader, HeldPositions, Positions } from '../port.ts';
@@ -271,12 +272,12 @@ export class KafkaLogReader implements ChangeLogReader {
     const { pace, topic } = this.#options;
     const failed = new AbortController();
     const either = AbortSignal.any([signal, failed.signal]);
-    const until = performance.now() + checkEveryMs;
+    const until = monotonicMs() + checkEveryMs;
     const bytesAhead = (this.#options.bytesAheadMax ?? bytesAheadMaxDefault) / 2;
     const reading = connection.ask([...next.keys()], async (leader, partitions, kafka) => {
       try {
         const bytes = Math.ceil((bytesAhead * partitions.length) / next.size);
-        for (let round = 0; !either.aborted && performance.now() < until; round += 1) {
+        for (let round = 0; !either.aborted && monotonicMs() < until; round += 1) {
           await queue.waitForCapacity();
           if (either.aborted) return;
           // Rotate the partitions, because the broker serves the first ones first if not everything fits.

@@ -10,6 +10,7 @@
  * kept too. After a loss, publishing continues from the newest position whose messages the topic still has.
  */
 import type pg from 'pg';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { OriginCatalog } from '../wal/catalog.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -76,7 +77,7 @@ class Republishing {
   #writer: ChangeLogWriter | null = null;
   #catalogMs = -Infinity;
   #savedMs = 0;
-  #keptMs = performance.now();
+  #keptMs = monotonicMs();
   #failure: unknown = null;
 
   constructor(options: RepublishOptions, { client, lock }: { client: pg.Client; lock: NodeLock }) {
@@ -155,7 +156,7 @@ class Republishing {
     );
     this.#inFlight.push(done);
     if (this.#inFlight.length > appendsAhead) await this.#inFlight.shift();
-    if (performance.now() - this.#savedMs > saveEveryMs) await this.#save();
+    if (monotonicMs() - this.#savedMs > saveEveryMs) await this.#save();
   }
 
   /**
@@ -163,19 +164,19 @@ class Republishing {
    * altered.
    */
   async #refresh(needed: boolean): Promise<void> {
-    if (!needed || performance.now() - this.#catalogMs < catalogEveryMs) return;
+    if (!needed || monotonicMs() - this.#catalogMs < catalogEveryMs) return;
     await this.#catalog.reload();
-    this.#catalogMs = performance.now();
+    this.#catalogMs = monotonicMs();
   }
 
   async #save(): Promise<void> {
     if (this.#failure !== null) return;
-    this.#savedMs = performance.now();
+    this.#savedMs = monotonicMs();
     await this.#lock.check();
     if (this.#held.size === 0) return;
     const { format } = this.#options;
-    if (performance.now() - this.#keptMs > keepEveryMs) {
-      this.#keptMs = performance.now();
+    if (monotonicMs() - this.#keptMs > keepEveryMs) {
+      this.#keptMs = monotonicMs();
       await transaction(this.#client, async () => {
         for (const text of ages) await this.#client.query(text, [format]);
       });

@@ -9,6 +9,7 @@
  * all its readers copy the states of the origin.
  */
 import type pg from 'pg';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitResyncEvent } from '../resync-state.pg.ts';
 import type { Position } from '../../model/changes/change.ts';
@@ -60,7 +61,7 @@ export class SentPositions {
     const isWhole = held === rows.length - 1;
     const from = isWhole ? reached : BigInt(rows[Math.max(held, 0)]!.position);
     if (!isWhole) await this.#goBack(writer, from, held < 0);
-    const atMs = performance.now();
+    const atMs = monotonicMs();
     for (const row of rows.slice(0, Math.max(held, 0) + 1))
       this.#kept.push({ position: BigInt(row.position), atMs });
     return from;
@@ -99,7 +100,7 @@ export class SentPositions {
    * null if nothing new can be confirmed.
    */
   async save(position: Position, logEnd: string): Promise<Position | null> {
-    const atMs = performance.now();
+    const atMs = monotonicMs();
     this.#kept.push({ position, atMs });
     let old: Position | null = null;
     for (let first = this.#kept[0]; first !== undefined; first = this.#kept[0]) {

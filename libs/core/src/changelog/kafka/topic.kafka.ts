@@ -5,9 +5,9 @@
  * Kafka gives each topic an id when it is created. Positions are useless in another topic with the same name, so
  * everyone who stores positions stores this id with them. It is called the generation here.
  */
-import { setTimeout as delay } from 'node:timers/promises';
 import type { Admin } from '@platformatic/kafka';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import { kafkaProblem } from './address.ts';
 import {
   isUnknownTopic,
@@ -55,16 +55,16 @@ const exists = async (connection: TopicConnection): Promise<boolean> =>
  * know that it is one.
  */
 async function extentOnceVisible(connection: TopicConnection): Promise<TopicExtent> {
-  const deadline = performance.now() + visibleWithinMs;
+  const deadline = monotonicMs() + visibleWithinMs;
   for (;;) {
     try {
       return await inspectTopic(connection);
     } catch (error) {
       const cause = rootCause(error);
       const passes = isUnknownTopic(cause) || cause.hasStaleMetadata === true;
-      if (!passes || performance.now() > deadline) throw error;
+      if (!passes || monotonicMs() > deadline) throw error;
     }
-    await delay(50);
+    await sleep(50);
   }
 }
 

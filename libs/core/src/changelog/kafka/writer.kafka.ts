@@ -6,6 +6,7 @@ import type { CompressionAlgorithmSpecification } from '@platformatic/kafka';
 import { isDataChange, type LogBatch } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
 import type { ChangeEncoder } from '../encoding/codec.ts';
 import { writeBatchHeader, writeRecords, type Codec } from '../encoding/record-batch.ts';
@@ -251,7 +252,7 @@ class Lane {
     const groups = [...Map.groupBy(items, ({ partition }) => partition)];
     const bytes = this.#bytes;
     bytes.rewind();
-    const timeMs = Date.now();
+    const timeMs = wallClockMs();
     const finished: (() => Part)[] = [];
     for (const [partition, group] of groups) {
       const count = group.length;

@@ -6,10 +6,10 @@
  * Its size is limited: replicators advance it so that it keeps `keptBytes` of WAL, and drop it if no stream was open
  * for `unusedMs`.
  */
-import { randomBytes } from 'node:crypto';
 import type pg from 'pg';
 import { lsnFromText } from '../lsn.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { randomHex } from '../../platform/runtime.ts';
 import { anchorSlot, publicationName } from '../../model/names.ts';
 import { locks } from '../../postgres/locks.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
@@ -76,7 +76,7 @@ export async function ensureAnchor(
     await client.query(
       `insert into pgquorum.change_anchor (slot, generation, publication, used_at)
        select $1, $2, p.oid, clock_timestamp() from pg_publication p where p.pubname = $3`,
-      [slot, randomBytes(6).toString('hex'), publicationName],
+      [slot, randomHex(6), publicationName],
     );
     const made = await readAnchor(client);
     if (made === null)

@@ -6,11 +6,11 @@
  * Memory: the shared buffer, and what each separate reader fetches ahead. A follower that reads nothing delays the
  * others for at most `slowMs`. Then it is disconnected, and may return later with its position.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { ChangeLogReader, Positions } from '../port.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Shares, type Claimant } from '../../platform/requests/shares.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import type { OriginPosition } from './position.ts';
 import type { ChangeSource } from './source.ts';
 import { TailBuffer, type TailCursor } from './tail-buffer.ts';
@@ -140,14 +140,14 @@ export class ChangeChannel {
   }
 
   async #waitForCapacity(buffer: TailBuffer, signal: AbortSignal): Promise<void> {
-    const since = performance.now();
+    const since = monotonicMs();
     while (buffer.full && !signal.aborted) {
-      const leftMs = since + this.#slowMs - performance.now();
+      const leftMs = since + this.#slowMs - monotonicMs();
       if (leftMs <= 0) return buffer.drop(tooSlow());
       const done = new AbortController();
       const either = AbortSignal.any([signal, done.signal]);
       // If the wait ends early, the loop checks again.
-      const late = sleep(leftMs, undefined, { signal: either }).catch(() => undefined);
+      const late = sleep(leftMs, either).catch(() => undefined);
       await Promise.race([buffer.change(either), late]);
       done.abort();
     }
@@ -166,7 +166,7 @@ export class ChangeChannel {
         `${this.#own.taken} streams are already catching up with the changes of ${this.origin}`,
       );
     const leave = this.#own.take(caller);
-    let askedMs = performance.now();
+    let askedMs = monotonicMs();
     const stop = new AbortController();
     let reader: ChangeLogReader | null = null;
     try {
@@ -178,8 +178,8 @@ export class ChangeChannel {
         if (batch.position === null) continue;
         reader.confirm(batch.stream, batch.position);
         if (this.#tail === null || this.#tail.buffer.failed) {
-          if (performance.now() - askedMs < askEveryMs) continue;
-          askedMs = performance.now();
+          if (monotonicMs() - askedMs < askEveryMs) continue;
+          askedMs = monotonicMs();
           if (await this.#isNear(held)) return;
         } else if (this.#covers(this.#tail, place.generation, held)) return;
       }

@@ -2,12 +2,12 @@
  * Reads the changes of one origin from its WAL. Each reader uses a temporary copy of a slot that still has the changes
  * it needs (anchor.pg.ts).
  */
-import { randomBytes } from 'node:crypto';
 import type pg from 'pg';
 import type { LogBatch } from '../../model/changes/change.ts';
 import type { ChangeLogReader } from '../port.ts';
 import { WalChangeLog } from '../wal/log.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { clearTimer, randomHex, setRepeatingTimer, type Timer } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
@@ -49,7 +49,7 @@ export class WalSource implements ChangeSource {
   readonly readingsMax = readingsMax;
   readonly #options: WalSourceOptions;
   readonly #readings = new Set<Reading>();
-  #timer: NodeJS.Timeout | null = null;
+  #timer: Timer | null = null;
 
   constructor(options: WalSourceOptions) {
     this.#options = options;
@@ -78,7 +78,7 @@ export class WalSource implements ChangeSource {
     const log = new WalChangeLog({
       node: node.address,
       origin: node.number,
-      slot: followSlot(cluster, node.number, randomBytes(4).toString('hex')),
+      slot: followSlot(cluster, node.number, randomHex(4)),
       copyOf: [anchor.slot, ...peers.map((peer) => edgeSlot(cluster, node.number, peer.number))],
       fallback: { nodes: peers.map((peer) => peer.address) },
       publication: anchor.publication,
@@ -104,14 +104,17 @@ export class WalSource implements ChangeSource {
 
   #watch(reading: Reading): void {
     this.#readings.add(reading);
-    this.#timer ??= setInterval(() => void this.#limit(), this.#options.limitEveryMs ?? limitEveryMsDefault);
+    this.#timer ??= setRepeatingTimer(
+      () => void this.#limit(),
+      this.#options.limitEveryMs ?? limitEveryMsDefault,
+    );
     this.#timer.unref();
   }
 
   #unwatch(reading: Reading): void {
     this.#readings.delete(reading);
     if (this.#readings.size > 0 || this.#timer === null) return;
-    clearInterval(this.#timer);
+    clearTimer(this.#timer);
     this.#timer = null;
   }
 
@@ -137,7 +140,7 @@ export class WalSource implements ChangeSource {
   }
 
   async close(): Promise<void> {
-    if (this.#timer !== null) clearInterval(this.#timer);
+    if (this.#timer !== null) clearTimer(this.#timer);
     this.#timer = null;
   }
 }

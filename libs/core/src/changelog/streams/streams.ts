@@ -6,6 +6,7 @@
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import { FetchQueue } from '../kafka/fetch-queue.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { clearTimer, pause, setRepeatingTimer } from '../../platform/runtime.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import type { ChangeChannel } from './channel.ts';
 import {
@@ -15,7 +16,6 @@ import {
   type OriginPosition,
   type StreamPosition,
 } from './position.ts';
-import { pause } from '../../platform/loops.ts';
 import type { Claimant } from '../../platform/requests/shares.ts';
 
 export interface ChangeStep {
@@ -162,7 +162,7 @@ export class ChangeStreams {
     const pumps = this.#channels.map((channel) =>
       pump({ channel, position: begin.get(channel.origin)!, queue, waiting, signal: either, caller }),
     );
-    const silence = setInterval(() => {
+    const silence = setRepeatingTimer(() => {
       if (queue.bytes === 0) queue.put({ origin: '', batch: null }, 1);
     }, silenceMs);
     const position = new Map(begin);
@@ -184,7 +184,7 @@ export class ChangeStreams {
         taken.release();
       }
     } finally {
-      clearInterval(silence);
+      clearTimer(silence);
       this.#open.delete(queue);
       stop.abort();
       await Promise.all(pumps);

@@ -8,9 +8,9 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { pause } from '../../platform/loops.ts';
 
 /** How long the confirmation may take after a server start before it is reported as a problem. */
 const confirmedWithinMs = 10_000;
@@ -37,11 +37,11 @@ export async function requireConfirmedOn(
   node: Named,
   signal?: AbortSignal,
 ): Promise<void> {
-  const deadline = performance.now() + confirmedWithinMs;
+  const deadline = monotonicMs() + confirmedWithinMs;
   for (;;) {
     const { confirmed, problem } = await confirmationOf(client, node);
     if (confirmed) return;
-    if (problem !== null || performance.now() > deadline || signal?.aborted === true)
+    if (problem !== null || monotonicMs() > deadline || signal?.aborted === true)
       throw new PgquorumError('not_ready', `node ${node.name}: ${problem ?? unconfirmed}`);
     await pause(confirmedPollMs, signal);
   }

@@ -6,7 +6,8 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { every, pause } from '../../platform/loops.ts';
+import { every } from '../../platform/loops.ts';
+import { pause } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 
 export interface SlotWait {

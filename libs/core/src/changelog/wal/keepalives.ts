@@ -4,6 +4,7 @@
  * asks for the position at an interval instead. So their cost does not grow with the number of such commits. A reader
  * that rests mutes them too, and does not ask: the heartbeats of the origin bring positions.
  */
+import { clearTimer, monotonicMs, setRepeatingTimer, type Timer } from '../../platform/runtime.ts';
 
 export interface KeepaliveControl {
   /** The server sends keepalives only on request, until its WAL is beyond `lsn`. */
@@ -25,7 +26,7 @@ export class KeepaliveLimit {
   #count = 0;
   #sinceMs = 0;
   /** Null while keepalives are not muted. */
-  #asking: NodeJS.Timeout | null = null;
+  #asking: Timer | null = null;
   #quietAsks = 0;
   #isResting = false;
 
@@ -54,11 +55,11 @@ export class KeepaliveLimit {
     this.#lsn = lsn;
     this.#quietAsks = 0;
     if (this.#asking !== null || this.#isResting) return;
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     if (this.#count === 0 || nowMs - this.#sinceMs > burst.withinMs)
       [this.#count, this.#sinceMs] = [0, nowMs];
     if (++this.#count < burst.keepalives) return;
-    this.#asking = setInterval(() => this.#ask(), askEveryMs);
+    this.#asking = setRepeatingTimer(() => this.#ask(), askEveryMs);
     this.afterStatus();
   }
 
@@ -74,7 +75,7 @@ export class KeepaliveLimit {
   }
 
   stop(): void {
-    if (this.#asking !== null) clearInterval(this.#asking);
+    if (this.#asking !== null) clearTimer(this.#asking);
     this.#asking = null;
     this.#isResting = false;
     this.#count = 0;

@@ -9,6 +9,7 @@ import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { connect } from '../../postgres/connect.pg.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { lsnFromText } from '../lsn.ts';
@@ -199,7 +200,7 @@ class Reading {
   }
 
   async begin(): Promise<void> {
-    await this.published.run(performance.now());
+    await this.published.run(monotonicMs());
     await this.catalog.reload();
   }
 
@@ -223,7 +224,7 @@ class Reading {
       failed.throwIfAborted();
       if (message === null || signal.aborted) return;
       // On an idle stream, heartbeats make sure that this check runs.
-      this.published.startIfDue(performance.now());
+      this.published.startIfDue(monotonicMs());
       if (message.kind === 'keepalive') {
         if (this.transaction === null && message.lsn > this.reached) this.passed = message.lsn;
         continue;

@@ -8,6 +8,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import type { StatusSession } from '../../postgres/status-session.ts';
@@ -41,7 +42,7 @@ export class OriginSession implements AsyncDisposable {
 
   /** The origin is far, and has sent no change for a while. */
   get isResting(): boolean {
-    return performance.now() - this.#neededAtMs > idleMs && this.#options.status?.()?.isResting === true;
+    return monotonicMs() - this.#neededAtMs > idleMs && this.#options.status?.()?.isResting === true;
   }
 
   /** It rests, and no probe has found a change since this time. */
@@ -57,7 +58,7 @@ export class OriginSession implements AsyncDisposable {
 
   /** Call this for each change, so that the session is there when a later one has to be read again. */
   expectUse(): void {
-    this.#neededAtMs = performance.now();
+    this.#neededAtMs = monotonicMs();
     // The next caller of `own` tries again, and gets the error.
     if (this.#opening === null) this.own().catch(() => undefined);
   }

@@ -5,11 +5,11 @@
  * there. All replicas of the shard have the change, so other nodes need nothing. But readers outside the cluster would
  * never get it. For them, the current state of the key is read from one of the replicas.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { OriginCatalog } from './catalog.pg.ts';
@@ -49,7 +49,7 @@ export class ReplicaFallback {
   ): Promise<Map<Reread, WriteChange>> {
     const { onMissed } = this.#options;
     const found = new Map<Reread, WriteChange>();
-    const until = performance.now() + (onMissed === undefined ? visibleWithinMs : missedAfterMs);
+    const until = monotonicMs() + (onMissed === undefined ? visibleWithinMs : missedAfterMs);
     for (let missing = wanted; missing.length > 0;) {
       signal.throwIfAborted();
       // The shard may have moved since the last attempt.
@@ -57,9 +57,9 @@ export class ReplicaFallback {
       missing = missing.filter((one) => places.has(keyText(one.key))); // else the collection was dropped
       for (const node of this.#options.nodes) {
         const here = missing.filter((one) => places.get(keyText(one.key))!.includes(node.name));
-        if (here.length === 0 || performance.now() < (this.#retryAtMs.get(node.name) ?? 0)) continue;
+        if (here.length === 0 || monotonicMs() < (this.#retryAtMs.get(node.name) ?? 0)) continue;
         const answer = await readAt(node, collection, here);
-        if (answer === null) this.#retryAtMs.set(node.name, performance.now() + retryAfterMs);
+        if (answer === null) this.#retryAtMs.set(node.name, monotonicMs() + retryAfterMs);
         else {
           for (const [one, state] of answer.changes) found.set(one, state);
           missing = missing.filter((one) => !answer.known.has(one));
@@ -68,7 +68,7 @@ export class ReplicaFallback {
       }
       if (missing.length === 0) break;
       const replicas = missing.flatMap((one) => places.get(keyText(one.key))!);
-      if (performance.now() > until || replicas.every((name) => this.#unresponsive.has(name))) {
+      if (monotonicMs() > until || replicas.every((name) => this.#unresponsive.has(name))) {
         if (onMissed === undefined)
           throw new PgquorumError(
             'replicas_unavailable',
@@ -82,7 +82,7 @@ export class ReplicaFallback {
         for (const name of replicas) this.#unresponsive.add(name);
         break;
       }
-      await sleep(everyMs, undefined, { signal });
+      await sleep(everyMs, signal);
     }
     return found;
   }

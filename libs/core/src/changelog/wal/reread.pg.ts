@@ -10,7 +10,6 @@
  *   again for another write. So the states are returned only after the WAL is flushed up to the insert position that
  *   was taken after the read.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { columnsMarkSql } from '../../collections/columns-mark.ts';
 import { isKeyedSql } from '../../collections/trigger.ts';
@@ -40,6 +39,7 @@ import {
   type VersionFields,
 } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import { selectBinary } from '../../postgres/driver/copy-out.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
@@ -75,7 +75,7 @@ export async function rereadWrites(
   const rowless: KeyTexts[] = [];
   const cleaned: Reread[] = [];
   let missing = wanted;
-  const deadline = performance.now() + visibleWithinMs;
+  const deadline = monotonicMs() + visibleWithinMs;
   const visible = new EarlierCommits(client);
   for (;;) {
     const states = await readStates(
@@ -102,7 +102,7 @@ export async function rereadWrites(
       cleaned.push(...gone);
     }
     if (missing.length === 0) break;
-    if (performance.now() > deadline)
+    if (monotonicMs() > deadline)
       throw new PgquorumError(
         'timeout',
         `${missing.length} changes of ${source.collection} did not become visible on their origin`,
@@ -127,7 +127,7 @@ export async function rereadConflicts(
   wanted: readonly ConflictMark[],
   signal: AbortSignal,
 ): Promise<ConflictChange[]> {
-  const started = performance.now();
+  const started = monotonicMs();
   const found = new Map<string, ConflictRecord>();
   for (;;) {
     const rows = await client.query<{ record: ConflictJson }>(
@@ -146,12 +146,12 @@ export async function rereadConflicts(
     const behind = wanted.filter((mark) => !found.has(mark.id));
     // A record that is absent may have been deleted with its collection.
     const waiting =
-      performance.now() - started < deletedAfterMs
+      monotonicMs() - started < deletedAfterMs
         ? behind
         : behind.filter((mark) => records.some((record) => record.id === mark.id));
     if (waiting.length === 0) break;
     signal.throwIfAborted();
-    if (performance.now() - started > visibleWithinMs)
+    if (monotonicMs() - started > visibleWithinMs)
       throw new PgquorumError(
         'timeout',
         `${waiting.length} conflict records did not become visible on their origin`,

@@ -6,12 +6,19 @@
  * confirms more than its caller did. It buffers about `aheadBytesMax` at most: beyond that it pauses the socket, but
  * still answers the server.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
 import { publicationName } from '../../model/names.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import {
+  clearTimer,
+  monotonicMs,
+  setRepeatingTimer,
+  setTimer,
+  sleep,
+  type Timer,
+} from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection, clientConfig, closeClient, openCounted } from '../../postgres/connect.pg.ts';
 import { destroySocket, socketOf } from '../../postgres/driver/fields.pg.ts';
@@ -107,7 +114,7 @@ export class SlotStream {
    * neither applies.
    */
   private paused = false;
-  private held: NodeJS.Timeout | null = null;
+  private held: Timer | null = null;
   private failure: unknown = null;
   private readonly failed = Promise.withResolvers<void>();
   /** Null until the stream has started. */
@@ -115,9 +122,9 @@ export class SlotStream {
   private ended = false;
   private wake: (() => void) | null = null;
   private confirmed: bigint;
-  private statusTimer: NodeJS.Timeout | null = null;
+  private statusTimer: Timer | null = null;
   private readonly aheadBytesMax: number;
-  private lastMessageMs = performance.now();
+  private lastMessageMs = monotonicMs();
   /** Process id of the walsender. */
   private pid = 0;
   private askedForWork = false;
@@ -157,7 +164,7 @@ export class SlotStream {
         ),
       (cause: unknown) => this.fail(cause),
     );
-    const late = setTimeout(
+    const late = setTimer(
       () =>
         this.fail(
           new PgquorumError(
@@ -167,13 +174,13 @@ export class SlotStream {
         ),
       this.options.beginsWithinMs ?? beginsWithinMsDefault,
     );
-    await Promise.race([started.promise, this.failed.promise]).finally(() => clearTimeout(late));
+    await Promise.race([started.promise, this.failed.promise]).finally(() => clearTimer(late));
     if (this.failure !== null) {
       await this.close();
       throw this.failure;
     }
-    this.lastMessageMs = performance.now();
-    this.statusTimer = setInterval(() => void this.checkLife(), this.options.statusIntervalMs ?? 5000);
+    this.lastMessageMs = monotonicMs();
+    this.statusTimer = setRepeatingTimer(() => void this.checkLife(), this.options.statusIntervalMs ?? 5000);
   }
 
   /** Connects, checks the slot, and reads it until the stream ends. */
@@ -210,7 +217,7 @@ export class SlotStream {
           this.enqueue({ kind: 'keepalive', lsn }, 0);
           if (!wantsReply) return this.ended ? undefined : this.keepalives.onKeepalive(lsn);
           // A server that shuts down waits for the true position.
-          this.awakeUntilMs = performance.now() + awakeMs;
+          this.awakeUntilMs = monotonicMs() + awakeMs;
           this.keepalives.stop();
           this.sendStatus();
         },
@@ -225,7 +232,7 @@ export class SlotStream {
   private async lock(client: pg.Client): Promise<void> {
     const { slot, sole } = this.options;
     const key = locks.slot(quoteText(slot));
-    const deadline = performance.now() + leftReaderWithinMs;
+    const deadline = monotonicMs() + leftReaderWithinMs;
     for (let strangers = 0; ;) {
       const { rows } = await client.query<{ locked: boolean; pid: number }>(
         `select pg_try_advisory_lock(${key}) as locked, pg_backend_pid() as pid`,
@@ -238,7 +245,7 @@ export class SlotStream {
       // Check twice, because a reader may have left between the two queries.
       if (!isRead && ++strangers > 1) return;
       if (!isRead) continue;
-      if (sole !== true || performance.now() > deadline)
+      if (sole !== true || monotonicMs() > deadline)
         throw new PgquorumError('slot_in_use', `another process reads slot ${slot}`);
       await client.query(isReadSql.replace('select', 'select pg_terminate_backend(l.pid)'));
       await sleep(20);
@@ -307,7 +314,7 @@ export class SlotStream {
   }
 
   private enqueue(message: SlotMessage, bytes: number): void {
-    this.lastMessageMs = performance.now();
+    this.lastMessageMs = monotonicMs();
     const last = this.queue.length > this.head ? this.queue[this.queue.length - 1] : undefined;
     if (message.kind === 'keepalive' && last?.kind === 'keepalive')
       this.queue[this.queue.length - 1] = message;
@@ -333,12 +340,12 @@ export class SlotStream {
     const waitMs = this.options.pace?.waitMs() ?? 0;
     if (waitMs > 0 && !this.ended) {
       socketOf(this.client).pause();
-      this.held = setTimeout(() => this.hold(), Math.min(waitMs, paceCheckMs));
+      this.held = setTimer(() => this.hold(), Math.min(waitMs, paceCheckMs));
       return;
     }
     if (this.held === null) return;
     this.held = null;
-    this.lastMessageMs = performance.now();
+    this.lastMessageMs = monotonicMs();
     if (!this.paused) socketOf(this.client).resume();
   }
 
@@ -376,7 +383,7 @@ export class SlotStream {
       this.queuedBytes -= message.message.length;
       if (this.paused && this.queuedBytes < this.aheadBytesMax / 2) {
         this.paused = false;
-        this.lastMessageMs = performance.now();
+        this.lastMessageMs = monotonicMs();
         if (this.held === null) socketOf(this.client).resume();
       }
     }
@@ -392,12 +399,12 @@ export class SlotStream {
 
   /** While a stream rests, it gets no keepalives, and confirms at every second interval. Changes come as always. */
   rest(mayRest: boolean): void {
-    if (!this.ended) this.keepalives.rest(mayRest && performance.now() >= this.awakeUntilMs);
+    if (!this.ended) this.keepalives.rest(mayRest && monotonicMs() >= this.awakeUntilMs);
   }
 
   /** Somebody waits for a position. */
   expedite(): void {
-    this.awakeUntilMs = performance.now() + awakeMs;
+    this.awakeUntilMs = monotonicMs() + awakeMs;
     this.rest(false);
   }
 
@@ -406,7 +413,7 @@ export class SlotStream {
    * machine may be gone.
    */
   private async checkLife(): Promise<void> {
-    const silentMs = performance.now() - this.lastMessageMs;
+    const silentMs = monotonicMs() - this.lastMessageMs;
     const isSilent = silentMs > 4 * (this.options.statusIntervalMs ?? 5000);
     if (!isSilent || this.paused || this.held !== null) {
       // Heartbeats show that the server is there.
@@ -419,7 +426,7 @@ export class SlotStream {
     this.askedForWork = true;
     const works = await this.serverWorks();
     this.askedForWork = false;
-    if (works) this.lastMessageMs = performance.now();
+    if (works) this.lastMessageMs = monotonicMs();
     else
       this.fail(
         new PgquorumError(
@@ -469,8 +476,8 @@ export class SlotStream {
     this.keepalives.stop();
     this.sendStatus();
     this.ended = true;
-    if (this.statusTimer !== null) clearInterval(this.statusTimer);
-    if (this.held !== null) clearTimeout(this.held);
+    if (this.statusTimer !== null) clearTimer(this.statusTimer);
+    if (this.held !== null) clearTimer(this.held);
     socketOf(this.client).resume();
     await closeClient(this.client);
     this.wake?.();

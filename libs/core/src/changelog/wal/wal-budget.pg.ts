@@ -6,6 +6,7 @@
 import type pg from 'pg';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { slotPrefix } from '../../model/names.ts';
@@ -84,7 +85,7 @@ export class WalBudget {
     const peers = new Map(
       nodes.filter((node) => node.number !== origin.number).map((node) => [node.name, node.number as number]),
     );
-    const now = performance.now();
+    const now = monotonicMs();
     const unread = await client.query<{ slot: string; name: string }>(unreadSql, [
       slotPrefix(cluster),
       [...peers.keys()],

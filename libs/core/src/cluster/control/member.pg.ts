@@ -6,13 +6,13 @@
  * The caller holds the node's lock `control`. That only decides who runs the member: if two do, the storage stops the
  * earlier one (raft/storage.pg.ts).
  */
-import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { pauseTogether, type Schedule, pause } from '../../platform/loops.ts';
+import { pauseTogether, type Schedule } from '../../platform/loops.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs, pause, random, randomId, wallClockText } from '../../platform/runtime.ts';
 import { settled } from '../../postgres/settled.ts';
 import type { RaftNodeSettings } from '../../raft/raft-node-settings.ts';
 
@@ -229,8 +229,8 @@ export class ControlMember {
   lend(peer: NodeAddress): LentConnection | undefined {
     const { node, connections, settings } = this.#options;
     const { appliedIndex: index, leaderId } = this.raft;
-    if (index !== this.#lastApplied.index) this.#lastApplied = { index, seenAtMs: performance.now() };
-    const isIdle = leaderId !== undefined && performance.now() - this.#lastApplied.seenAtMs > idleAfterMs;
+    if (index !== this.#lastApplied.index) this.#lastApplied = { index, seenAtMs: monotonicMs() };
+    const isIdle = leaderId !== undefined && monotonicMs() - this.#lastApplied.seenAtMs > idleAfterMs;
     const client = peer.name !== node.name ? connections.ifOpen(peer) : undefined;
     return client && { client, isIdle, limitMs: Math.ceil(lentShare * settings.heartbeatIntervalMs) };
   }
@@ -331,7 +331,7 @@ export class ControlMember {
       waitsFor,
     ]);
     const afterMs = isAsked ? askedResumeAfterMs : waitsFor === 'time' ? resumeAfterMs : Infinity;
-    if (majority === null || performance.now() < majority.sinceMs + afterMs) return;
+    if (majority === null || monotonicMs() < majority.sinceMs + afterMs) return;
     logger?.warn(
       { isAsked },
       'too few voters have answered since the start: this node resumes in a new generation, and all leases end',
@@ -374,7 +374,7 @@ export class ControlMember {
 
   #proposeAsLeader(command: Command): Promise<void> {
     const by = `leader ${this.#options.node.name}`;
-    return this.#propose({ id: randomUUID(), by, at: new Date().toISOString(), command });
+    return this.#propose({ id: randomId(), by, at: wallClockText(), command });
   }
 
   async #lead(): Promise<void> {
@@ -500,7 +500,7 @@ export async function runControlMember(
     options.running?.add(member);
     try {
       // If there is a leader, the others refuse, and nothing happens.
-      await pause(Math.random() * firstCampaignWithinMs, signal);
+      await pause(random() * firstCampaignWithinMs, signal);
       member.raft.campaign();
       if (!signal.aborted) await Promise.race([member.ended, lock.whenLost()]);
     } finally {

@@ -4,6 +4,7 @@
  * the lock of its node, as it would for another replicator.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
@@ -63,12 +64,12 @@ export class StandIns {
   elect(): void {
     const members = [...this.#members.values()].toSorted((a, b) => a.raft.id - b.raft.id);
     if (members.length === 0 || members.some(({ raft }) => raft.leaderId !== undefined)) return;
-    if (performance.now() < this.#campaignAtMs) return;
+    if (monotonicMs() < this.#campaignAtMs) return;
     members[this.#campaigns % members.length]!.raft.campaign();
     this.#campaigns += 1;
     // A campaign that begins before the last one has its answers would undo it.
     const electionMs = spreadTimeoutMs(this.#nodes, 'election', firstElectionMs);
-    this.#campaignAtMs = performance.now() + electionMs * this.#campaigns;
+    this.#campaignAtMs = monotonicMs() + electionMs * this.#campaigns;
   }
 
   async stop(): Promise<void> {

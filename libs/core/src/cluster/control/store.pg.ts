@@ -13,12 +13,11 @@
  *
  * A proposal is a row in the database of a node. The Raft member of that node takes it from there (member.pg.ts).
  */
-import { setTimeout as sleep } from 'node:timers/promises';
-import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, randomId, sleep, wallClockText } from '../../platform/runtime.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
 import { isUnreachable, sqlStateOf, hasCondition } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -140,9 +139,9 @@ export class TopologyStore implements AsyncDisposable {
 
   /** Returns a topology that contains the command. */
   async propose(command: Command, by = itself): Promise<Topology> {
-    const rowId = randomUUID();
+    const rowId = randomId();
     const id = command.kind === 'cancel-join' ? cancelledJoinId(command.attempt) : rowId;
-    const proposal: TopologyProposal = { id, by, at: new Date().toISOString(), command };
+    const proposal: TopologyProposal = { id, by, at: wallClockText(), command };
     if (versionNeeded(command) > clusterVersion(this.#known)) requireProposable(await this.read(), command);
     // A join may have been cancelled before, under the same id.
     if (!this.#known.history.has(id))
@@ -158,7 +157,7 @@ export class TopologyStore implements AsyncDisposable {
   /** Resolves when a node has a decision about the transaction. That may be an earlier one. */
   async decideTransaction(command: AbortCommand | CommitCommand): Promise<void> {
     const read = (client: pg.Client) => client.query(transactionDecidedSql, [command.id]);
-    await this.#send(randomUUID(), command, async (one) => (await this.#on(one, read))?.rowCount === 1);
+    await this.#send(randomId(), command, async (one) => (await this.#on(one, read))?.rowCount === 1);
   }
 
   /**
@@ -280,9 +279,9 @@ export class TopologyStore implements AsyncDisposable {
     const leases = await settled(reached.map(({ client }) => leaseCounts(client)));
     const decided = await settled(reached.map(({ client }) => decisionsIndex(client)));
     const proposal = {
-      id: randomUUID(),
+      id: randomId(),
       by: `${by}, without a majority`,
-      at: new Date().toISOString(),
+      at: wallClockText(),
       command,
     };
     const topology = decide(
@@ -324,11 +323,11 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   #rely(found: Voting): void {
-    this.#prepared = { found, untilMs: performance.now() + this.#timeoutMs(preparedForMs) };
+    this.#prepared = { found, untilMs: monotonicMs() + this.#timeoutMs(preparedForMs) };
   }
 
   get #relied(): Voting | undefined {
-    return performance.now() < (this.#prepared?.untilMs ?? 0) ? this.#prepared?.found : undefined;
+    return monotonicMs() < (this.#prepared?.untilMs ?? 0) ? this.#prepared?.found : undefined;
   }
 
   #timeoutMs(workMs: number): number {
@@ -345,18 +344,18 @@ export class TopologyStore implements AsyncDisposable {
     isDone: () => Promise<boolean>,
     ask?: (running: readonly ReachedMember[]) => Promise<void>,
   ): Promise<void> {
-    const deadline = performance.now() + this.#timeoutMs(decidedWithinMs);
+    const deadline = monotonicMs() + this.#timeoutMs(decidedWithinMs);
     for (let askAt = 0, pauses = 0; !(await isDone()); pauses++) {
-      if (performance.now() > deadline)
+      if (monotonicMs() > deadline)
         throw new PgquorumError(
           'replicas_unavailable',
           'the cluster has no leader, or its leader has not confirmed the change in time: repeat the request. If ' +
             'that does not help, pgquorum status says why',
         );
-      if (performance.now() >= askAt) {
+      if (monotonicMs() >= askAt) {
         const running = await this.#runningMajority();
         await ask?.(running);
-        askAt = performance.now() + this.#timeoutMs(askNextMs);
+        askAt = monotonicMs() + this.#timeoutMs(askNextMs);
       }
       this.#standIns.elect();
       await sleep(backoffMs(pollBackoff, pauses));

@@ -4,6 +4,7 @@
  */
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { membersOf } from '../../raft/core/membership.ts';
 import type { RaftNode } from '../../raft/raft-node.ts';
 import type { StateMachine } from '../../raft/ports.ts';
@@ -36,7 +37,7 @@ export class Watcher {
   }
 
   answered(member: number): void {
-    this.#watch()?.answered(member, performance.now());
+    this.#watch()?.answered(member, monotonicMs());
   }
 
   /** Runs until the signal aborts. */
@@ -52,7 +53,7 @@ export class Watcher {
     const { id, term, isLeader } = this.#options.raft;
     if (!isLeader) return undefined;
     if (this.#leading?.term !== term)
-      this.#leading = { term, watch: new LivenessWatch(id, this.#options, performance.now()) };
+      this.#leading = { term, watch: new LivenessWatch(id, this.#options, monotonicMs()) };
     return this.#leading.watch;
   }
 
@@ -68,7 +69,7 @@ export class Watcher {
     };
     const members = membersOf(raft.membership).filter((member) => nodes.has(member));
     const group = { members, voters: raft.membership.voters, liveness: topology.liveness, hasCaughtUp };
-    for (const verdict of watch.check(group, performance.now()))
+    for (const verdict of watch.check(group, monotonicMs()))
       if (!this.#deciding.has(verdict.member)) void this.#decide(nodes.get(verdict.member)!.name, verdict);
   }
 

@@ -1,9 +1,16 @@
 /** The links of leases (port.ts) as connections to Postgres, with the timers of the process. */
-import { randomBytes, randomUUID } from 'node:crypto';
 import { hostname } from 'node:os';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import {
+  clearTimer,
+  monotonicMs,
+  randomHex,
+  randomId,
+  setTimer,
+  wallClockText,
+} from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect, describeOther, type Server } from '../../postgres/connect.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
@@ -26,12 +33,12 @@ const connection = {
 } as const;
 
 const timers: LeaseTimers = {
-  now: () => performance.now(),
+  now: monotonicMs,
   after: (ms, work) => {
-    const timer = setTimeout(work, Math.max(0, Math.min(Math.ceil(ms), 2 ** 31 - 1)));
-    return () => clearTimeout(timer);
+    const timer = setTimer(work, Math.ceil(ms));
+    return () => clearTimer(timer);
   },
-  date: () => new Date().toISOString(),
+  date: wallClockText,
 };
 
 /** The name of a holder that has not given itself one. */
@@ -72,7 +79,7 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   }
 
   newSession(): string {
-    return String(randomBytes(8).readBigInt64BE());
+    return String(BigInt.asIntN(64, BigInt(`0x${randomHex(8)}`)));
   }
 
   async open(name: string, onLost: () => void): Promise<LeaseLink> {
@@ -196,7 +203,7 @@ class PostgresLink implements LeaseLink {
   }
 
   async propose(command: LeaseCommand): Promise<void> {
-    await sendProposal(this.#client, randomUUID(), command);
+    await sendProposal(this.#client, randomId(), command);
   }
 
   async seize(own: string): Promise<SessionState[]> {

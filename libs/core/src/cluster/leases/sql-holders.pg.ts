@@ -4,7 +4,8 @@
  */
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { every, pause, type Schedule } from '../../platform/loops.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
+import { pause } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';

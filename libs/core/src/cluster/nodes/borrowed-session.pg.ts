@@ -7,6 +7,7 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { clearTimer, monotonicMs, setTimer } from '../../platform/runtime.ts';
 import { checkExpected, type Server } from '../../postgres/connect.pg.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
@@ -39,19 +40,19 @@ export class BorrowedSession {
 
   async use<T>(work: (client: Querying) => Promise<T>): Promise<T> {
     const { server, lend, useOwn, answerWithinMs } = this.#options;
-    const lent = performance.now() < this.#avoidedUntilMs ? undefined : lend();
+    const lent = monotonicMs() < this.#avoidedUntilMs ? undefined : lend();
     if (lent === undefined) return useOwn(work);
     const silence = new PgquorumError('node_unreachable', 'it did not answer in time');
     const over = Promise.withResolvers<never>();
-    const timer = setTimeout(() => over.reject(silence), answerTimeoutMs(server, answerWithinMs));
+    const timer = setTimer(() => over.reject(silence), answerTimeoutMs(server, answerWithinMs));
     try {
       return await Promise.race([this.#check(lent).then(work), over.promise]);
     } catch (cause) {
-      this.#avoidedUntilMs = performance.now() + avoidedMs;
+      this.#avoidedUntilMs = monotonicMs() + avoidedMs;
       // A second try would make a dead node count as up for longer.
       if (cause === silence || isConnectionError(cause)) throw cause;
     } finally {
-      clearTimeout(timer);
+      clearTimer(timer);
     }
     return useOwn(work);
   }

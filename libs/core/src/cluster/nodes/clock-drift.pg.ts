@@ -2,8 +2,8 @@
  * Finds out how far the clocks of the nodes are apart, from the probes of `Nodes`. Writes the result to each node that
  * this process serves. Gateways read it there.
  */
-import { performance } from 'node:perf_hooks';
 import { every, type Schedule } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { bestSample, withSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { TimedSample } from './node.pg.ts';
@@ -60,9 +60,9 @@ class WatchedClock {
 
   /** Returns [number of the node, [offset, round trip]], or nothing if the node has not answered for a while. */
   finding(number: number): [string, [number, number]][] {
-    const best = performance.now() - this.#atMs > keptMs ? null : bestSample(this.#samples);
+    const best = monotonicMs() - this.#atMs > keptMs ? null : bestSample(this.#samples);
     if (best === null) return [];
-    return [[String(number), [inTenths(best.offsetMs - performance.timeOrigin), inTenths(best.roundTripMs)]]];
+    return [[String(number), [inTenths(best.offsetMs), inTenths(best.roundTripMs)]]];
   }
 }
 
@@ -84,7 +84,7 @@ class ServedNode {
   /** Ignores errors, because the state of the nodes is reported elsewhere. The next round tries again. */
   async write(found: Findings): Promise<void> {
     const written = this.#written;
-    const atMs = performance.now();
+    const atMs = monotonicMs();
     if (written !== null && atMs - written.atMs < rewriteMs && !hasChanged(found, written.found)) return;
     const node = this.#nodes.byName(this.#name);
     if (node?.takesWrites !== true) return;

@@ -1,4 +1,5 @@
 /** Sends a read to a second node if the first node is late, and returns the first answer. Only for reads. */
+import { clearTimer, setTimer, type Timer } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 
 /** Must end soon after the signal of the deadline aborts, and must also end what it runs on servers. */
@@ -43,11 +44,11 @@ export async function firstAnswer<T>(attempts: TwoAttempts<T>): Promise<FirstAns
     deadline.signal === undefined ? over.signal : AbortSignal.any([deadline.signal, over.signal]);
   const bounded = { ...deadline, signal };
   let askedTwice = false;
-  let timer: NodeJS.Timeout | undefined;
+  let timer: Timer | undefined;
   const ofFirst = attempts.first(bounded).then((answer) => ({ answer, from: 'first' as const }));
   const ofSecond = new Promise<{ answer: T; from: 'second' }>((resolve, reject) => {
     const askWhenLate = (): void => {
-      timer = setTimeout(() => {
+      timer = setTimer(() => {
         const attempt = second();
         if (attempt === null) return askWhenLate();
         askedTwice = true;
@@ -56,7 +57,7 @@ export async function firstAnswer<T>(attempts: TwoAttempts<T>): Promise<FirstAns
     };
     askWhenLate();
     ofFirst.catch((cause: unknown) => {
-      clearTimeout(timer);
+      clearTimer(timer);
       if (!askedTwice) reject(cause as Error);
     });
   });
@@ -65,10 +66,10 @@ export async function firstAnswer<T>(attempts: TwoAttempts<T>): Promise<FirstAns
   } catch (cause) {
     throw (cause as AggregateError).errors[0];
   } finally {
-    clearTimeout(timer);
+    clearTimer(timer);
     if (askedTwice) {
-      const cutting = setTimeout(() => over.abort(), graceMs);
-      void Promise.allSettled([ofFirst, ofSecond]).then(() => clearTimeout(cutting));
+      const cutting = setTimer(() => over.abort(), graceMs);
+      void Promise.allSettled([ofFirst, ofSecond]).then(() => clearTimer(cutting));
     }
   }
 }

@@ -16,6 +16,14 @@ import { toCommonMoment } from '../../platform/common-moment.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { largeShare } from '../../platform/requests/shares.ts';
 import { WaitingRoom, type Leave } from '../../platform/requests/waiting-room.ts';
+import {
+  clearTimer,
+  monotonicMs,
+  setTimer,
+  toWallClockMs,
+  wallClockMs,
+  type Timer,
+} from '../../platform/runtime.ts';
 import { connectionProblem, createPool, type Server } from '../../postgres/connect.pg.ts';
 import { ConnectionBudget, detectLostClient } from '../../postgres/connection-budget.pg.ts';
 import { statusConnections } from '../../postgres/connection-shares.ts';
@@ -157,7 +165,7 @@ export class Node implements StatusSession {
   /** When the node was last found to be down, or unable to write. */
   #lostAtMs = -Infinity;
   #diskFull = { sinceMs: 0, untilMs: 0 };
-  #timer: NodeJS.Timeout | undefined;
+  #timer: Timer | undefined;
   #clock: TimedSample | null = null;
   #problem: string | null = null;
   #typeOids: Promise<Readonly<Record<SentType, number>>> | undefined;
@@ -238,12 +246,12 @@ export class Node implements StatusSession {
 
   /** When this process lost the node, in ms since 1970. Undefined while the node is up. */
   get lostAtMs(): number | undefined {
-    return this.isUp || this.#lostAtMs < 0 ? undefined : performance.timeOrigin + this.#lostAtMs;
+    return this.isUp || this.#lostAtMs < 0 ? undefined : toWallClockMs(this.#lostAtMs);
   }
 
   /** Since when statements fail because the disk is full, in ms since 1970. Undefined if none has failed lately. */
   get diskFullSinceMs(): number | undefined {
-    return performance.now() < this.#diskFull.untilMs ? this.#diskFull.sinceMs : undefined;
+    return monotonicMs() < this.#diskFull.untilMs ? this.#diskFull.sinceMs : undefined;
   }
 
   get isFar(): boolean {
@@ -303,7 +311,7 @@ export class Node implements StatusSession {
   get isInDoubt(): boolean {
     const { state } = this.#breaker;
     if (state === 'open' || this.unwritable === 'commits_hang')
-      return performance.now() - this.#lostAtMs < sessionTimeoutMs(this.address, momentMs);
+      return monotonicMs() - this.#lostAtMs < sessionTimeoutMs(this.address, momentMs);
     return state !== 'closed';
   }
 
@@ -315,17 +323,17 @@ export class Node implements StatusSession {
 
   /** True for a moment after another node had to answer a read because this node was late. */
   get isLate(): boolean {
-    return performance.now() < this.#lateUntilMs;
+    return monotonicMs() < this.#lateUntilMs;
   }
 
   /** For a moment, reads that any node can answer go to other nodes first. */
   noticeLate(): void {
-    this.#lateUntilMs = performance.now() + lateMs;
+    this.#lateUntilMs = monotonicMs() + lateMs;
   }
 
   /** How long the current probe has been waiting for its answer. */
   get silentMs(): number {
-    return this.#asking === null ? 0 : performance.now() - this.#askedAtMs;
+    return this.#asking === null ? 0 : monotonicMs() - this.#askedAtMs;
   }
 
   get #isSilent(): boolean {
@@ -357,7 +365,7 @@ export class Node implements StatusSession {
     { bytesMax, onStart }: RunOptions = {},
   ): Promise<T> {
     if (this.#closed) throw new PgquorumError('node_unreachable', `node ${this.name} was removed`);
-    this.#requestedAtMs = performance.now();
+    this.#requestedAtMs = monotonicMs();
     this.#options.onActivity?.();
     if (this.#isLent) await this.isProbed(Math.min(2 * this.#roundTripMs, remainingMs(deadline)));
     if (this.#breaker.rejectsRequests) await this.#requireUp();
@@ -384,8 +392,8 @@ export class Node implements StatusSession {
       if (isConnectionError(cause) && !hasCondition(cause, 'too_many_connections')) this.noticeLoss();
       if (isDiskFull(cause))
         this.#diskFull = {
-          sinceMs: this.diskFullSinceMs ?? Date.now(),
-          untilMs: performance.now() + diskFullForMs,
+          sinceMs: this.diskFullSinceMs ?? wallClockMs(),
+          untilMs: monotonicMs() + diskFullForMs,
         };
       throw cause;
     } finally {
@@ -399,14 +407,14 @@ export class Node implements StatusSession {
     if (leave !== null) return leave;
     const over = new AbortController();
     const stop = onLost(() => over.abort(goneSilent()));
-    const timer = setTimeout(() => over.abort(timeOver(deadline)), remainingMs(deadline));
+    const timer = setTimer(() => over.abort(timeOver(deadline)), remainingMs(deadline));
     try {
       const signal = AbortSignal.any([over.signal, ...(deadline.signal ? [deadline.signal] : [])]);
       return await this.#callers.enter(signal, deadline.caller);
     } catch {
       throw over.signal.reason ?? (isOver(deadline) ? timeOver(deadline) : this.allBusy());
     } finally {
-      clearTimeout(timer);
+      clearTimer(timer);
       stop();
     }
   }
@@ -417,7 +425,7 @@ export class Node implements StatusSession {
    */
   async lend(): Promise<Loan | null> {
     if (!this.isFar) return null;
-    this.#requestedAtMs = performance.now();
+    this.#requestedAtMs = monotonicMs();
     if (this.#isLent) await this.isProbed(2 * this.#roundTripMs);
     if (this.#hasLoan || !this.takesWrites || this.pool.idleCount <= this.pool.waitingCount) return null;
     this.#hasLoan = true;
@@ -489,7 +497,7 @@ export class Node implements StatusSession {
 
   /** After a lost connection, a probe decides at once whether the node or only the connection failed. */
   noticeLoss(): void {
-    if (this.isUp) this.#lostAtMs = performance.now();
+    if (this.isUp) this.#lostAtMs = monotonicMs();
     this.#breaker.lost();
     this.#schedule(0);
   }
@@ -539,20 +547,20 @@ export class Node implements StatusSession {
   }
 
   #schedule(afterMs = this.#pauseMs): void {
-    this.#askIn(toCommonMoment(afterMs, Date.now()));
+    this.#askIn(toCommonMoment(afterMs, wallClockMs()));
   }
 
   #askIn(ms: number): void {
     if (this.#closed) return;
-    clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => void this.#ask(), ms);
+    clearTimer(this.#timer);
+    this.#timer = setTimer(() => void this.#ask(), ms);
     this.#timer.unref();
   }
 
   /** Starts a probe, or returns the one that is running. */
   #ask(): Promise<void> {
     if (this.#asking !== null) return this.#asking;
-    this.#askedAtMs = performance.now();
+    this.#askedAtMs = monotonicMs();
     const use: Use = (work) => (this.#mayLend ? this.#lend(work) : this.useStatus(work));
     this.#asking = this.#probe(use).finally(() => {
       this.#asking = null;
@@ -562,21 +570,21 @@ export class Node implements StatusSession {
 
   get #mayLend(): boolean {
     const { idleCount, totalCount } = this.pool;
-    const isUnused = idleCount === totalCount && performance.now() - this.#requestedAtMs > unusedMs;
+    const isUnused = idleCount === totalCount && monotonicMs() - this.#requestedAtMs > unusedMs;
     return this.#options.staysReady === true && this.isUp && this.isFar && isUnused;
   }
 
   /** Connections for requests have no time limit of their own. */
   async #lend<T>(work: (client: Querying) => Promise<T>): Promise<T> {
-    let timer: NodeJS.Timeout | undefined;
+    let timer: Timer | undefined;
     this.#isLent = true;
     try {
       return await borrow(this.pool, (client) => {
-        timer = setTimeout(() => destroySocket(client), answerTimeoutMs(this.address, probeTimeoutMs));
+        timer = setTimer(() => destroySocket(client), answerTimeoutMs(this.address, probeTimeoutMs));
         return work(client);
       });
     } finally {
-      clearTimeout(timer);
+      clearTimer(timer);
       this.#isLent = false;
     }
   }
@@ -592,8 +600,8 @@ export class Node implements StatusSession {
       this.#options.onActivity?.();
       // The error "too many connections" shows that the server is running.
       if (!hasCondition(cause, 'too_many_connections')) {
-        if (this.isUp) this.#lostAtMs = performance.now();
-        this.#breaker.failed(performance.now());
+        if (this.isUp) this.#lostAtMs = monotonicMs();
+        this.#breaker.failed(monotonicMs());
         this.#cutInflight();
       }
     }
@@ -602,9 +610,9 @@ export class Node implements StatusSession {
 
   #accept({ answer, askedAtMs: beganMs, hasChanged, hasPositions }: Probed): void {
     const { count, leastMs } = this.#answered;
-    this.#answered = { count: count + 1, leastMs: Math.min(leastMs, performance.now() - beganMs) };
+    this.#answered = { count: count + 1, leastMs: Math.min(leastMs, monotonicMs() - beganMs) };
     if (hasChanged) {
-      this.#changedAtMs = performance.now();
+      this.#changedAtMs = monotonicMs();
       this.#options.onActivity?.();
     }
     this.#joining = answer.joining;
@@ -612,7 +620,7 @@ export class Node implements StatusSession {
     this.#changed = answer.changedTables ?? [];
     const was = this.#unwritable;
     this.#unwritable = answer.unwritable;
-    if (was === null && this.unwritable !== null) this.#lostAtMs = performance.now();
+    if (was === null && this.unwritable !== null) this.#lostAtMs = monotonicMs();
     if (was === 'disk_full' && answer.unwritable === null) this.#diskFull.untilMs = 0;
     // Report the answer before the node counts as up. By then it must be known what the node has missed.
     if (!this.#closed)
@@ -621,8 +629,8 @@ export class Node implements StatusSession {
         askedAtMs: beganMs,
         hasPositions,
       });
-    const atMs = performance.now();
-    this.#clock = { ...takeSample(answer.nowMs, beganMs, atMs), atMs };
+    const atMs = monotonicMs();
+    this.#clock = { ...takeSample(answer.nowMs, toWallClockMs(beganMs), toWallClockMs(atMs)), atMs };
     this.#problem = null;
     this.#breaker.answered({ atMs, tookMs: atMs - beganMs });
     if (this.#breaker.rejectsRequests) this.#cutInflight();
@@ -639,7 +647,7 @@ export class Node implements StatusSession {
   async close(): Promise<void> {
     if (this.#closed) return;
     this.#closed = true;
-    clearTimeout(this.#timer);
+    clearTimer(this.#timer);
     this.commits.close();
     await Promise.all([this.pool.end(), this.statusPool.end()]);
   }
@@ -681,8 +689,8 @@ async function borrow<T>(pool: pg.Pool, work: (client: pg.PoolClient) => Promise
 
 async function endsWithin(work: Promise<unknown>, withinMs: number): Promise<boolean> {
   const over = Promise.withResolvers<boolean>();
-  const timer = setTimeout(() => over.resolve(false), withinMs);
-  return Promise.race([work.then(() => true), over.promise]).finally(() => clearTimeout(timer));
+  const timer = setTimer(() => over.resolve(false), withinMs);
+  return Promise.race([work.then(() => true), over.promise]).finally(() => clearTimer(timer));
 }
 
 /**

@@ -25,6 +25,7 @@ import { Node, type KnownNode, type NodeOptions } from './node.pg.ts';
 import type { ProbeAnswer } from './probe.pg.ts';
 import { Revisions, type Committed } from './revisions.ts';
 import { programVersions, tooOld } from '../../platform/config/versions.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 
 export interface NodesOptions {
   /** Connections to each node, without those for probes and status. */
@@ -75,7 +76,7 @@ export class Nodes {
   waiting: readonly WaitingNode[];
   #rotation = 0;
   #clusterVersion = 0;
-  #activeAtMs = performance.now();
+  #activeAtMs = monotonicMs();
 
   constructor(nodes: readonly ClusterNode[], options: NodesOptions) {
     this.#options = options;
@@ -110,7 +111,7 @@ export class Nodes {
         else if (this.#all.some((one) => one.isUp && this.isBehind(one))) this.#noteActivity();
         this.#revisions.answered(from.name, answer.revisions, {
           askedAtMs,
-          atMs: performance.now(),
+          atMs: monotonicMs(),
           wasAway,
         });
         this.#answers.set(from.name, answer);
@@ -133,12 +134,12 @@ export class Nodes {
   }
 
   get #isQuiet(): boolean {
-    return performance.now() - this.#activeAtMs > quietAfterMs;
+    return monotonicMs() - this.#activeAtMs > quietAfterMs;
   }
 
   #noteActivity(): void {
     const wasQuiet = this.#isQuiet;
-    this.#activeAtMs = performance.now();
+    this.#activeAtMs = monotonicMs();
     if (wasQuiet) for (const node of this.#all) node.wake();
   }
 
@@ -248,7 +249,7 @@ export class Nodes {
    * nodes that are known to have it.
    */
   async learnChange(collection: string, deadline: Deadline, committed?: Committed): Promise<void> {
-    if (committed !== undefined) this.#revisions.committed(collection, committed, performance.now());
+    if (committed !== undefined) this.#revisions.committed(collection, committed, monotonicMs());
     const isKnown = ({ name, isFar, changedTables }: Node): boolean =>
       isFar &&
       committed?.nodes.includes(name) === true &&

@@ -3,6 +3,7 @@
  * second, with one statement, and a far node less often while nothing happens (node.pg.ts). Status and health need
  * more, and read the report (health/status/report.pg.ts).
  */
+import { monotonicMs } from '../../platform/runtime.ts';
 import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { publishedMarkSql } from '../../changelog/wal/publication.pg.ts';
@@ -139,7 +140,7 @@ export class Probe {
 
   /** For `update`, see `StatusSession.probeWith`. */
   async ask(client: Querying, isResting: boolean, update?: Prepared): Promise<Probed> {
-    const askedAtMs = performance.now();
+    const askedAtMs = monotonicMs();
     const asked = update === undefined ? this.#plain : this.#with(update);
     const found = await this.#question.ask(client, asked, isResting ? 't' : 'f', ...(update?.values ?? []));
     const [nowMs, positions, updated = 0] = found.moving;

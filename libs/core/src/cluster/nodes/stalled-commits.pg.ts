@@ -5,8 +5,8 @@
  * it is fast again. The first commit alone proves nothing: it may have been sent together with slow statements.
  */
 import type pg from 'pg';
-import { pause } from '../../platform/loops.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
+import { clearTimer, pause, setTimer } from '../../platform/runtime.ts';
 import { flushSql } from '../../postgres/flush.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 
@@ -34,8 +34,8 @@ export class StalledCommits {
   }
 
   #whenSlow(notice: () => void): () => void {
-    const timer = setTimeout(notice, answerTimeoutMs(this.#server, quickMs)).unref();
-    return () => clearTimeout(timer);
+    const timer = setTimer(notice, answerTimeoutMs(this.#server, quickMs)).unref();
+    return () => clearTimer(timer);
   }
 
   /**

@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/loops.ts';
+import { clearTimer, monotonicMs, pause, setRepeatingTimer } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import {
   describePrepared,
@@ -98,7 +98,7 @@ export class TableLocks {
 
   /** Whether such a lock was seen a short while ago. */
   stoppedWrites(collection: string): boolean {
-    return performance.now() - (this.#seenAtMs.get(collection) ?? -Infinity) < behindMs;
+    return monotonicMs() - (this.#seenAtMs.get(collection) ?? -Infinity) < behindMs;
   }
 
   /** Throws `table_busy` if a known lock is still in the way. Costs nothing if none is known. */
@@ -121,10 +121,10 @@ export class TableLocks {
       const error = this.errorFor(use);
       if (isWatching && error !== undefined) onLock(error);
     };
-    const timer = setInterval(() => void poll(), answerTimeoutMs(this.#node, pollMs));
+    const timer = setRepeatingTimer(() => void poll(), answerTimeoutMs(this.#node, pollMs));
     return () => {
       isWatching = false;
-      clearInterval(timer);
+      clearTimer(timer);
     };
   }
 
@@ -156,9 +156,9 @@ export class TableLocks {
 
   /** Never rejects. */
   #poll(): Promise<void> {
-    if (performance.now() - this.#polledAtMs < pollMs / 2) return Promise.resolve();
+    if (monotonicMs() - this.#polledAtMs < pollMs / 2) return Promise.resolve();
     this.#polling ??= this.#read().then((locks) => {
-      const nowMs = performance.now();
+      const nowMs = monotonicMs();
       this.#locks = locks;
       this.#polledAtMs = nowMs;
       this.#polling = null;

@@ -2,10 +2,9 @@
  * Has the Raft log decide about a transaction. The command goes to one node, and that node answers when it has applied
  * a decision. If it takes long, the next node is asked: only the first command in the log counts.
  */
-import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/loops.ts';
+import { pause, randomId } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { deadlineIn, isOver, remainingMs } from '../../postgres/session.pg.ts';
@@ -70,7 +69,7 @@ function nextToAsk(nodes: Nodes, asked: ReadonlyMap<Node, number>): Node {
 
 async function proposeOn(client: pg.ClientBase, command: CommitCommand | AbortCommand, waitMs: number) {
   const [, { rows }] = await settled([
-    sendProposal(client, randomUUID(), command),
+    sendProposal(client, randomId(), command),
     runPrepared<Verdict & { leader: number | null }>(client, {
       ...awaitStatement,
       values: [command.id, waitMs],

@@ -6,6 +6,7 @@
  * part of that node stay. They do not grow in number, because the node gets no new parts.
  */
 import { every, type Schedule } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { Round, type Page, type RoundOptions } from './round.pg.ts';
 import { sharesOf, type DecidedPart } from './standing.ts';
 
@@ -29,11 +30,11 @@ export function runRecovery(options: RecoveryOptions, schedule: Schedule): Promi
   let ranAtMs = -Infinity;
   let logged = '';
   return every(schedule, async () => {
-    if (!nodes.haveTransactions || (!isFirst() && performance.now() < ranAtMs + othersEveryMs)) return;
+    if (!nodes.haveTransactions || (!isFirst() && monotonicMs() < ranAtMs + othersEveryMs)) return;
     const round = await Round.begin({ ...options, signal: schedule.signal });
     await round.endPrepared();
     await closer.close(round);
-    ranAtMs = performance.now();
+    ranAtMs = monotonicMs();
     const [failure] = round.failures;
     const text = failure === undefined ? '' : `${failure.node} ${String(failure.cause)}`;
     if (failure !== undefined && text !== logged)

@@ -6,6 +6,7 @@
  * deleted and purged since becomes a conflict record.
  */
 import type pg from 'pg';
+import { wallClockMs } from '../../platform/runtime.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -74,7 +75,7 @@ export class Redoer implements AsyncDisposable {
       const { kind } = classifyFailure(cause);
       if (kind !== 'wait-for-other' && kind !== 'poison') throw cause;
       // A constraint refuses the rows. Like changes of the log they are parked, and become dead letters at worst.
-      const commit = { origin: part.origin as NodeNumber, commitLsn: 0n, commitTimeMs: Date.now() };
+      const commit = { origin: part.origin as NodeNumber, commitLsn: 0n, commitTimeMs: wallClockMs() };
       const items = changes.map((change) => ({ change, commit }));
       const also = () => settled([park(session, part.origin, items), mark()]);
       await applyTransaction(session, { ...request, changes: [], also });

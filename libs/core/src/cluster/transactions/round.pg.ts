@@ -5,9 +5,9 @@
  * for an abort a majority of the Raft group. It ends prepared transactions also on a node that is not confirmed,
  * because such a node cannot take its new number before they have ended.
  */
-import { randomUUID } from 'node:crypto';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { random, randomId } from '../../platform/runtime.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
@@ -214,10 +214,10 @@ export class Round {
   /** Does not wait for the log. If the command gets lost, a later round finds the same to do. */
   async propose(command: SettleCommand): Promise<void> {
     const running = [...this.overviews].filter(([node, one]) => one.takesProposals && node.takesWrites);
-    const [node] = running[Math.floor(Math.random() * running.length)] ?? [];
+    const [node] = running[Math.floor(random() * running.length)] ?? [];
     if (node === undefined || command.finished.length + command.forgotten.length === 0) return;
     await this.#attempt(node, () =>
-      node.run(this.#deadlineFor(node), (client) => sendProposal(client, randomUUID(), command)),
+      node.run(this.#deadlineFor(node), (client) => sendProposal(client, randomId(), command)),
     );
   }
 

@@ -4,12 +4,12 @@
  * The rows only keep an operator from raising the cluster version too early. No data depends on them: a process that
  * was overlooked stops when it sees the new version (topology/cluster-version.ts).
  */
-import { randomUUID } from 'node:crypto';
 import { hostname } from 'node:os';
 import { packageVersion } from '../../platform/config/project-root.ts';
 import { every } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { programVersions } from '../../platform/config/versions.ts';
+import { monotonicMs, randomId, wallClockMs } from '../../platform/runtime.ts';
 import type { Node } from '../nodes/node.pg.ts';
 import { clusterVersionSql } from '../topology/cluster-version.ts';
 import type { RunningProcess } from './versions.ts';
@@ -42,7 +42,7 @@ export interface ReporterOptions {
 
 export class ProcessReporter {
   readonly #options: ReporterOptions;
-  readonly #id = randomUUID();
+  readonly #id = randomId();
   readonly #values: unknown[];
   readonly #stopping = new AbortController();
   readonly #running: Promise<void>;
@@ -54,7 +54,14 @@ export class ProcessReporter {
   constructor(options: ReporterOptions) {
     this.#options = options;
     const program = [packageVersion(), programVersions.newest];
-    this.#values = [this.#id, options.application, hostname(), process.pid, ...program, new Date()];
+    this.#values = [
+      this.#id,
+      options.application,
+      hostname(),
+      process.pid,
+      ...program,
+      new Date(wallClockMs()),
+    ];
     this.#running = every({ everyMs: 1000, signal: this.#stopping.signal }, () => this.#report());
   }
 
@@ -73,7 +80,7 @@ export class ProcessReporter {
 
   async #report(): Promise<void> {
     const [node] = this.#writable;
-    const atMs = performance.now();
+    const atMs = monotonicMs();
     if (node === undefined || (node.name === this.#last?.node && atMs < this.#last.atMs + reportEveryMs))
       return;
     this.#asked.add(node.name);

@@ -3,9 +3,6 @@
  * moment. Whoever gets an error that a changed collection would explain calls `forget`, and the next request reads the
  * collection again.
  */
-import { performance } from 'node:perf_hooks';
-import { setTimeout as sleep } from 'node:timers/promises';
-import { jittered } from '../../platform/loops.ts';
 import {
   attachCollection,
   previewAttach,
@@ -29,6 +26,7 @@ import { deadlineIn, isOver, within } from '../../postgres/session.pg.ts';
 import { coverShards } from '../../model/shards/cover.ts';
 import { newest } from '../../model/shards/entry.ts';
 import { checkCollectionName } from '../../platform/requests/fields.ts';
+import { jittered, monotonicMs, sleep } from '../../platform/runtime.ts';
 import { firstAnswer } from '../../cluster/nodes/first-answer.ts';
 import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Committed } from '../../cluster/nodes/revisions.ts';
@@ -74,7 +72,7 @@ export class CollectionDirectory {
   async get(name: string, deadline: Deadline): Promise<CollectionRow> {
     checkCollectionName(name);
     const kept = this.#entries.get(name);
-    if (kept !== undefined && performance.now() < kept.untilMs) return kept.row;
+    if (kept !== undefined && monotonicMs() < kept.untilMs) return kept.row;
     return this.#keep(name, [await this.#readInTime(name, deadline)]);
   }
 
@@ -135,7 +133,7 @@ export class CollectionDirectory {
     checkCollectionName(name);
     // All nodes answered a moment ago. If all of them fail at once, they are probably overloaded, so try again for a
     // while.
-    const until = performance.now() + allGoneMs;
+    const until = monotonicMs() + allGoneMs;
     for (;;) {
       const asked = await Promise.allSettled(
         this.#nodes
@@ -145,7 +143,7 @@ export class CollectionDirectory {
       const rows = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
       if (rows.length > 0) return this.#keep(name, rows);
       if (isOver(deadline)) throw timeOver(deadline);
-      if (performance.now() > until)
+      if (monotonicMs() > until)
         throw new PgquorumError('replicas_unavailable', 'no node could be asked for the shard map');
       await sleep(allGonePauseMs);
     }
@@ -172,7 +170,7 @@ export class CollectionDirectory {
       ...(found.map === undefined ? {} : { map }),
       ...(found.writers === undefined ? {} : { writers: writers! }),
     };
-    this.#entries.set(name, { row, untilMs: performance.now() + cachedMs });
+    this.#entries.set(name, { row, untilMs: monotonicMs() + cachedMs });
     return row;
   }
 

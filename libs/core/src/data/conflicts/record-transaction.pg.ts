@@ -3,8 +3,6 @@
  * are local writes with a consistency level, like all others. It yields to users' writes: if it waits too long for a
  * lock, it is rolled back and repeated.
  */
-import { randomUUID } from 'node:crypto';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
@@ -23,6 +21,7 @@ import {
 } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
+import { randomId, sleep } from '../../platform/runtime.ts';
 import { lineOf } from '../../collections/writers.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
@@ -261,7 +260,7 @@ const once = <T>(
     // `pgquorum.revive`: a row that comes back gets the CRDT fields that it had when it was deleted.
     await begin(client, {
       settings: {
-        'pgquorum.request': randomUUID(),
+        'pgquorum.request': randomId(),
         'pgquorum.revive': 'on',
         lock_timeout: lockTimeoutMs,
         statement_timeout: Math.max(1, Math.ceil(remainingMs(deadline))),

@@ -10,6 +10,7 @@ import { extname, join, resolve as resolvePath } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { Worker } from 'node:worker_threads';
 import { projectRoot } from '../../platform/config/project-root.ts';
+import { clearTimer, setTimer } from '../../platform/runtime.ts';
 import {
   ResolverFailure,
   resolverVersion,
@@ -153,9 +154,9 @@ class Thread {
 
   #answer(timeoutMs: number): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => this.#stop(`took longer than ${timeoutMs} ms`), timeoutMs);
+      const timer = setTimer(() => this.#stop(`took longer than ${timeoutMs} ms`), timeoutMs);
       this.#waiting = (answer) => {
-        clearTimeout(timer);
+        clearTimer(timer);
         this.#waiting = null;
         if (answer.kind === 'failed') reject(new ResolverFailure(answer.error));
         else resolve(answer.kind === 'result' ? answer.result : undefined);

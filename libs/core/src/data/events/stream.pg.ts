@@ -3,8 +3,8 @@
  * and may repeat some events: delivery is at least once. While its client is slow, a stream holds at most one page and
  * no connection.
  */
-import { pause } from '../../platform/loops.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
+import { pause, wallClockMs } from '../../platform/runtime.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { isNodeFailure, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
@@ -47,7 +47,7 @@ export class EventStreams {
   async open(options: StreamOptions): Promise<AsyncGenerator<readonly ClusterEvent[], void>> {
     const { after } = options;
     const begin = await this.#begin(after, deadlineIn(answerWithinMs, options.signal));
-    return this.#pages(begin, after?.atMs ?? Date.now(), options);
+    return this.#pages(begin, after?.atMs ?? wallClockMs(), options);
   }
 
   async #begin(after: EventId | null, deadline: Deadline): Promise<Reading> {

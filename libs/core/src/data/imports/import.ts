@@ -6,8 +6,8 @@
  * If an id occurs twice, the later line must win. So a block waits for running blocks that share an id with it. They
  * are committed in the order of the body.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
 import { BlockCutter, type Block, type BodyPart } from './blocks.ts';
 import { ImportTally, type BlockOutcome, type ImportProgress } from './progress.ts';
 
@@ -31,8 +31,8 @@ export interface ImportOptions {
 /** Yields a report every second, and a last one. The import stops when the caller stops iterating. */
 export async function* importBody(options: ImportOptions): AsyncGenerator<ImportProgress, void> {
   const tally = new ImportTally();
-  const startedAt = performance.now();
-  const elapsedMs = (): number => performance.now() - startedAt;
+  const startedAt = monotonicMs();
+  const elapsedMs = (): number => monotonicMs() - startedAt;
   const stop = new AbortController();
   const work = writeBody(options, tally, stop.signal).then(
     () => ({ done: true }),
@@ -42,8 +42,8 @@ export async function* importBody(options: ImportOptions): AsyncGenerator<Import
     for (;;) {
       const over = new AbortController();
       // The signal ends the pause if the work ends first.
-      const pause = sleep(reportEveryMs, null, { signal: over.signal }).catch(() => null);
-      const end = await Promise.race([work, pause]);
+      const due = pause(reportEveryMs, over.signal).then(() => null);
+      const end = await Promise.race([work, due]);
       over.abort();
       yield tally.report(elapsedMs(), end ?? { done: false });
       if (end !== null) return;

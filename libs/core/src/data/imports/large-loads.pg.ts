@@ -17,6 +17,7 @@ import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { every, until } from '../../platform/loops.ts';
+import { clearTimer, setRepeatingTimer, type Timer } from '../../platform/runtime.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { keepAliveSql, LockSession } from '../../postgres/lock-session.pg.ts';
 import { locks } from '../../postgres/locks.ts';
@@ -63,7 +64,7 @@ interface Load {
    * Whether it was slowed in this interval. If so, it stays open, so that its next rows do not remove the index again.
    */
   wasSlowed: boolean;
-  readonly timer: NodeJS.Timeout;
+  readonly timer: Timer;
   readonly over: AbortController;
 }
 
@@ -124,7 +125,7 @@ export class LargeLoads {
       held: null,
       isRebuilding: false,
       wasSlowed: false,
-      timer: setInterval(onInterval, intervalMs).unref(),
+      timer: setRepeatingTimer(onInterval, intervalMs).unref(),
       over: new AbortController(),
     };
     this.#loads.set(name, load);
@@ -132,7 +133,7 @@ export class LargeLoads {
   }
 
   async #end(name: string, load: Load): Promise<void> {
-    clearInterval(load.timer);
+    clearTimer(load.timer);
     load.over.abort();
     this.#loads.delete(name);
     await load.checking;

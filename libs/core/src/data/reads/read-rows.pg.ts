@@ -1,4 +1,5 @@
 /** Reads the rows and tombstones of keys on one node. */
+import { wallClockMs } from '../../platform/runtime.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { embeddingColumn, metadataColumn, type CollectionTable } from '../../collections/definition.ts';
 import { chosenByIds, columnTextSql, idSql } from '../../collections/row-address.ts';
@@ -111,7 +112,7 @@ export async function flushVersions(
       `select set_config('synchronous_commit', 'local', true) from (${flushIfBehindSql}
         and exists (select from ${versionTable(table)} v where ${isChosen('v')} and v.hlc > $2::bigint)) flushed`,
     ),
-    values: [value, String(flushedUpTo(Date.now()))],
+    values: [value, String(flushedUpTo(wallClockMs()))],
   });
 }
 

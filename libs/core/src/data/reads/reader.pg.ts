@@ -3,7 +3,6 @@
  * gateway writes, unless it has failed since. If a replica in the gateway's zone does not know the key, other zones are
  * not asked. For other levels see level-reader.pg.ts.
  */
-import { pause } from '../../platform/loops.ts';
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
@@ -16,6 +15,7 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { usualReplica, type ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { KeyItem, ParsedItem } from '../writes/item.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
+import { pause } from '../../platform/runtime.ts';
 import type { LevelReader } from './level-reader.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { readRows } from './read-rows.pg.ts';

@@ -7,7 +7,6 @@
  * not touch rows that have begun to match since. Each request counts as a retry, because a repeat that finds no plan
  * would change other rows.
  */
-import { randomUUID } from 'node:crypto';
 import { insertRecords, readRecords } from '../../changelog/request-records.pg.ts';
 import { onFirst } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -17,6 +16,7 @@ import { startJob } from '../../jobs/job-store.pg.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import { randomId } from '../../platform/runtime.ts';
 import { keyReused } from '../../postgres/request-error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import type { JobBoard } from '../jobs/board.pg.ts';
@@ -124,7 +124,7 @@ export class ChangeCalls {
       const [home] = ids === null ? await jobs.homes() : [];
       if (ids === null && home === undefined)
         throw new PgquorumError('replicas_unavailable', 'no node could start the job');
-      const plan: Plan = ids === null ? { job: randomUUID(), home: home!.name } : { ids };
+      const plan: Plan = ids === null ? { job: randomId(), home: home!.name } : { ids };
       const homes = homesOf(router, collection, { id: key.request });
       stored = await storeRecord(homes, deadline, {
         ...key,

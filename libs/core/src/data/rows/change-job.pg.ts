@@ -149,7 +149,7 @@ function openParts(members: readonly JobNode[], { settings, logger }: WorkOption
     router,
     states,
     logger,
-    fencing: new Fencing(leases.reader, performance),
+    fencing: new Fencing(leases.reader),
   });
   const scanner = new RowScanner(router);
   const changer = new RowChanger({

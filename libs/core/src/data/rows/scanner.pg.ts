@@ -14,7 +14,7 @@ import { shardOf } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/loops.ts';
+import { pause } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { forUsers, remainingMs } from '../../postgres/session.pg.ts';

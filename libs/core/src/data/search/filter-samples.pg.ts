@@ -4,6 +4,7 @@
  * incomplete.
  */
 import type pg from 'pg';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -37,12 +38,12 @@ class Remembered<T> {
 
   get(key: string): T | undefined {
     const found = this.#found.get(key);
-    return found !== undefined && performance.now() < found.untilMs ? found.value : undefined;
+    return found !== undefined && monotonicMs() < found.untilMs ? found.value : undefined;
   }
 
   set(key: string, value: T): T {
     if (this.#found.size >= keptMax) this.#found.clear();
-    this.#found.set(key, { value, untilMs: performance.now() + this.#keptMs });
+    this.#found.set(key, { value, untilMs: monotonicMs() + this.#keptMs });
     return value;
   }
 }

@@ -10,6 +10,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { quoteTable, type TableName } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
@@ -101,7 +102,7 @@ export interface Reached {
  * Checks the index and stores the result. Returns null if there was no row to search near. The next check may find one.
  */
 export async function checkIndex(client: pg.Client, index: VectorIndex): Promise<IndexState | null> {
-  const startedAt = performance.now();
+  const startedAt = monotonicMs();
   const found = await countReached(client, index);
   if (found === null) return null;
   const { reached, present } = found;
@@ -120,8 +121,8 @@ export async function checkIndex(client: pg.Client, index: VectorIndex): Promise
       index.index,
       index.collection,
       index.definition,
-      performance.now() - startedAt,
-      pauseTimes * (performance.now() - startedAt),
+      monotonicMs() - startedAt,
+      pauseTimes * (monotonicMs() - startedAt),
       reached,
       present,
       state,

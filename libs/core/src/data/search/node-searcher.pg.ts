@@ -3,6 +3,7 @@
  * is no longer needed is cut off, which also ends its statement on the server.
  */
 import type pg from 'pg';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import { Hedging } from '../../cluster/nodes/hedging.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
@@ -83,7 +84,7 @@ export class NodeSearcher {
     { shards, deadline }: Asked,
   ): Promise<FoundRows> {
     const kind = kindOf(node, collection, part);
-    const startedAt = performance.now();
+    const startedAt = monotonicMs();
     const { answer, from, askedTwice } = await firstAnswer({
       deadline,
       lateAfterMs: this.#hedging.begin(kind) * part.length,
@@ -92,7 +93,7 @@ export class NodeSearcher {
     });
     // If another node answered first, count that time for this node. If all nodes become slow, the threshold then
     // rises.
-    this.#hedging.answered(kind, (performance.now() - startedAt) / part.length);
+    this.#hedging.answered(kind, (monotonicMs() - startedAt) / part.length);
     if (from === 'second') node.noticeLate();
     if (askedTwice) this.#onSecondRead?.({ late: node.name, outcome: from === 'second' ? 'won' : 'lost' });
     return answer;
@@ -465,7 +466,7 @@ class ForeignShardFilter {
     const isLeft = ({ id }: R): boolean => !asked.has(shardOf(id, collection.table));
     const mixed = searches.filter((_, at) => found[at]!.some(isLeft));
     if (mixed.length === 0) return found;
-    this.#met.set(place, performance.now() + keptMs);
+    this.#met.set(place, monotonicMs() + keptMs);
     const again = await run(mixed, shards);
     return searches.map((search, at) => again[mixed.indexOf(search)] ?? found[at]!);
   }
@@ -473,7 +474,7 @@ class ForeignShardFilter {
   #isMet(place: string): boolean {
     const until = this.#met.get(place);
     if (until === undefined) return false;
-    if (performance.now() < until) return true;
+    if (monotonicMs() < until) return true;
     this.#met.delete(place);
     return false;
   }

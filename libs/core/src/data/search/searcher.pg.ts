@@ -8,7 +8,6 @@
  * Searches of one request are grouped where possible: a node answers a group on one connection, without a pause between
  * them.
  */
-import { pause } from '../../platform/loops.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { staleMapTries, type CollectionDirectory } from '../collections/directory.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
@@ -19,6 +18,7 @@ import type { Reader } from '../reads/reader.pg.ts';
 import type { ReadResult } from '../reads/stored-vector.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
+import { pause } from '../../platform/runtime.ts';
 import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
 import type { OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';

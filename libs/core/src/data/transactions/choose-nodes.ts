@@ -6,6 +6,7 @@
  * The order is the same for all collections and shards. So transactions on collections that every node holds run on one
  * node. A gateway does not pass over a node just because it cannot use it for a moment: other gateways may still do so.
  */
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { livenessNamed, nodeNamed } from '../../cluster/topology/topology.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -86,7 +87,7 @@ export class NodeChooser {
       this.#unusable.delete(key);
       return this.#isUpForLeader(node);
     }
-    const lastMs = performance.now();
+    const lastMs = monotonicMs();
     const known = this.#unusable.get(key);
     // After a long pause nobody knows whether the node was usable in between.
     const sinceMs = known !== undefined && lastMs - known.lastMs < this.#lostMs ? known.sinceMs : lastMs;

@@ -5,7 +5,7 @@
  * An open transaction exists only in the process that began it, which its id names. The outcome of an ended one is in
  * the nodes, so any process can answer a repeated commit (outcome.pg.ts).
  */
-import { createHash, randomBytes } from 'node:crypto';
+import { createHash } from 'node:crypto';
 import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
 import { parseFence } from '../../cluster/topology/lease-names.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -14,10 +14,20 @@ import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { jittered, pause, until } from '../../platform/loops.ts';
+import { until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { claimantOf, largeShare, Shares } from '../../platform/requests/shares.ts';
 import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
+import {
+  clearTimer,
+  jittered,
+  monotonicMs,
+  pause,
+  randomHex,
+  setTimer,
+  wallClockMs,
+  type Timer,
+} from '../../platform/runtime.ts';
 import { runsAtOnce, transactionsAtOnce } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
@@ -111,7 +121,7 @@ interface Open {
   readonly tenant: string | null;
   readonly level: Consistency | undefined;
   readonly deadline: Deadline;
-  readonly timer: NodeJS.Timeout;
+  readonly timer: Timer;
   /** Null until an operation has succeeded. */
   transaction: Transaction | null;
   /** The last request. The next one waits for it. */
@@ -163,13 +173,13 @@ function ownedBy(principal: string, uuid: string): string {
 }
 
 function newUuid(principal: string): string {
-  const hex = `${Date.now().toString(16).padStart(12, '0')}7${randomBytes(10).toString('hex').slice(1)}`;
+  const hex = `${wallClockMs().toString(16).padStart(12, '0')}7${randomHex(10).slice(1)}`;
   return ownedBy(principal, hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-'));
 }
 
 export class Coordinator {
   /** The name of this process in the ids of its transactions. */
-  readonly owner = randomBytes(8).toString('hex');
+  readonly owner = randomHex(8);
   readonly #parts: TransactionParts;
   readonly #onEnd: (end: TransactionEnd) => void;
   readonly #open = new Map<string, Open>();
@@ -207,7 +217,7 @@ export class Coordinator {
         id: uuid,
         caller: principal,
         since: new Date(beganMs).toISOString(),
-        ageMs: Date.now() - beganMs,
+        ageMs: wallClockMs() - beganMs,
         expiresAt: new Date(beganMs + deadline.timeoutMs).toISOString(),
         nodes: transaction?.participants.flatMap(({ node, isLost }) => (isLost ? [] : [node.name])) ?? [],
       };
@@ -232,13 +242,13 @@ export class Coordinator {
       tenant,
       level: consistency,
       deadline: deadlineIn(timeoutMs),
-      timer: setTimeout(expire, timeoutMs),
+      timer: setTimer(expire, timeoutMs),
       transaction: null,
       queue: Promise.resolve(),
       ending: new AbortController(),
     };
     this.#open.set(id, open);
-    return { id, expiresAt: new Date(Date.now() + timeoutMs).toISOString() };
+    return { id, expiresAt: new Date(wallClockMs() + timeoutMs).toISOString() };
   }
 
   /** Any failure rolls the transaction back, so that no commit can write a half of it. */
@@ -395,7 +405,7 @@ export class Coordinator {
   }
 
   #close({ id, timer }: Open): void {
-    clearTimeout(timer);
+    clearTimer(timer);
     this.#open.delete(id);
   }
 
@@ -427,7 +437,7 @@ export class Coordinator {
     const plan = { ...options, level, id, uuid: parseTransactionId(id).uuid, key };
     const { nodes } = this.#parts.router;
     const writers = writersOf(transaction, plan).map(({ node }) => node);
-    clearTimeout(open.timer);
+    clearTimer(open.timer);
     try {
       const committed = await this.#counted(async () => {
         open.ending.signal.throwIfAborted();
@@ -519,11 +529,11 @@ export class Coordinator {
   }
 
   async #counted(work: () => Promise<Committed>): Promise<Committed> {
-    const beganMs = performance.now();
+    const beganMs = monotonicMs();
     try {
       const committed = await work();
       const phases = committed.hasTwoPhases === true ? 2 : 1;
-      this.#onEnd({ kind: 'committed', phases, rows: committed.rows, tookMs: performance.now() - beganMs });
+      this.#onEnd({ kind: 'committed', phases, rows: committed.rows, tookMs: monotonicMs() - beganMs });
       return committed;
     } catch (cause) {
       this.#onEnd(endOf(cause));
@@ -551,7 +561,7 @@ export class Coordinator {
     const first = key && (await findByKey(this.#parts.router.nodes, { ...key, level: 'one' }, deadline));
     if (first !== null) return first;
     // Allows for clocks that differ by some minutes.
-    if (Math.abs(Date.now() - beganMs) > markersKeptMs - transactionMsMax)
+    if (Math.abs(wallClockMs() - beganMs) > markersKeptMs - transactionMsMax)
       throw new PgquorumError(
         'transaction_not_found',
         'the transaction is so old that its outcome is forgotten',

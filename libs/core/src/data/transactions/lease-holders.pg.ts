@@ -25,6 +25,7 @@ import {
 } from '../../collections/writers.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { remainingMs, within } from '../../postgres/session.pg.ts';
 import { leaseGroups } from '../../shards/writers/wishes.ts';
@@ -82,7 +83,7 @@ export class LeaseHolders {
       const known = this.#known.get(transactionGroup(collection).name);
       const holder = known?.holders.get(transactionLease(collection, shard));
       if (holder === undefined || known!.isInDoubt || !this.#canServe(holder.node, collection)) return;
-      known!.usedAtMs = performance.now();
+      known!.usedAtMs = monotonicMs();
       return holder;
     };
     let holder = find();
@@ -110,7 +111,7 @@ export class LeaseHolders {
   recent({ collection, shard }: ShardOf): Node | undefined {
     if (collection.writers !== undefined) return undefined;
     const known = this.#known.get(transactionGroup(collection).name);
-    if (known === undefined || performance.now() > known.usedAtMs + recentMs) return undefined;
+    if (known === undefined || monotonicMs() > known.usedAtMs + recentMs) return undefined;
     const node = known.holders.get(transactionLease(collection, shard))?.node;
     if (node === undefined || !this.#canServe(node, collection)) return undefined;
     return (collection.map?.[shard]?.replicas.includes(node.name) ?? true) ? node : undefined;

@@ -17,7 +17,7 @@ import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/loops.ts';
+import { pause, wallClockMs } from '../../platform/runtime.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
@@ -167,7 +167,7 @@ export async function settleOutcome(
   for (;;) {
     const asked = nodes.all.map(({ name }) => name);
     const findings = await askAll(nodes, deadline, (client, node) =>
-      blockOn(client, node, { uuid, asked, ageMs: Date.now() - beganMs + aheadMs }),
+      blockOn(client, node, { uuid, asked, ageMs: wallClockMs() - beganMs + aheadMs }),
     );
     const isCommitted = findings.includes('committed');
     const found = isCommitted ? await findCommitted(nodes, uuid, deadline) : null;

@@ -16,6 +16,7 @@ import { shardOf } from '../../model/placement/partitioning.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { textArray } from '../../postgres/binary-array.ts';
 import { socketOf } from '../../postgres/driver/fields.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
@@ -105,7 +106,7 @@ export class Participant {
   /** The resources of the transaction leases that the node has confirmed. */
   readonly #leases = new Set<string>();
   #state: 'new' | 'open' | 'closed' = 'new';
-  readonly #joinedMs = performance.now();
+  readonly #joinedMs = monotonicMs();
   /** How old the transaction was when the server last got its idle limit. */
   #limitedAtMs = 0;
 
@@ -369,7 +370,7 @@ export class Participant {
 
   /** The server counts the idle time anew after each statement. A frozen gateway must not keep its locks that long. */
   #shortenIdleLimit(): Promise<unknown> | undefined {
-    const ageMs = performance.now() - this.#joinedMs;
+    const ageMs = monotonicMs() - this.#joinedMs;
     if (ageMs - this.#limitedAtMs < idleSlackMs) return undefined;
     this.#limitedAtMs = ageMs;
     const leftMs = Math.ceil(Math.max(0, this.#limits.timeoutMs - ageMs));

@@ -7,16 +7,22 @@
  * runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. That keeps the
  * transaction from ever committing, so it is the last resort.
  */
-import { randomUUID } from 'node:crypto';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { readJsonBytes, ValueBudget } from '../../platform/event-loop/bounded-json.ts';
 import { mapInTurns } from '../../platform/event-loop/turns.ts';
 import { isObject } from '../../platform/requests/fields.ts';
+import {
+  clearTimer,
+  monotonicMs,
+  pause,
+  randomId,
+  setRepeatingTimer,
+  type Timer,
+} from '../../platform/runtime.ts';
 import { troubleError } from '../../postgres/request-error.ts';
 import {
   parseTransactionId,
@@ -94,7 +100,7 @@ export class Relay {
   readonly #awaited = new Map<string, Awaited>();
   readonly #served = new Map<string, Served>();
   readonly #serving = new Set<Promise<unknown>>();
-  #timer: NodeJS.Timeout | undefined;
+  #timer: Timer | undefined;
   #idleTicks = 0;
   #isClosed = false;
 
@@ -174,12 +180,12 @@ export class Relay {
   async #listen(): Promise<void> {
     if (this.#isClosed) throw new PgquorumError('shutting_down', 'this process passes no more requests on');
     this.#idleTicks = 0;
-    this.#timer ??= setInterval(() => this.#tick(), this.#tickMs).unref();
+    this.#timer ??= setRepeatingTimer(() => this.#tick(), this.#tickMs).unref();
     await this.#mailbox.open();
   }
 
   #stopListening(): Promise<void> {
-    clearInterval(this.#timer);
+    clearTimer(this.#timer);
     this.#timer = undefined;
     return this.#mailbox.close();
   }
@@ -196,7 +202,7 @@ export class Relay {
 
   /** Returns null if the owner is gone or silent, or if the signal aborts. The owner watches the request's time. */
   async #ask(work: Work, signal?: AbortSignal): Promise<Answer | null> {
-    const id = randomUUID();
+    const id = randomId();
     const body = await encodeRequest({ kind: 'request', id, from: this.#coordinator.owner, ...work });
     await this.#listen();
     const { problem } = this.#mailbox;
@@ -221,7 +227,7 @@ export class Relay {
         if (isAbsent && wasAbsent) break;
         wasAbsent = isAbsent;
         do await pause(isAbsent ? this.#tickMs : repeatMs, over);
-        while (!over.aborted && performance.now() - awaited.heardMs < repeatMs);
+        while (!over.aborted && monotonicMs() - awaited.heardMs < repeatMs);
       }
       return awaited.answer;
     } finally {
@@ -237,7 +243,7 @@ export class Relay {
     const awaited = this.#awaited.get(message.id);
     if (awaited === undefined) return;
     awaited.sent = 0;
-    awaited.heardMs = performance.now();
+    awaited.heardMs = monotonicMs();
     if (message.kind === 'working') return;
     awaited.answer ??= message.answer;
     awaited.answered.abort();

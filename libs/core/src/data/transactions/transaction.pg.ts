@@ -16,7 +16,7 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError, unreachable } from '../../platform/errors/error.ts';
-import { jittered } from '../../platform/loops.ts';
+import { clearTimer, jittered, setTimer } from '../../platform/runtime.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isStaleDefinition } from '../../postgres/request-error.ts';
 import { deadlineIn, isOver, remainingMs } from '../../postgres/session.pg.ts';
@@ -177,12 +177,12 @@ export class Transaction {
   async until<T>(deadline: Deadline, work: () => Promise<T>): Promise<T> {
     if (isOver(deadline)) throw timeOver(deadline);
     const cut = (): void => this.cut();
-    const timer = setTimeout(cut, remainingMs(deadline));
+    const timer = setTimer(cut, remainingMs(deadline));
     deadline.signal?.addEventListener('abort', cut, { once: true });
     try {
       return await work();
     } finally {
-      clearTimeout(timer);
+      clearTimer(timer);
       deadline.signal?.removeEventListener('abort', cut);
     }
   }
@@ -225,9 +225,9 @@ export class Transaction {
     const participants = [...this.#participants.values()];
     this.#participants.clear();
     const withinMs = Math.max(0, ...participants.map(({ node }) => sessionTimeoutMs(node.address, 1000)));
-    const timer = setTimeout(() => this.cut(), withinMs);
+    const timer = setTimer(() => this.cut(), withinMs);
     const reasons = await Promise.all(participants.map((one) => one.end(failure)));
-    clearTimeout(timer);
+    clearTimer(timer);
     return reasons;
   }
 

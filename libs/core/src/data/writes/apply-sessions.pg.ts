@@ -7,6 +7,7 @@ import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
+import { clearTimer, setTimer, type Timer } from '../../platform/runtime.ts';
 import { isStalePlan, isUnreachable } from '../../postgres/sqlstate.ts';
 
 export interface ApplySessionsOptions {
@@ -31,7 +32,7 @@ export class ApplySessions {
   readonly #idle: ApplySession[] = [];
   /** All sessions, idle or not. */
   readonly #all = new Set<ApplySession>();
-  #idleTimer: NodeJS.Timeout | undefined;
+  #idleTimer: Timer | undefined;
   #closed = false;
 
   constructor(options: ApplySessionsOptions) {
@@ -55,7 +56,7 @@ export class ApplySessions {
 
   async #attempt<T>(work: (session: ApplySession) => Promise<T>): Promise<T> {
     if (this.#closed) throw notUsed();
-    clearTimeout(this.#idleTimer);
+    clearTimer(this.#idleTimer);
     const reused = await this.#takeIdle();
     let session = reused;
     let unregister: (() => void) | undefined;
@@ -88,8 +89,8 @@ export class ApplySessions {
   #release(session: ApplySession): void {
     this.#idle.push(session);
     if (this.#idle.length < this.#all.size || this.#closed) return;
-    clearTimeout(this.#idleTimer);
-    this.#idleTimer = setTimeout(() => void this.#closeIdle(), idleMs).unref();
+    clearTimer(this.#idleTimer);
+    this.#idleTimer = setTimer(() => void this.#closeIdle(), idleMs).unref();
   }
 
   async #open(): Promise<ApplySession> {
@@ -113,7 +114,7 @@ export class ApplySessions {
   /** Ends all sessions, also those at work. Call it again after the work has ended, which may have opened others. */
   async close(): Promise<void> {
     this.#closed = true;
-    clearTimeout(this.#idleTimer);
+    clearTimer(this.#idleTimer);
     await Promise.all([...this.#all].map((session) => this.#end(session)));
   }
 }

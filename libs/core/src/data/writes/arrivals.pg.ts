@@ -18,6 +18,7 @@ import { statement, type NamedStatement } from '../../collections/write-statemen
 import type { Clock } from '../../model/clocks/clock.ts';
 import { versionFrom, type Version, type VersionFields } from '../../model/versioning/version.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared, type Prepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
@@ -93,7 +94,7 @@ export class ArrivalWatcher {
   /** Requests whose question has not left yet. */
   readonly #next = new Set<Waiting>();
   #line: Line | null = null;
-  #timer: NodeJS.Timeout | undefined;
+  #timer: Timer | undefined;
   #isStarting = false;
   #isClosed = false;
 
@@ -108,14 +109,14 @@ export class ArrivalWatcher {
    * cannot be asked, or it knows another topology.
    */
   wait(writes: AwaitedWrites, pace: LogPace, patient?: Patient): Promise<Arrived> {
-    const beganMs = performance.now();
+    const beganMs = monotonicMs();
     const isPatient = patient !== undefined;
     if (this.#isClosed || !(isPatient || pace.isFast(beganMs))) return Promise.resolve(nothing);
     return new Promise((resolve) => {
       const end = (arrived: Arrived): void => {
         waiting.isOver = true;
         this.#next.delete(waiting);
-        clearTimeout(timer);
+        clearTimer(timer);
         resolve(arrived);
       };
       const { patienceMs } = pace;
@@ -123,7 +124,7 @@ export class ArrivalWatcher {
       const waiting: Waiting = { ...writes, pace, beganMs, among, isPatient, patienceMs, isOver: false, end };
       const timer = isPatient
         ? undefined
-        : setTimeout(() => this.#take(waiting, nothing), roundTripTo(this.#node) + patienceMs + lateMs);
+        : setTimer(() => this.#take(waiting, nothing), roundTripTo(this.#node) + patienceMs + lateMs);
       patient?.add(() => end(nothing));
       this.#enqueue(waiting);
     });
@@ -144,7 +145,7 @@ export class ArrivalWatcher {
 
   /** Takes the connection, sends the next questions, or returns the connection. */
   #proceed(): void {
-    clearTimeout(this.#timer);
+    clearTimer(this.#timer);
     const line = this.#line;
     if (line === null) return this.#next.size > 0 ? this.#open() : undefined;
     if (line.client === null) return;
@@ -153,13 +154,13 @@ export class ArrivalWatcher {
       this.#line = null;
       return line.release.resolve();
     }
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     const leftMs = (askedAtMs[0] ?? nowMs) + answerTimeoutMs(this.#node.address, silentMs) - nowMs;
     if (leftMs <= 0) return line.cut.abort();
     const mayAsk = this.#next.size > 0 && askedAtMs.length < questionsMax;
     const waitMs = mayAsk ? (askedAtMs.at(-1) ?? -Infinity) + apartMs - nowMs : leftMs;
     if (waitMs > 0) {
-      this.#timer = setTimeout(() => this.#proceed(), waitMs);
+      this.#timer = setTimer(() => this.#proceed(), waitMs);
       return;
     }
     // An error may concern only one collection, so each has its own question.
@@ -204,7 +205,7 @@ export class ArrivalWatcher {
     const client = line.client!;
     const { collection } = asked[0]!;
     const keys = asked.flatMap((waiting) => waiting.keys);
-    line.askedAtMs.push(performance.now());
+    line.askedAtMs.push(monotonicMs());
     try {
       const expected = expectHolders(collection, keys, this.#nodes);
       const arrived = await waitForWrites(client, collection.table, keys, {
@@ -233,7 +234,7 @@ export class ArrivalWatcher {
     const { clock } = this.#node;
     const withinMs = Math.max(...asked.map(({ patienceMs }) => patienceMs));
     const aheadMs = roundTripTo(this.#node) / 2 + withinMs + lateMs / 2;
-    return { withinMs, untilMs: clock === null ? null : performance.now() + clock.offsetMs + aheadMs };
+    return { withinMs, untilMs: clock === null ? null : monotonicMs() + clock.offsetMs + aheadMs };
   }
 
   /** Handles an answer, which may also have the keys of other requests. */
@@ -241,13 +242,13 @@ export class ArrivalWatcher {
     if (waiting.isOver) return;
     const { keys, pace, beganMs, isPatient, patienceMs } = waiting;
     const arrived = new Map(keys.filter((key) => all.has(key)).map((key) => [key, all.get(key)!]));
-    const atMs = performance.now();
+    const atMs = monotonicMs();
     const times = { atMs, tookMs: atMs - beganMs };
     if (arrived.size === keys.length) {
       if (patienceMs > 0) pace.arrived(times);
     } else if (isPatient) {
       waiting.patienceMs = 0;
-      setTimeout(() => this.#enqueue(waiting), times.tookMs / 8);
+      setTimer(() => this.#enqueue(waiting), times.tookMs / 8);
       return;
     } else pace.timedOut(times);
     waiting.end(arrived);
@@ -262,7 +263,7 @@ export class ArrivalWatcher {
   /** Ends the waiting of all requests. */
   close(): void {
     this.#isClosed = true;
-    clearTimeout(this.#timer);
+    clearTimer(this.#timer);
     for (const waiting of this.#next) waiting.end(nothing);
     this.#line?.cut.abort();
   }

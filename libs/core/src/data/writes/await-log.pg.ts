@@ -2,9 +2,9 @@
  * Waits until the change log has brought writes to enough replicas, however long that takes within the deadline. The
  * caller must know that the identity of the nodes that committed them was confirmed.
  */
+import { clearTimer, pause, setTimer } from '../../platform/runtime.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
-import { pause } from '../../platform/loops.ts';
 import { isOver, remainingMs } from '../../postgres/session.pg.ts';
 import { replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
@@ -77,8 +77,8 @@ async function round(
   });
   void Promise.all(waits).then(over.resolve);
   const withinMs = roundMs + roundTrips * Math.max(...nodes.all.map(roundTripTo));
-  const timer = setTimeout(over.resolve, Math.min(withinMs, remainingMs(deadline)));
+  const timer = setTimer(() => over.resolve(null), Math.min(withinMs, remainingMs(deadline)));
   await over.promise;
-  clearTimeout(timer);
+  clearTimer(timer);
   for (const giveUp of patient) giveUp();
 }

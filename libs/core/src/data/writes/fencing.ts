@@ -12,6 +12,7 @@ import type { LeaseTimers } from '../../cluster/leases/port.ts';
 import type { LeaseReader, LeasesRead } from '../../cluster/leases/reader.ts';
 import type { Lease } from '../../cluster/topology/lease-state.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 
 /** A write that is on enough replicas. */
 export interface FencedWrite {
@@ -31,7 +32,7 @@ export class Fencing {
   /** By resource. */
   readonly #confirmed = new Map<string, { readonly epoch: number; readonly atMs: number }>();
 
-  constructor(reader: LeaseReader, timers: Pick<LeaseTimers, 'now'>) {
+  constructor(reader: LeaseReader, timers: Pick<LeaseTimers, 'now'> = { now: monotonicMs }) {
     this.#reader = reader;
     this.#timers = timers;
   }

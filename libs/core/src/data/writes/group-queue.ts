@@ -15,6 +15,7 @@ import type { PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver, remainingMs } from '../../postgres/session.pg.ts';
 import { Shares } from '../../platform/requests/shares.ts';
+import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
 
 export interface Grouped {
   /** The keys of the request, without duplicates. */
@@ -107,7 +108,7 @@ export class GroupQueue<W extends Grouped, R> {
   /** The groups that run, in the order in which they began. */
   readonly #groups: { readonly beganMs: number }[] = [];
   #isStarting = false;
-  #apartTimer: NodeJS.Timeout | undefined;
+  #apartTimer: Timer | undefined;
 
   constructor(options: GroupQueueOptions<W, R>) {
     this.#options = options;
@@ -153,16 +154,16 @@ export class GroupQueue<W extends Grouped, R> {
       if (entry.state === 'shared') inDoubt();
       this.#leaveNow(entry, timeOver(deadline));
     };
-    const timer = setTimeout(leave, remainingMs(deadline));
+    const timer = setTimer(leave, remainingMs(deadline));
     const giveUp = (): void => {
       if (entry.state === 'waiting' && entry.blockedBy === 0 && !this.#locked.waiting.includes(entry))
         this.#leaveNow(entry, this.#options.allBusy());
     };
-    const sessionTimer = setTimeout(giveUp, sessionWaitMs);
+    const sessionTimer = setTimer(giveUp, sessionWaitMs);
     deadline.signal?.addEventListener('abort', leave, { once: true });
     entry.stopWatch = () => {
-      clearTimeout(timer);
-      clearTimeout(sessionTimer);
+      clearTimer(timer);
+      clearTimer(sessionTimer);
       deadline.signal?.removeEventListener('abort', leave);
     };
   }
@@ -199,11 +200,11 @@ export class GroupQueue<W extends Grouped, R> {
 
   #startGroups(): void {
     const { groupsMax, apartMs } = this.#options;
-    clearTimeout(this.#apartTimer);
+    clearTimer(this.#apartTimer);
     while (this.#groups.length < groupsMax && this.#halves.length + this.#ready.length > 0) {
-      const waitMs = (this.#groups.at(-1)?.beganMs ?? -Infinity) + apartMs - performance.now();
+      const waitMs = (this.#groups.at(-1)?.beganMs ?? -Infinity) + apartMs - monotonicMs();
       if (waitMs > 0) {
-        this.#apartTimer = setTimeout(() => this.#start(), waitMs);
+        this.#apartTimer = setTimer(() => this.#start(), waitMs);
         return;
       }
       const group = this.#halves.shift()?.filter((entry) => !this.#isLeft(entry)) ?? this.#nextGroup();
@@ -260,7 +261,7 @@ export class GroupQueue<W extends Grouped, R> {
   async #runGroup(group: readonly Entry<W, R>[]): Promise<void> {
     const { runGroup, classify } = this.#options;
     for (const entry of group) entry.state = group.length === 1 ? 'single' : 'shared';
-    const running = { beganMs: performance.now() };
+    const running = { beganMs: monotonicMs() };
     this.#groups.push(running);
     try {
       const result = await runGroup(
@@ -295,7 +296,7 @@ export class GroupQueue<W extends Grouped, R> {
   async #runAlone(entry: Entry<W, R>, line: SoloQueue<W, R>): Promise<void> {
     const { runAlone, classify } = this.#options;
     const waitMs = line === this.#locked || isLarge(entry.work) ? lockTimeoutMs.long : lockTimeoutMs.short;
-    const beganMs = performance.now();
+    const beganMs = monotonicMs();
     entry.state = 'single';
     const leave = line.running.take(entry.work.deadline.caller);
     try {
@@ -303,7 +304,7 @@ export class GroupQueue<W extends Grouped, R> {
       this.#end(entry, () => entry.done(result));
     } catch (cause) {
       // A user's trigger that does not want to wait (`nowait`) fails earlier.
-      if (classify(cause) === 'locked' && performance.now() - beganMs >= waitMs)
+      if (classify(cause) === 'locked' && monotonicMs() - beganMs >= waitMs)
         this.#locked.waiting.push(...this.#waitAgain([entry]));
       else this.#end(entry, () => entry.failed(cause));
     } finally {

@@ -16,7 +16,7 @@ import type { RequestRecord } from '../../model/changes/change.ts';
 import { everyReplica, isMet, reachedBy, type ReplicaSets } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/loops.ts';
+import { pause } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isOver, remainingMs } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';

@@ -6,7 +6,6 @@
  * been confirmed. The reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
  */
 import { backoffMs } from '../../platform/backoff.ts';
-import { pause } from '../../platform/loops.ts';
 import type pg from 'pg';
 import { isReadOutdated, OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
 import { readStates } from '../../changelog/wal/reread.pg.ts';
@@ -22,6 +21,7 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
 import { dotText, type NodeNumber } from '../../model/clocks/dot.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { expectHolders, readExpecting, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
@@ -103,7 +103,7 @@ export class ReplicaStates {
 
   /** Whether a write that `source` commits now should wait for the change log to deliver it to `node`. */
   comesByLog(source: Node, node: Node): boolean {
-    return this.#paceOf(source, node).isFast(performance.now());
+    return this.#paceOf(source, node).isFast(monotonicMs());
   }
 
   /** Sorts nodes by how fast the change log delivers the writes of `source` to them. */
@@ -142,7 +142,7 @@ export class ReplicaStates {
     await node.locks.checkKnown(use, deadline);
     const expected = expectHolders(collection, states, this.#options.nodes);
     const { delivery, paces } = this.#linkTo(node);
-    const beganMs = performance.now();
+    const beganMs = monotonicMs();
     let arrived: Arrived = new Map();
     const readWinners = async (client: pg.ClientBase): Promise<void> => {
       arrived = await findWrites(client, collection.table, asked);
@@ -154,7 +154,7 @@ export class ReplicaStates {
       onLock: () => node.locks.check(use, deadline),
       read: asked.length > 0 ? readWinners : undefined,
     });
-    for (const pace of paces.values()) pace.sent(performance.now() - beganMs);
+    for (const pace of paces.values()) pace.sent(monotonicMs() - beganMs);
     return arrived;
   }
 

@@ -12,6 +12,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { sentAs } from '../../collections/definition.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isLaterModel } from '../../postgres/request-error.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
@@ -206,7 +207,7 @@ async function runOn(
 }
 
 const beginsSoon = ({ clock }: Node): { readonly beginsBeforeMs?: number } =>
-  clock === null ? {} : { beginsBeforeMs: performance.now() + clock.offsetMs + groupBeginsWithinMs };
+  clock === null ? {} : { beginsBeforeMs: monotonicMs() + clock.offsetMs + groupBeginsWithinMs };
 
 /**
  * Repeats a transaction after a deadlock with another writer, or after another transaction wrote a later model. The

@@ -5,10 +5,8 @@
  * many requests. The transaction is the same as that of the change log's appliers: when the log brings these states
  * later, the appliers see that the node has them. A delivery is never divided, so its rows become visible together.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
-import { jittered } from '../../platform/loops.ts';
 import { applyInParts, halves } from '../../replication/apply/parking/apply-in-parts.pg.ts';
 import { classifyFailure, type Failure } from '../../replication/apply/parking/failure.ts';
 import type { ApplyCounts } from '../../replication/apply/target/outcomes.ts';
@@ -19,6 +17,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
+import { jittered, sleep } from '../../platform/runtime.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';

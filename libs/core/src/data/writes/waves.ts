@@ -6,6 +6,7 @@
  * writes begin as they come, they spread over the steps, and all transactions stay small. So while many writes are
  * under way, new ones wait until those are answered, and then begin together. They keep their order.
  */
+import { clearTimer, setTimer } from '../../platform/runtime.ts';
 
 /** Fewer writes than this never hold up another. */
 const crowd = 8;
@@ -25,8 +26,8 @@ interface Write {
 type After = (ms: number, work: () => void) => () => void;
 
 const withTimer: After = (ms, work) => {
-  const timer = setTimeout(work, ms);
-  return () => clearTimeout(timer);
+  const timer = setTimer(work, ms);
+  return () => clearTimer(timer);
 };
 
 export class Waves {

@@ -14,7 +14,7 @@
  * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
  * against the next writer (lost-writes.pg.ts). Then it was never done, and is done now.
  */
-import { createHash, randomUUID } from 'node:crypto';
+import { createHash } from 'node:crypto';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
@@ -31,6 +31,7 @@ import {
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { randomId } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isStaleDefinition, requestError } from '../../postgres/request-error.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
@@ -561,7 +562,7 @@ export const asRetry = (context: WriteContext): WriteContext => ({
 
 /** Each repeat has the same id, whichever node takes it. The same key from two callers means two requests. */
 export function identify({ keyed, collection, requestId }: WriteContext): RequestIdentity {
-  if (keyed === null) return { id: requestId ?? randomUUID(), bodyHash: null };
+  if (keyed === null) return { id: requestId ?? randomId(), bodyHash: null };
   const keyId = keyedRequestId(hashOf([keyed.principal, collection.name].join('\0'), keyed.idempotencyKey));
   const bodyHash = hashOf(keyed.verb, keyed.body).toString('hex');
   return { id: idWithBody(keyId, bodyHash), keyId, bodyHash };

@@ -5,6 +5,7 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { ControlConnections } from '../../cluster/control/connections.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
@@ -19,7 +20,7 @@ type Client = Pick<pg.ClientBase, 'query'>;
 type Answer = MemberReport & Pick<MemberStatus, 'name'> & { readonly client: Client };
 
 export interface ControlReading extends ControlState {
-  /** By `performance.now()`. The reading shows everything that happened before this time. */
+  /** By `monotonicMs()`. The reading shows everything that happened before this time. */
   readonly beganMs: number;
 }
 
@@ -41,8 +42,7 @@ export class ControlBoard {
 
   /** Throws `replicas_unavailable` if nobody answers. */
   read(): Promise<ControlReading> {
-    if (this.#kept !== null && performance.now() < this.#kept.untilMs)
-      return Promise.resolve(this.#kept.reading);
+    if (this.#kept !== null && monotonicMs() < this.#kept.untilMs) return Promise.resolve(this.#kept.reading);
     this.#reading ??= this.#readAll().finally(() => (this.#reading = null));
     return this.#reading;
   }
@@ -53,7 +53,7 @@ export class ControlBoard {
   }
 
   async #readAll(): Promise<ControlReading> {
-    const beganMs = performance.now();
+    const beganMs = monotonicMs();
     const up = this.#nodes.all.filter(({ isUp }) => isUp);
     const ofNodes = await Promise.all(up.map(({ name, statusPool }) => ask(name, statusPool)));
     await this.#follow(ofNodes);
@@ -65,7 +65,7 @@ export class ControlBoard {
     );
     if (reports.length === 0) throw new PgquorumError('replicas_unavailable', 'no node can be reached');
     const reading = { topology, reports, beganMs };
-    this.#kept = { reading, untilMs: performance.now() + keptMs };
+    this.#kept = { reading, untilMs: monotonicMs() + keptMs };
     return reading;
   }
 

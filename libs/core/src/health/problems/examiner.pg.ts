@@ -4,6 +4,7 @@
  */
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
 import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts';
 import { loadMigrations, missingMigrations } from '../../postgres/migrate.pg.ts';
 import type { Migration } from '../../postgres/migrations.ts';
@@ -63,7 +64,7 @@ export class Examiner {
     const findings = oncePerCause(await this.#withLocks(findProblems(evidence)));
     const placed =
       findings.length === 0 ? nodes : await Promise.all(nodes.map((node) => this.#withPlaced(node)));
-    return healthOf({ ...evidence, nodes: placed }, this.#firstSeen.date(findings, Date.now()));
+    return healthOf({ ...evidence, nodes: placed }, this.#firstSeen.date(findings, wallClockMs()));
   }
 
   async #withPlaced(node: ExaminedNode): Promise<ExaminedNode> {
@@ -105,7 +106,7 @@ export class Examiner {
       const schema = await readNodeSchema(pool).catch(unknownIfFailed);
       return schema === undefined ? [] : [{ ...schema, name }];
     };
-    const atMs = performance.now();
+    const atMs = monotonicMs();
     if (this.#schemas === undefined || atMs - this.#schemas.atMs > schemasKeptMs)
       this.#schemas = { atMs, found: Promise.all(nodes.map(read)).then((found) => found.flat()) };
     return this.#schemas.found;

@@ -2,8 +2,8 @@
  * Finds the sessions of a node whose locks are in pgquorum's way. Reading pg_locks briefly stops the lock manager of
  * the whole server, so this runs only when a problem may come from a lock. It never reads what a session runs.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
+import { sleep } from '../../platform/runtime.ts';
 import { preparedHolderSql } from '../../postgres/lock-holder.ts';
 import { msSql } from '../../postgres/time.ts';
 import type { LockHolder } from './lock-holders.ts';

@@ -3,6 +3,7 @@ import type pg from 'pg';
 import { askEach } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { samplesKeptMs, type Sample } from './samples.ts';
 
@@ -61,7 +62,7 @@ export async function readTraffic(nodes: Nodes, rangeMs: number, periodMs: numbe
   const stepMs = Math.ceil(rangeMs / pointsMax / periodMs) * periodMs;
   const steps = Math.ceil(rangeMs / stepMs);
   // The present period has no sample yet.
-  const endMs = (Math.floor((Date.now() - periodMs) / stepMs) + 1) * stepMs;
+  const endMs = (Math.floor((wallClockMs() - periodMs) / stepMs) + 1) * stepMs;
   const fromMs = endMs - steps * stepMs;
   const read = async (client: pg.PoolClient) =>
     (await client.query<StoredSeries>(readSql, [fromMs, stepMs, endMs])).rows;

@@ -7,10 +7,9 @@
  *   to it is checked until the right database is back.
  * - A listed node that is not a member yet and cannot join now is left out (`waiting`). admitWaiting tries again.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/loops.ts';
+import { monotonicMs, pause, sleep } from '../../platform/runtime.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode, UnreachableNode, WaitingNode } from '../../postgres/cluster-node.ts';
@@ -35,7 +34,7 @@ const flappingMaxMs = 30_000;
 const flappingPauseMs = 100;
 
 export async function openCluster(options: FoundOptions): Promise<OpenedCluster> {
-  const until = performance.now() + flappingMaxMs;
+  const until = monotonicMs() + flappingMaxMs;
   for (let failure: unknown = null; ;) {
     const found = await survey(options);
     const problem = found.entries.find((entry) => entry.problem !== null)?.problem ?? failure;
@@ -53,7 +52,7 @@ export async function openCluster(options: FoundOptions): Promise<OpenedCluster>
     } catch (cause) {
       if (options.signal?.aborted === true) throw cause;
       // A node that was lost meanwhile may be back. The next survey shows that.
-      if (!isUnreachable(cause) || performance.now() > until) failure = cause;
+      if (!isUnreachable(cause) || monotonicMs() > until) failure = cause;
       await sleep(flappingPauseMs);
     }
   }

@@ -9,11 +9,12 @@
  * writes to the node, each short round goes to half of the peers: an older token stands for the same writes, and one
  * peer with a recent token shows that the node is alive.
  */
-import { createHash, randomUUID } from 'node:crypto';
+import { createHash } from 'node:crypto';
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether, type Schedule } from '../../platform/loops.ts';
+import { monotonicMs, randomId } from '../../platform/runtime.ts';
 import { closeReturned } from './returned.pg.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
@@ -430,7 +431,7 @@ class IdentityWatch {
   /** The node stores a token before it is sent, because it must never lack a token that a peer remembers. */
   async #drawToken(client: pg.Client): Promise<{ token: string; lsn: string; dot: string }> {
     this.#token = null;
-    const token = randomUUID();
+    const token = randomId();
     const { rows } = await client.query<{ lsn: string; dot: string }>({
       name: 'sendToken',
       // The insert position is the end of a record, and is durable together with the token. The flush position may be
@@ -471,8 +472,8 @@ class IdentityWatch {
    * remember any old token. Those of the last minute stay, because another replicator may be about to send its own.
    */
   async #forgetBefore(client: pg.Client, token: string): Promise<void> {
-    if (performance.now() - this.#forgotMs > forgetEveryMs) {
-      this.#forgotMs = performance.now();
+    if (monotonicMs() - this.#forgotMs > forgetEveryMs) {
+      this.#forgotMs = monotonicMs();
       await client.query(
         `delete from pgquorum.token t using pgquorum.token last where last.token = $1
           and t.at < last.at - interval '1 minute'`,

@@ -7,10 +7,10 @@
  * Each step may be repeated. Until the checkpoint is stored, the registration runs again and finds what already exists.
  * A cancelled job registers no node any more. One that it has registered stays, until an operator removes it.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { readJob } from '../../jobs/job-store.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -78,7 +78,7 @@ async function joined(
   node: { readonly name: string; readonly number: number },
   job: JobHandle<AddReplicaJob>,
 ): Promise<void> {
-  const until = performance.now() + servedWithinMs;
+  const until = monotonicMs() + servedWithinMs;
   const most = { done: 0, total: 0 };
   for (let served = false; ;) {
     const { rows } = await client.query<{ joining: boolean; done: number; total: number; beat: boolean }>(
@@ -95,7 +95,7 @@ async function joined(
     const { joining, done, total, beat } = rows[0];
     if (!joining) return;
     served ||= beat;
-    if (!served && performance.now() > until)
+    if (!served && monotonicMs() > until)
       throw new PgquorumError(
         'not_ready',
         `no replicator serves node ${node.name}: start one with PGQUORUM_REPLICATOR_NODES=${node.name}, or one ` +
@@ -105,6 +105,6 @@ async function joined(
     most.done = Math.max(most.done, done);
     most.total = Math.max(most.total, total, most.done);
     await job.report({ ...most, unit: 'keys' });
-    await sleep(pollEveryMs, undefined, { signal: job.signal });
+    await sleep(pollEveryMs, job.signal);
   }
 }

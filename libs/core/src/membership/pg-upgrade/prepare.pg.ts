@@ -18,6 +18,7 @@ import { slotPrefix } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { timeoutSignal } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -146,7 +147,7 @@ async function closeAndDrain(
 }
 
 async function waitForWriters({ node, client }: Open, { waitMs, onStep }: PrepareOptions): Promise<void> {
-  const signal = AbortSignal.timeout(waitMs);
+  const signal = timeoutSignal(waitMs);
   const onWaiting = (text: string): void => onStep?.(`waiting: ${text.slice(text.indexOf(';') + 2)}`);
   try {
     await waitForRunningTransactions(client, signal, { node, onWaiting });

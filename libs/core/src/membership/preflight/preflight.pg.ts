@@ -5,11 +5,11 @@
 import { settingSql } from '../../cluster/topology/backup-schedule.ts';
 import { groupText, neededGroupsSetting, sharedTransactions } from '../../collections/writers.ts';
 import { statfs } from 'node:fs/promises';
-import { performance } from 'node:perf_hooks';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, toWallClockMs } from '../../platform/runtime.ts';
 import { defineJob, type JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import { libpqVariables, loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
@@ -288,11 +288,11 @@ async function refused<T>(
 async function measureClock(client: pg.Client): Promise<ClockSample | null> {
   const samples: ClockSample[] = [];
   for (let at = 0; at < clockSamples; at++) {
-    const sentMs = performance.now();
+    const sentMs = monotonicMs();
     const { rows } = await client.query<{ ms: number }>(
       'select (extract(epoch from clock_timestamp()) * 1000)::float8 as ms',
     );
-    samples.push(takeSample(rows[0]!.ms, sentMs, performance.now()));
+    samples.push(takeSample(rows[0]!.ms, toWallClockMs(sentMs), toWallClockMs(monotonicMs())));
   }
   return bestSample(samples);
 }

@@ -3,11 +3,11 @@
  * decide while one of them is down. It gets the same schema as a node, but uses only the tables of the control plane.
  * So it needs no pgvector, no logical WAL and no REPLICATION. Every step may be repeated.
  */
-import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { randomId } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { migrate } from '../../postgres/migrate.pg.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
@@ -54,7 +54,7 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
   if (there !== undefined && there.change !== null)
     throw new PgquorumError('membership_busy', `witness ${name} is being removed`);
   if (there === undefined) await store.requireMajority();
-  const attempt = randomUUID();
+  const attempt = randomId();
   let isPrepared = false;
   try {
     const member = await withConnection(witness, connection, async (client) => {
@@ -201,7 +201,7 @@ async function retire(name: string, { nodes, by }: WitnessOptions): Promise<Topo
       `only ${answering.length} of the other ${others.length} voters can be reached, so the cluster needs the vote ` +
         `of witness ${name}`,
     );
-  const job = randomUUID();
+  const job = randomId();
   const begin = { kind: 'begin-removal', name, lost: false, job } as const;
   try {
     // A node that has restarted may wait for the answer of this very witness.

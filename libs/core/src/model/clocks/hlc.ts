@@ -25,8 +25,8 @@ const logicalMask = 0xffffn;
  * The caller passes in the wall clock.
  *
  *     let clock = new Hlc();
- *     clock = clock.next(Date.now()); // before a local event, which gets this value
- *     clock = clock.receive(message.hlc, Date.now()); // when a message arrives
+ *     clock = clock.next(nowMs); // before a local event, which gets this value
+ *     clock = clock.receive(message.hlc, nowMs); // when a message arrives
  */
 export class Hlc {
   readonly value: HlcValue;

@@ -34,7 +34,7 @@ export const setRegister = (current: Register | null, { value, hlc, dot }: SetRe
 /**
  * A register in which the last write wins, as an immutable value. The caller passes in the time.
  *
- *     const here = new LwwRegister<string>(1).set('blue', Date.now());
+ *     const here = new LwwRegister<string>(1).set('blue', nowMs);
  *     here.merge(there).value; // the value that was set last; if the times are equal, the greater node number wins
  */
 export class LwwRegister<T extends Json = Json> {

@@ -1,5 +1,5 @@
 /** Waits until more may be read: by the bytes of an edge, or by a number of items per second. */
-import { setTimeout as sleep } from 'node:timers/promises';
+import { monotonicMs, sleep } from '../runtime.ts';
 import type { Pace } from './pace.ts';
 
 /** The limit may be raised or removed during the wait, so it is checked again after this time. */
@@ -8,10 +8,10 @@ const askAgainMs = 250;
 /** Rejects if the signal aborts. */
 export async function keepPace(pace: Pace, signal: AbortSignal): Promise<void> {
   for (let waitMs = pace.waitMs(); waitMs > 0; waitMs = pace.waitMs())
-    await sleep(Math.min(waitMs, askAgainMs), undefined, { signal });
+    await sleep(Math.min(waitMs, askAgainMs), signal);
 }
 
-/** Waits until `done` items since `startedMs` (performance.now) are within the rate. Rejects if the signal aborts. */
+/** Waits until `done` items since `startedMs` (`monotonicMs`) are within the rate. Rejects if the signal aborts. */
 export async function keepRate(
   {
     done,
@@ -20,6 +20,6 @@ export async function keepRate(
   }: { readonly done: number; readonly startedMs: number; readonly perSecond: number },
   signal: AbortSignal,
 ): Promise<void> {
-  const aheadMs = (done / perSecond) * 1000 - (performance.now() - startedMs);
-  if (aheadMs > 0) await sleep(aheadMs, undefined, { signal });
+  const aheadMs = (done / perSecond) * 1000 - (monotonicMs() - startedMs);
+  if (aheadMs > 0) await sleep(aheadMs, signal);
 }

@@ -3,6 +3,7 @@
  * the node into which the edge leads.
  */
 import type pg from 'pg';
+import { monotonicMs } from '../runtime.ts';
 import type { Paces } from './pace.ts';
 
 /** An edge counts as slowed down if it waited for more than this part of the time. */
@@ -50,7 +51,7 @@ export class PaceWatch {
 
   /** Returns null if the state is not clear yet, or was reported before. */
   #sample(key: string, heldMs: number): boolean | null {
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     const before = this.#seen.get(key);
     if (before === undefined) {
       this.#seen.set(key, { heldMs, atMs: nowMs, held: false, times: 0 });

@@ -3,20 +3,21 @@
  * runs between two rounds of I/O. So short requests are served meanwhile, however many long ones there are.
  */
 import { setImmediate as nextRound } from 'node:timers/promises';
+import { monotonicMs } from '../runtime.ts';
 
 const turnMs = 15;
 let last: Promise<void> = Promise.resolve();
 
 export class Turn {
-  #beganMs = performance.now();
+  #beganMs = monotonicMs();
 
   get isOver(): boolean {
-    return performance.now() - this.#beganMs > turnMs;
+    return monotonicMs() - this.#beganMs > turnMs;
   }
 
   async next(): Promise<void> {
     await (last = last.then(() => nextRound()));
-    this.#beganMs = performance.now();
+    this.#beganMs = monotonicMs();
   }
 }
 

@@ -3,6 +3,7 @@
  * forgotten variable does no harm. They are not in the table of settings, because operators do not need them.
  */
 import { PgquorumError } from '../errors/error.ts';
+import { setSpeed } from '../runtime.ts';
 import { armDelays } from './delays.ts';
 import { armFailpoint, failpoints } from './failpoint.ts';
 
@@ -11,7 +12,11 @@ import { armFailpoint, failpoints } from './failpoint.ts';
  */
 export function armFaults(environment: Readonly<Record<string, string | undefined>>): string | null {
   if (environment['PGQUORUM_TEST_FAULTS'] !== 'on') return null;
-  const armed = [delays(environment['PGQUORUM_TEST_DELAYS']), dies(environment['PGQUORUM_TEST_FAILPOINT'])];
+  const armed = [
+    delays(environment['PGQUORUM_TEST_DELAYS']),
+    dies(environment['PGQUORUM_TEST_FAILPOINT']),
+    speed(environment['PGQUORUM_TEST_SPEED']),
+  ];
   return armed.filter((one) => one !== null).join(', ') || null;
 }
 
@@ -21,6 +26,14 @@ function delays(seed: string | undefined): string | null {
     throw new PgquorumError('settings_invalid', `PGQUORUM_TEST_DELAYS: ${seed} is not a valid seed`);
   armDelays(Number(seed));
   return `each message to a server is delayed by up to a tenth of a second (seed ${seed})`;
+}
+
+function speed(factor: string | undefined): string | null {
+  if (factor === undefined || factor === '') return null;
+  if (!(Number(factor) > 0 && Number(factor) < Infinity))
+    throw new PgquorumError('settings_invalid', `PGQUORUM_TEST_SPEED: ${factor} is not a number above 0`);
+  setSpeed(Number(factor));
+  return `timeouts and pauses pass ${factor} times as fast`;
 }
 
 function dies(wanted: string | undefined): string | null {

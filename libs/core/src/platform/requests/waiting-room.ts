@@ -3,6 +3,7 @@
  * limited too. All others are refused at once, because a server that accepts everything answers nobody in time. Callers
  * share the places and the queue (shares.ts). The requests of one caller run in the order of arrival.
  */
+import { clearTimer, setTimer } from '../runtime.ts';
 import { PgquorumError } from '../errors/error.ts';
 import { Shares, type Claimant } from './shares.ts';
 
@@ -81,7 +82,7 @@ export class WaitingRoom {
       const end = (): void => {
         leaveQueue();
         this.#waiting.delete(waiting);
-        clearTimeout(timer);
+        clearTimer(timer);
         gone?.removeEventListener('abort', leave);
       };
       const go = (place: Leave): void => {
@@ -93,7 +94,7 @@ export class WaitingRoom {
         end();
         reject(overloaded('the caller closed the connection', waitMs));
       };
-      const timer = setTimeout(() => {
+      const timer = setTimer(() => {
         end();
         reject(overloaded(`the request waited longer than ${waitMs} ms`, waitMs));
       }, waitMs);

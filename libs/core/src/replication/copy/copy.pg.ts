@@ -15,6 +15,7 @@ import { keepRate } from '../../platform/bandwidth/keep-pace.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import type { KeyTexts, StatePlace } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
 import { NodeSink, type NodeSinkOptions } from './node-sink.pg.ts';
@@ -37,7 +38,7 @@ export async function* copyStates(
   sink: StateSink,
   { logger, signal, keysPerSecond: perSecond }: CopyingOptions,
 ): AsyncGenerator<CopyStep> {
-  const startedMs = performance.now();
+  const startedMs = monotonicMs();
   let done = 0;
   for await (const batch of batches) {
     signal.throwIfAborted();

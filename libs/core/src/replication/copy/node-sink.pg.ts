@@ -2,8 +2,6 @@
  * A node as the sink of a copy. It merges states with the same apply transaction as the change log, and so with the
  * same locks, compare-and-set and conflict records. It yields to users and lanes, and retries.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
-import { jittered } from '../../platform/loops.ts';
 import { applyInParts, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
 import { storeDeadLetter, park, type ApplyItem } from '../apply/parking/parking.pg.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';
@@ -13,6 +11,7 @@ import { originPrefix } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
+import { jittered, monotonicMs, sleep, wallClockMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { RefusedState, StateBatch, StateSink, SinkResult } from './port.ts';
 
@@ -77,7 +76,7 @@ export class NodeSink implements StateSink {
     counts: { written: number; conflicts: number },
     signal: AbortSignal,
   ): Promise<Left[]> {
-    const deadline = performance.now() + keyWithinMs;
+    const deadline = monotonicMs() + keyWithinMs;
     let left = await this.#applyAll(changes, counts, signal);
     // Rows that exchange unique values can only be written together. If that fails too, each row is retried alone
     // below.
@@ -88,11 +87,11 @@ export class NodeSink implements StateSink {
       );
     // Retry every row once, because another row may have freed its unique value. Then retry only rows that are locked.
     for (let again = left.length > 0; again; again = left.some(isTransient)) {
-      if (left.some(isTransient)) await sleep(jittered(pauseMs), undefined, { signal });
+      if (left.some(isTransient)) await sleep(jittered(pauseMs), signal);
       const changesLeft = changesOf(left);
       left = [];
       for (const change of changesLeft) left.push(...(await this.#applyAll([change], counts, signal)));
-      if (left.some(isTransient) && performance.now() > deadline)
+      if (left.some(isTransient) && monotonicMs() > deadline)
         throw new PgquorumError(
           'timeout',
           `another transaction has locked a key of ${collection} on ${this.#options.target.name} for too long`,
@@ -145,7 +144,7 @@ export class NodeSink implements StateSink {
   }
 
   get #commit(): ApplyItem['commit'] {
-    return { origin: this.#options.source.number, commitTimeMs: Date.now(), commitLsn: 0n };
+    return { origin: this.#options.source.number, commitTimeMs: wallClockMs(), commitLsn: 0n };
   }
 
   async #park(waiting: readonly Left[]): Promise<void> {

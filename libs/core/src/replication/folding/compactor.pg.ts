@@ -18,6 +18,7 @@ import { fold, foldable, lowestOrigin } from '../../model/crdt/fold.ts';
 import { livesOf, type CrdtState } from '../../model/crdt/state.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
@@ -167,7 +168,7 @@ export class CounterCompactor {
       await this.forget();
       return { folded: 0, more: false };
     }
-    this.#listedAtMs = performance.now();
+    this.#listedAtMs = monotonicMs();
     if (this.#members?.numbers.join() !== place.others.join()) {
       await this.#closePeers();
       this.#members = await FoldPeers.open(nodes, place.others);
@@ -258,7 +259,7 @@ export class CounterCompactor {
   /** Call this while no key is listed. Earlier snapshots are not valid for keys that are listed later. */
   async forget(): Promise<void> {
     this.#snapshots.clear();
-    if (performance.now() - this.#listedAtMs > idleMs) await this.#closePeers();
+    if (monotonicMs() - this.#listedAtMs > idleMs) await this.#closePeers();
   }
 
   async #closePeers(): Promise<void> {

@@ -10,12 +10,12 @@
  * The horizons themselves are not copied: this node still lacks what was written after the state that it was set back
  * to. The next purge raises them here (replication/verify/purge.pg.ts).
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { sleep } from '../../platform/runtime.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { epochSql } from '../../collections/epoch.ts';
 import {
@@ -108,7 +108,7 @@ async function dropShard(
     keys += gone;
     if (gone + kept.rows === purged) return { keys, kept };
     // Some of them were locked, and may have been written meanwhile.
-    await sleep(againMs, undefined, { signal });
+    await sleep(againMs, signal);
   }
 }
 

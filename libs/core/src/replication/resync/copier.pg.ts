@@ -18,7 +18,6 @@
  * - Load is bounded: few batches are held at a time (replication/copy), and keys per second and the edge's bandwidth
  *   are limited.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { copyRecords } from '../../changelog/request-records.pg.ts';
 import {
@@ -38,6 +37,7 @@ import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether } from '../../platform/loops.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteName } from '../../postgres/identifier.ts';
@@ -210,7 +210,7 @@ class Copier {
       const state = await readSourceState(this.#control, this.#id);
       if (state?.resync?.startedAt !== startedAt) return false;
       if (!state.missed) return true;
-      await sleep(pollEveryMs, undefined, { signal });
+      await sleep(pollEveryMs, signal);
     }
   }
 
@@ -309,8 +309,8 @@ export class FeedCheck {
    * does not feed the topic.
    */
   async poll(control: pg.Client, state: SourceState | null): Promise<boolean> {
-    if (state === null || performance.now() - this.#polledMs < feedPollEveryMs) return false;
-    this.#polledMs = performance.now();
+    if (state === null || monotonicMs() - this.#polledMs < feedPollEveryMs) return false;
+    this.#polledMs = monotonicMs();
     const feed = await this.#feed();
     if (feed === null || feed.generation === state.fed) return false;
     // At the first check, changes are missing too if the slot is not the original one.

@@ -9,6 +9,7 @@ import type pg from 'pg';
 import { classifyFailure } from '../apply/parking/failure.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { StatePlace } from '../../model/changes/change.ts';
 import { waitForRunningTransactions, withWaitSql } from './recreate-slot.pg.ts';
@@ -65,9 +66,7 @@ export class MissedCollections {
        where p.origin = $1 and p.missed and p.collection not in (select collection from dropped) order by 1`,
       [this.#origin.number],
     );
-    return rows.filter(
-      ({ collection }) => performance.now() >= (this.#retries.get(collection)?.untilMs ?? 0),
-    );
+    return rows.filter(({ collection }) => monotonicMs() >= (this.#retries.get(collection)?.untilMs ?? 0));
   }
 
   /** Tries each due collection once. */
@@ -87,7 +86,7 @@ export class MissedCollections {
           retryMs.max,
           2 * (this.#retries.get(collection)?.pauseMs ?? retryMs.first / 2),
         );
-        this.#retries.set(collection, { untilMs: performance.now() + pauseMs, pauseMs });
+        this.#retries.set(collection, { untilMs: monotonicMs() + pauseMs, pauseMs });
         const { rowCount } = await control.query(
           'update pgquorum.pause set code = $3, reason = $4 where collection = $1 and origin = $2 and missed and ' +
             '(code, reason) is distinct from ($3, $4)',

@@ -11,6 +11,7 @@ import { publicationOptions, publishMissing } from '../../changelog/wal/publicat
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import {
@@ -114,11 +115,11 @@ export async function waitForRunningTransactions(
   wait?: { readonly node: { readonly name: string }; readonly onWaiting?: SlotWait['onWaiting'] },
 ): Promise<void> {
   const now = await client.query<{ xid: string }>('select pg_current_xact_id()::text as xid');
-  let checkedAtMs = performance.now();
+  let checkedAtMs = monotonicMs();
   let reported: string | null = null;
   const reportOldest = async (): Promise<void> => {
-    if (wait?.onWaiting === undefined || performance.now() - checkedAtMs < reportEveryMs) return;
-    checkedAtMs = performance.now();
+    if (wait?.onWaiting === undefined || monotonicMs() - checkedAtMs < reportEveryMs) return;
+    checkedAtMs = monotonicMs();
     const { rows } = await client.query<{ what: string | null }>(
       `select ${transactionTextSql('pg_snapshot_xmin(pg_current_snapshot())::xid')} as what`,
     );

@@ -3,9 +3,9 @@
  * change logs continue as before. The copying is a normal resync, done by the replicator that serves the node. The job
  * starts and watches it; cancelling the job does not stop the resync.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import { defineJob, jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
@@ -85,11 +85,11 @@ async function finished(
     most.done = Math.max(most.done, done);
     most.total = Math.max(most.total, total, most.done);
     await job.report({ ...most, unit: 'keys' });
-    if (performance.now() >= askAtMs) {
+    if (monotonicMs() >= askAtMs) {
       await refuseUnreachable(origins.filter(({ number }) => left.includes(number)));
-      askAtMs = performance.now() + askEveryMs;
+      askAtMs = monotonicMs() + askEveryMs;
     }
-    await sleep(pollEveryMs, undefined, { signal: job.signal });
+    await sleep(pollEveryMs, job.signal);
   }
 }
 

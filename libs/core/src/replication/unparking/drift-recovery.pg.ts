@@ -20,6 +20,7 @@ import { removeParked, type Flow, type ParkedChange } from '../apply/parking/par
 import type { ApplySession } from '../apply/target/session.pg.ts';
 import { readVersionsSql } from '../apply/transaction/statements.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { LogKind } from '../../model/names.ts';
 
 /** How often the two tables are compared while a collection waits. */
@@ -68,8 +69,8 @@ export class DriftRecovery {
   ): Promise<readonly LeftChange[] | null> {
     const origin = this.#options.nodes.find(({ number }) => (number as number) === flow.origin);
     const name = `${flow.origin} ${flow.collection}`;
-    if (origin === undefined || performance.now() < (this.#nextMs.get(name) ?? 0)) return null;
-    this.#nextMs.set(name, performance.now() + compareEveryMs);
+    if (origin === undefined || monotonicMs() < (this.#nextMs.get(name) ?? 0)) return null;
+    this.#nextMs.set(name, monotonicMs() + compareEveryMs);
     try {
       if (!(await this.#sameShape(origin, flow.collection))) return null;
       this.#nextMs.delete(name);
@@ -82,7 +83,7 @@ export class DriftRecovery {
           { err: cause, collection: flow.collection },
           'the rows of parked changes cannot be copied',
         );
-      this.#nextMs.set(name, performance.now() + laterMs);
+      this.#nextMs.set(name, monotonicMs() + laterMs);
       return null;
     }
   }

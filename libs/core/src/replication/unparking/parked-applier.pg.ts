@@ -4,6 +4,7 @@
  */
 import type { DataChange, WriteChange } from '../../model/changes/change.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { removeParked, type ParkedChange } from '../apply/parking/parking.pg.ts';
 import { RowsNeeded } from '../apply/target/outcomes.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
@@ -61,7 +62,7 @@ export class ParkedApplier {
     const [asked, nowhere, lastMs] = [
       new Set<DataChange>(wanted),
       new Set<DataChange>(absent),
-      performance.now(),
+      monotonicMs(),
     ];
     for (const { id, change } of parked)
       if (nowhere.has(change))

@@ -10,6 +10,7 @@
 import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
 import { pauseTogether } from '../../platform/loops.ts';
+import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
@@ -182,7 +183,7 @@ class ParkedDrain {
     const { rows } = await session.run<{ late: boolean }>('late', laggingSql, [this.options.log]);
     if (rows[0]!.late) this.quietSinceMs = Infinity;
     else if (this.quietSinceMs === Infinity) {
-      this.quietSinceMs = performance.now();
+      this.quietSinceMs = monotonicMs();
       // What has arrived during the lag may have changed the outcome, and the pauses have grown meanwhile.
       this.triedAll = false;
     }
@@ -195,7 +196,7 @@ class ParkedDrain {
   private restartQuietTime(): void {
     this.stirs += 1;
     this.triedAll = false;
-    if (this.quietSinceMs !== Infinity) this.quietSinceMs = performance.now();
+    if (this.quietSinceMs !== Infinity) this.quietSinceMs = monotonicMs();
   }
 
   /**
@@ -204,7 +205,7 @@ class ParkedDrain {
    */
   private async isOverdue(flow: Flow, one: ParkedChange, part = 1): Promise<boolean> {
     if (!this.triedAll || !this.isQuietFor(part)) return false;
-    if (Date.now() - one.parkedAt.getTime() < part * this.otherWithinMs) return false;
+    if (wallClockMs() - one.parkedAt.getTime() < part * this.otherWithinMs) return false;
     return this.hasEarlierChanges(flow, one);
   }
 
@@ -215,7 +216,7 @@ class ParkedDrain {
   }
 
   private isQuietFor(part: number): boolean {
-    return performance.now() - this.quietSinceMs >= part * this.otherWithinMs;
+    return monotonicMs() - this.quietSinceMs >= part * this.otherWithinMs;
   }
 
   private get roundMs(): number {
@@ -233,9 +234,7 @@ class ParkedDrain {
       for (const [name, { pauseMs }] of this.backoffs) this.backoffs.set(name, { untilMs: 0, pauseMs });
     const before = this.stirs;
     this.triesEach = true;
-    const tried = flows.filter(
-      (flow) => performance.now() >= (this.backoffs.get(nameOf(flow))?.untilMs ?? 0),
-    );
+    const tried = flows.filter((flow) => monotonicMs() >= (this.backoffs.get(nameOf(flow))?.untilMs ?? 0));
     let open = tried.map((flow) => ({ flow, after: '0' }));
     while (open.length > 0 && !signal.aborted) {
       const further: typeof open = [];
@@ -260,7 +259,7 @@ class ParkedDrain {
       const isActingNear = this.willAct && this.quietSinceMs !== Infinity;
       const maxMs = isActingNear ? beforeActingPart * this.otherWithinMs : backoffMaxMs;
       const pauseMs = Math.min(maxMs, 2 * (this.backoffs.get(name)?.pauseMs ?? this.roundMs / 2));
-      this.backoffs.set(name, { untilMs: performance.now() + pauseMs, pauseMs });
+      this.backoffs.set(name, { untilMs: monotonicMs() + pauseMs, pauseMs });
     }
   }
 

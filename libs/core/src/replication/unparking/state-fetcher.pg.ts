@@ -13,6 +13,7 @@ import { isRowless, isVisible, readFitting, withRequest } from '../../changelog/
 import { collectionEpochOf } from '../../collections/epoch.ts';
 import { changeBytes, keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
@@ -79,7 +80,7 @@ export class StateFetcher implements AsyncDisposable {
 
   /** Returns false if the node was not asked or did not answer. Another node may. */
   async #ask(peer: Peer, asked: Asked, search: Search): Promise<boolean> {
-    if (search.bytesLeft <= 0 || performance.now() < (this.#retryAtMs.get(peer.name) ?? 0)) return false;
+    if (search.bytesLeft <= 0 || monotonicMs() < (this.#retryAtMs.get(peer.name) ?? 0)) return false;
     try {
       return await readAt(await this.#linkTo(peer), asked, search);
     } catch (cause) {
@@ -87,7 +88,7 @@ export class StateFetcher implements AsyncDisposable {
         { node: peer.name, collection: asked.collection, reason: (cause as Error).message },
         'the rows of parked changes cannot be fetched from a node',
       );
-      this.#retryAtMs.set(peer.name, performance.now() + retryAfterMs);
+      this.#retryAtMs.set(peer.name, monotonicMs() + retryAfterMs);
       await this.#close(peer.name);
       return false;
     }

@@ -7,6 +7,7 @@
  */
 import type { DataChange } from '../../model/changes/change.ts';
 import { countRowByRow, type RowByRowReason } from '../../platform/observability/row-by-row.ts';
+import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
 import { applyInParts, applyTogether, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
 import {
   applyRowByRow,
@@ -78,8 +79,8 @@ export class TransactionDrain {
     const { origin, roundMs, onPending } = this.#options;
     const { beganMs, failedMs } = this.#pass;
     // A long pass begins again from time to time, because its roots may pass by now. They get half the time at most.
-    if (performance.now() - failedMs > Math.max(roundMs, failedMs - beganMs)) this.#failed.clear();
-    if (this.#failed.size === 0) this.#pass = { beganMs: performance.now(), failedMs: performance.now() };
+    if (monotonicMs() - failedMs > Math.max(roundMs, failedMs - beganMs)) this.#failed.clear();
+    if (this.#failed.size === 0) this.#pass = { beganMs: monotonicMs(), failedMs: monotonicMs() };
     for (let pages = 0; pages < pagesOfRound && !round.signal.aborted; pages += 1) {
       const page = await readReady(round.session, { origin, limit: parkedLimit }, this.#failed);
       if (page.length === 0) {
@@ -105,7 +106,7 @@ export class TransactionDrain {
         else if (await this.#overcome(round, one!, obstacle, waits)) return;
         waits.hold(one!);
         this.#failed.add(one!.order);
-        this.#pass.failedMs = performance.now();
+        this.#pass.failedMs = monotonicMs();
       },
     });
     await storeBehind(round.session, waits);
@@ -182,7 +183,7 @@ export class TransactionDrain {
     for (const one of refused)
       if (refused.length === 1 || !(await this.#tryWithThoseBehind(round, [one]))) left.push(one);
     for (const one of left)
-      if (Date.now() - one.rows[0]!.parkedAt.getTime() >= this.#options.wholeMs)
+      if (wallClockMs() - one.rows[0]!.parkedAt.getTime() >= this.#options.wholeMs)
         await this.#divide(round, one, 'constraint');
   }
 

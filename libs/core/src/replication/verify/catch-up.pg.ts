@@ -4,7 +4,7 @@
  * as applied is on disk.
  */
 import { backoffMs } from '../../platform/backoff.ts';
-import { pause } from '../../platform/loops.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
 import type pg from 'pg';
 import { hasReachedSql } from '../apply/reached.ts';
 import { cannotWrite, isReadOnly } from '../../postgres/unwritable.pg.ts';
@@ -97,7 +97,7 @@ export async function waitForCatchUp(
   },
 ): Promise<[string, string][]> {
   const parked = [[options.collection].flat(), options.keys ?? null, options.away ?? []];
-  const deadline = performance.now() + options.withinMs;
+  const deadline = monotonicMs() + options.withinMs;
   for (let pauses = 0; ; pauses++) {
     options.signal.throwIfAborted();
     const missing = await behind(marks, targets);
@@ -110,7 +110,7 @@ export async function waitForCatchUp(
       await Promise.all(targets.map(({ client }) => waitFlushed(client)));
       return [];
     }
-    if (performance.now() > deadline) return missing;
+    if (monotonicMs() > deadline) return missing;
     // The loop checks the signal.
     await pause(backoffMs(pollBackoff, pauses), options.signal);
   }

@@ -4,13 +4,13 @@
  * all nodes are equal. The shares depend on which nodes are reachable, so the shards of an unreachable node are
  * compared too. If two nodes see different nodes for a while, some shards are compared twice, which does no harm.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { listCollections, readCollection } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { AbsentCollectionError } from '../apply/target/target.pg.ts';
@@ -120,7 +120,7 @@ async function dueCollections(options: ContinuousOptions, client: pg.Client): Pr
   const due = await allDueShards(client, options.intervalMs);
   return (await listCollections(client)).flatMap(({ name, table }) => {
     const shards = due.get(name) ?? [];
-    const sinceMs = performance.now() - (options.openedMs?.get(name) ?? -Infinity);
+    const sinceMs = monotonicMs() - (options.openedMs?.get(name) ?? -Infinity);
     const checksAllNodes = sinceMs >= (options.areAllUp === true ? Infinity : othersEveryMs);
     const possible = checksAllNodes ? shards : shareOf(shards, options.nodes, options.me.name);
     return possible.length === 0 ? [] : [{ table, shards }];
@@ -151,11 +151,11 @@ async function verifySmall(
     options.onPurging?.(collection, complete ? null : unreachable);
   const shares = done.map(({ table }) => ({ collection: table.collection, shards: mine(shardsOf(table)) }));
   for (const { collection, at } of await verifiedSince(client, shares)) {
-    options.openedMs?.set(collection, performance.now());
+    options.openedMs?.set(collection, monotonicMs());
     options.onVerified?.(collection, at);
   }
   const keys = [...equal.values()].reduce((sum, one) => sum + one, 0);
-  await sleep((keys / options.rowsPerSecond) * 1000, undefined, { signal });
+  await sleep((keys / options.rowsPerSecond) * 1000, signal);
   return { compared: found.length, left: due.filter(({ table }) => !equal.has(table.collection)) };
 }
 
@@ -170,7 +170,7 @@ async function verifySome(
   const asked = { collection, intervalMs };
   // An earlier collection may have taken long, and this one may have been dropped or replaced meanwhile.
   if ((await readCollection(client, collection))?.table.shards !== table.shards) return 0;
-  openedMs?.set(collection, performance.now());
+  openedMs?.set(collection, monotonicMs());
   const report = emptyReport();
   const repair = { kind: 'merge' } as const;
   await using pass = await CollectionPass.open(
@@ -226,6 +226,6 @@ async function compareShard(
       'details of the differences between nodes',
     );
   }
-  await sleep((keys / options.rowsPerSecond) * 1000, undefined, { signal });
+  await sleep((keys / options.rowsPerSecond) * 1000, signal);
   return complete;
 }

@@ -16,6 +16,7 @@ import {
 } from '../../collections/foreign-keys.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, withConnection } from '../../postgres/connect.pg.ts';
 import { quoteName } from '../../postgres/identifier.ts';
@@ -93,12 +94,12 @@ export async function checkReferences(client: pg.ClientBase, logger: Logger): Pr
   );
   let workedMs = 0;
   for (const due of rows) {
-    const beganMs = performance.now();
+    const beganMs = monotonicMs();
     try {
       workedMs += await check(client, due);
     } catch (cause) {
       if (isConnectionError(cause) || sqlStateOf(cause) === null) throw cause;
-      workedMs += performance.now() - beganMs;
+      workedMs += monotonicMs() - beganMs;
       logger.warn(
         { collection: due.collection, foreignKey: due.name, sqlstate: sqlStateOf(cause) },
         'cannot count the rows whose parent is gone',

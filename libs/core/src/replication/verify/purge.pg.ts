@@ -10,6 +10,7 @@
 import type pg from 'pg';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { readCommittedCounter, deleteTombstones, raiseHorizon, readHorizon } from '../purging/horizon.pg.ts';
@@ -132,7 +133,7 @@ export class Purger {
     const { collection, home, graceMs } = this.#options;
     const place = { collection, shard: shard as number };
     const before = await readRounds(home.client, place);
-    const { rounds, raiseTo } = nextRound(before, reports, { nowMs: Date.now(), graceMs });
+    const { rounds, raiseTo } = nextRound(before, reports, { nowMs: wallClockMs(), graceMs });
     if (raiseTo !== null) return { shard, rounds, clock: await this.#raise(shard, raiseTo) };
     if (rounds !== before) await saveRounds(home.client, place, rounds);
     return null;
@@ -230,7 +231,7 @@ async function readCounters(
   nodes: readonly VerifyNode[],
   signal: AbortSignal,
 ): Promise<{ readonly counters: Clock } | PurgeBlocker> {
-  const timeout = AbortSignal.timeout(openWithinMs);
+  const timeout = timeoutSignal(openWithinMs);
   const asked = await Promise.allSettled(
     nodes.map(({ client }) =>
       readCommittedCounter(client as pg.ClientBase, AbortSignal.any([signal, timeout])),

@@ -12,8 +12,8 @@
  * the next round.
  */
 import type pg from 'pg';
-import { setTimeout as delay } from 'node:timers/promises';
 import { failpoint } from '../../platform/faults/failpoint.ts';
+import { sleep } from '../../platform/runtime.ts';
 import { isLockConflict } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import {
@@ -71,7 +71,7 @@ const roundPauseMs = 500;
 export async function backfill(options: BackfillOptions): Promise<void> {
   let from = options.from;
   while ((await round(options, from)) > 0) {
-    await delay(roundPauseMs, undefined, { signal: options.signal });
+    await sleep(roundPauseMs, options.signal);
     from = { after: null, left: 0 };
   }
 }

@@ -15,6 +15,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
@@ -64,9 +65,9 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
     await drain.requireSameRows(waitMs);
     for (let left = attempts; left > 0; left--) {
       const writer = await drain.lastWriter();
-      const beganMs = performance.now();
+      const beganMs = monotonicMs();
       await drain.requireApplied(waitMs);
-      const tookMs = performance.now() - beganMs;
+      const tookMs = monotonicMs() - beganMs;
       const leastMs = spreadTimeoutMs(nodes, 'catchUp', closed.leastMs);
       const withinMs = Math.min(closed.mostMs, Math.max(leastMs, closed.factor * tookMs));
       if (await detachIf({ ...options, epoch, open }, (change) => close(change, { drain, writer, withinMs })))

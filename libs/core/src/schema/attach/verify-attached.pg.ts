@@ -5,8 +5,8 @@
  * must be equal too, when version and row are read in one snapshot.
  */
 import type pg from 'pg';
-import { setTimeout as delay } from 'node:timers/promises';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import type { KeyPlace } from './backfill.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -87,7 +87,7 @@ async function arrived(
   marks: readonly VersionMark[],
 ): Promise<void> {
   let wanted = marks;
-  let deadline = Date.now() + stallMs;
+  let deadline = monotonicMs() + stallMs;
   for (;;) {
     const unlike = await other.client.query<{ version: VersionMark; arrived: boolean }>(
       unlikeSql(table, columns),
@@ -108,15 +108,15 @@ async function arrived(
         },
       );
     if (unlike.rows.length === 0) return;
-    if (unlike.rows.length < wanted.length) deadline = Date.now() + stallMs;
+    if (unlike.rows.length < wanted.length) deadline = monotonicMs() + stallMs;
     wanted = unlike.rows.map(({ version }) => version);
-    if (Date.now() > deadline)
+    if (monotonicMs() > deadline)
       throw new PgquorumError(
         'attach_incomplete',
         `${wanted.length} rows of ${table.collection} on ${from.name} are missing on ${other.name}, and none ` +
           `has arrived for ${Math.round(stallMs / 1000)} s`,
         { extra: { from: from.name, to: other.name, keys: wanted.slice(0, 5).map(({ key }) => key) } },
       );
-    await delay(pollMs, undefined, { signal });
+    await sleep(pollMs, signal);
   }
 }

@@ -9,13 +9,13 @@
  * Invariant: a node opens only after the permit is deleted, and after it has applied all that the schema node had
  * committed by then. If the command is killed, the node's replicator does this.
  */
-import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, until } from '../../platform/loops.ts';
+import { monotonicMs, randomId } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { TableName } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
@@ -76,7 +76,7 @@ export async function whileQuiet<T>(
   await cluster.place([origin, ...peers]);
   const { schemas } = schemaChangesOf(cluster.topology)!;
   const before = new Set((await readKeyless(origin, schemas)).map(({ table }) => table));
-  const id = randomUUID();
+  const id = randomId();
   const run = async (permit: Pick<Quiet, 'signal' | 'remainingMs'>): Promise<T> => {
     await settled([origin, ...peers].map((one) => excludeBackups(one, options.waitMs)));
     await settled(peers.map((peer) => close(peer, id, options.waitMs)));
@@ -174,7 +174,7 @@ const withPermit = <T>(
       and not exists (select from pgquorum.topology_node n where n.state = 'joining')`;
     if ((await client.query(noJoinSql)).rowCount === 0)
       throw refused('a node is joining: repeat the command when it has joined');
-    let renewedMs = performance.now();
+    let renewedMs = monotonicMs();
     await client.query(`delete from pgquorum.quiet q where ${isAbandonedSql}`);
     const taken = await client.query(
       `insert into pgquorum.quiet (id, state, holder, expires_at) values ($1, 'closing', pg_backend_pid(), ${expirySql})
@@ -184,7 +184,7 @@ const withPermit = <T>(
     if (taken.rowCount === 0) throw refused('another pgquorum migrate is running: wait until it has ended');
     const ended = new AbortController();
     const renewing = every({ everyMs: leaseMs / 10, signal: ended.signal }, async () => {
-      const askedMs = performance.now();
+      const askedMs = monotonicMs();
       const renewed = await client.query(
         `update pgquorum.quiet set expires_at = ${expirySql} where id = $1`,
         [id],
@@ -196,7 +196,7 @@ const withPermit = <T>(
       return await work({
         signal: ended.signal,
         get remainingMs() {
-          return ended.signal.aborted ? 0 : Math.max(0, renewedMs + leaseMs - performance.now());
+          return ended.signal.aborted ? 0 : Math.max(0, renewedMs + leaseMs - monotonicMs());
         },
       });
     } finally {

@@ -11,14 +11,13 @@
  * A node that is down, or whose commit is lost, runs the statement later (schema/reconcile-node.pg.ts). Until
  * then its edges pause for this collection, as for any table that differs.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
-import { jittered } from '../../platform/loops.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
+import { clearTimer, jittered, monotonicMs, setRepeatingTimer, sleep } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
@@ -85,16 +84,16 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
     await waitForCatchUp(await markNow(open), open, { collection: name, keys: [], ...patience });
   }
   using _awake = stayAwake(open, options);
-  const deadline = performance.now() + lockWithinMs;
+  const deadline = monotonicMs() + lockWithinMs;
   for (let tries = 0; ; tries++) {
     try {
       if (!(await alterOnce(place, options))) return;
       break;
     } catch (cause) {
       if (!mustWait(cause)) throw cause;
-      if (performance.now() > deadline)
+      if (monotonicMs() > deadline)
         throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
-      await sleep(jittered(backoffMs(lockBackoff, tries)), undefined, { signal: job.signal });
+      await sleep(jittered(backoffMs(lockBackoff, tries)), job.signal);
     }
   }
   await job.report({ done: open.length, total: open.length, unit: 'nodes' }, { altered: true });
@@ -153,14 +152,14 @@ const mustWait = (cause: unknown): boolean => hasCondition(cause, 'lock_not_avai
  */
 function stayAwake(open: readonly OpenNode[], options: AlterOptions): Disposable {
   const free = new Set(open);
-  const timer = setInterval(() => {
+  const timer = setRepeatingTimer(() => {
     for (const node of free) {
       free.delete(node);
       const again = (): unknown => free.add(node);
       node.client.query('select').then(again, again); // the next statement reports a lost connection
     }
   }, options.awakeEveryMs ?? awakeEveryMs);
-  return { [Symbol.dispose]: () => clearInterval(timer) };
+  return { [Symbol.dispose]: () => clearTimer(timer) };
 }
 
 const lockSql = ({ table, admitsUsers = false }: AlterOptions): string =>
@@ -210,9 +209,9 @@ async function runLocked(
 ): Promise<void> {
   await onEach(open, (node) => send(node, options, [lockSql(options)]));
   const addresses = open.map(({ node }) => node.address);
-  const quickUntilMs = performance.now() + spreadTimeoutMs(addresses, 'decision', quickMs);
+  const quickUntilMs = monotonicMs() + spreadTimeoutMs(addresses, 'decision', quickMs);
   await onEach(open, (node) => send(node, options, [options.statement, markReconciledSql(options.next)]));
-  if (performance.now() < quickUntilMs) return;
+  if (monotonicMs() < quickUntilMs) return;
   // A node that was lost in the meantime has rolled back. Then no node commits.
   await settled([onEach(open, ({ client }) => client.query('select')), options.store.release()]);
 }
@@ -223,12 +222,11 @@ async function runLocked(
  */
 async function runDecided(open: readonly OpenNode[], options: Running): Promise<OpenNode[]> {
   const statements = ['savepoint run', lockSql(options), options.statement, markReconciledSql(options.next)];
-  const deadline = performance.now() + decidedLockWithinMs;
+  const deadline = monotonicMs() + decidedLockWithinMs;
   for (let tries = 0; ; tries++) {
     const ran = await Promise.allSettled(open.map((node) => send(node, options, statements)));
     const isBusy = ran.some((one) => one.status === 'rejected' && mustWait(one.reason));
-    if (!isBusy || performance.now() > deadline)
-      return open.filter((_, at) => ran[at]!.status === 'fulfilled');
+    if (!isBusy || monotonicMs() > deadline) return open.filter((_, at) => ran[at]!.status === 'fulfilled');
     await Promise.allSettled(open.map(({ client }) => client.query('rollback to savepoint run')));
     await sleep(jittered(backoffMs(lockBackoff, tries)));
   }

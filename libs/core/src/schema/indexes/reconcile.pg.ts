@@ -8,7 +8,8 @@
 import type pg from 'pg';
 import { tableNameOf } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { every, pause } from '../../platform/loops.ts';
+import { every } from '../../platform/loops.ts';
+import { pause } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';

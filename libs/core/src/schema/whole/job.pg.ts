@@ -8,6 +8,7 @@ import { collectionNamed } from '../../cluster/topology/topology.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -157,8 +158,8 @@ async function copyRows(
   let storeAtMs = 0;
   const report = async (): Promise<void> => {
     job.signal.throwIfAborted();
-    if (performance.now() < storeAtMs) return;
-    storeAtMs = performance.now() + checkpointEveryMs;
+    if (monotonicMs() < storeAtMs) return;
+    storeAtMs = monotonicMs() + checkpointEveryMs;
     const done = all.reduce((sum, one) => sum + (placeOf(one) === 'done' ? 1 : (shares.get(one) ?? 0)), 0);
     await job.report({ done, total: all.length, unit: 'tables' }, { ...copying, places, result });
   };

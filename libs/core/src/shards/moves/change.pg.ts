@@ -7,11 +7,11 @@
  * The transactions of gateways are stopped first, which does not delay plain writes. If the shard gets other replicas,
  * these have applied all such transactions before the change is proposed. So locks and conditions stay strict.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { type ShardEntry, holdersOf, type ShardMap } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { sleep } from '../../platform/runtime.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { peerConnection, lockEntry, readMap } from '../../collections/shard-map.pg.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';

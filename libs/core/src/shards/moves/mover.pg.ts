@@ -17,6 +17,7 @@ import { jobWaits } from '../../jobs/job.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { settled } from '../../postgres/settled.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
@@ -167,7 +168,7 @@ export class Mover implements AsyncDisposable {
     // A new replica must have heard of its switch before its shard changes again (`roleAfter`).
     if (this.#held !== null) await store.reconcileNodes();
     const reachable = (await store.members()).map(({ name }) => name);
-    return { topology: await store.read(), nodes, reachable, placement, nowMs: Date.now() };
+    return { topology: await store.read(), nodes, reachable, placement, nowMs: wallClockMs() };
   }
 
   /** Asks the nodes, because the signal of the lease aborts only some seconds after it was taken away. */

@@ -14,7 +14,8 @@ import { listCollections, type CollectionRow } from '../../collections/catalog.p
 import { peerConnection, shardConnection } from '../../collections/shard-map.pg.ts';
 import { shardText, type ShardEntry } from '../../model/shards/entry.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { every, pause, type Schedule } from '../../platform/loops.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -181,7 +182,7 @@ class Cleaning {
   }
 
   #isResting(entry: ShardEntry): boolean {
-    return performance.now() - (this.#keeping.get(shardText(entry)) ?? -Infinity) < keptAgainMs;
+    return monotonicMs() - (this.#keeping.get(shardText(entry)) ?? -Infinity) < keptAgainMs;
   }
 
   async #clean({ name, table }: CollectionRow, entry: ShardEntry, signal: AbortSignal): Promise<void> {
@@ -209,7 +210,7 @@ class Cleaning {
         { err: reason, collection, shard, rows },
         'a foreign key or a trigger prevents the deletion of rows of a shard that this node no longer holds',
       );
-    this.#keeping.set(name, performance.now());
+    this.#keeping.set(name, monotonicMs());
   }
 
   async end(): Promise<void> {

@@ -16,6 +16,7 @@ import { decideOn } from '../../cluster/control/store.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { noTopology } from '../../cluster/topology/topology.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
 import type { ShardJobSettings } from '../moves/jobs.pg.ts';
 import { isTemporary, Mover, type CopyPlaces } from '../moves/mover.pg.ts';
 import { underReplicated, type ShardChange } from '../plan/planner.ts';
@@ -48,12 +49,13 @@ export async function runAutomaticRebalance(options: AutomaticOptions, schedule:
     const client = await own.on(node.name);
     const newer = await client.query('select from pgquorum.topology t where t.index > $1', [topology.index]);
     if (newer.rowCount === 1) topology = await readTopology(client);
-    if (performance.now() >= repairAtMs && underReplicated(topology).length > 0) {
+    if (monotonicMs() >= repairAtMs && underReplicated(topology).length > 0) {
       const pauseMs = await repair(options, copies, signal);
-      repairAtMs = performance.now() + pauseMs;
+      repairAtMs = monotonicMs() + pauseMs;
     }
     if (
-      occasionOf(stored(topology, 'rebalance-situation'), situationOf(topology, options, Date.now())) !== null
+      occasionOf(stored(topology, 'rebalance-situation'), situationOf(topology, options, wallClockMs())) !==
+      null
     )
       await react(options, signal).catch((cause: unknown) => {
         if (!waitsForLease(cause)) throw cause;
@@ -86,7 +88,7 @@ async function react(options: AutomaticOptions, signal: AbortSignal): Promise<vo
   await mover.acquire();
   const survey = await RebalanceSurvey.of(nodes);
   const { topology } = survey;
-  const situation = situationOf(topology, options, Date.now());
+  const situation = situationOf(topology, options, wallClockMs());
   const occasion = occasionOf(stored(topology, 'rebalance-situation'), situation);
   // This process may not know a new node yet. Its loops start again when it does.
   if (occasion === null || !situation.nodes.every((name) => nodes.some((one) => one.name === name))) return;

@@ -6,6 +6,7 @@ import { shardConnection } from '../../collections/shard-map.pg.ts';
 import type { JobRequest } from '../../jobs/job.ts';
 import { holdersOf } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { removeReplicaJob } from '../../cluster/topology/replica-request.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -88,7 +89,7 @@ export class RebalanceSurvey {
   /** Leaves out the nodes that join or leave, or whose removal was requested. */
   #nodes(request: PlanRequest): PlanNode[] {
     const { topology } = this;
-    const failed = failedNodes(topology, request, Date.now());
+    const failed = failedNodes(topology, request, wallClockMs());
     const leaving = this.#jobsOf(removeReplicaJob).map(({ node }) => node);
     return this.#reports.flatMap(({ node: { name }, answers, isJoining }) => {
       const known = nodeNamed(topology, name);
@@ -172,7 +173,7 @@ async function measure(
     [...asked].map(async ([name, entries]) => {
       if (name === undefined) return [];
       const shards = entries.map(({ shard }) => shard);
-      return measureShards(await sessions.on(name), table, { shards, nowMs: Date.now() });
+      return measureShards(await sessions.on(name), table, { shards, nowMs: wallClockMs() });
     }),
   );
   return parts.flat();

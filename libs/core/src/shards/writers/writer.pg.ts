@@ -18,7 +18,8 @@ import {
 } from '../../collections/writers.ts';
 import { settingSql } from '../../cluster/topology/backup-schedule.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { every, pause, type Schedule } from '../../platform/loops.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -183,7 +184,7 @@ class NodeWriter implements AsyncDisposable {
   }
 
   async pause(signal: AbortSignal): Promise<void> {
-    const ms = performance.now() < this.#busyUntilMs ? pollMs.busy : pollMs.idle;
+    const ms = monotonicMs() < this.#busyUntilMs ? pollMs.busy : pollMs.idle;
     await Promise.all([
       pause(ms, AbortSignal.any([signal, this.#wake.signal])),
       pause(this.#shards * pollMs.perShard, signal),
@@ -210,7 +211,7 @@ class NodeWriter implements AsyncDisposable {
   }
 
   #hurry(): void {
-    this.#busyUntilMs = performance.now() + 2 * pollMs.idle;
+    this.#busyUntilMs = monotonicMs() + 2 * pollMs.idle;
     this.#wake.abort();
   }
 
@@ -230,7 +231,7 @@ class NodeWriter implements AsyncDisposable {
       return one !== undefined && livenessOf(this.#topology, one) === 'up';
     };
     const isForTransactions = group.kind === 'transactions';
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     for (let shard = 0; shard < group.shards; shard += 1) {
       const resource = shardLease(group, shard);
       const lease = this.#leases.get(resource);
@@ -330,7 +331,7 @@ class NodeWriter implements AsyncDisposable {
   ): void {
     const { name } = group;
     const key = `${kind} ${name}`;
-    if (performance.now() < (this.#failures.get(key)?.retryAtMs ?? 0)) return;
+    if (monotonicMs() < (this.#failures.get(key)?.retryAtMs ?? 0)) return;
     const [stop, yields] = [new AbortController(), new AbortController()];
     const signals = { signal: stop.signal, yields: AbortSignal.any([stop.signal, yields.signal]) };
     const logger = this.#options.logger.child({ collection: name });
@@ -346,7 +347,7 @@ class NodeWriter implements AsyncDisposable {
             { err: cause },
             `${what} yet, and will be retried`,
           );
-          this.#failures.set(key, { reason, retryAtMs: performance.now() + retryPauseMs[kind] });
+          this.#failures.set(key, { reason, retryAtMs: monotonicMs() + retryPauseMs[kind] });
         },
       )
       .finally(() => {

@@ -2,6 +2,7 @@
  * Knows how far an edge has applied each stream, and when that must be written to pgquorum.progress. Progress need not
  * be written with each transaction: after a crash, changes that were applied since are skipped as known.
  */
+import { monotonicMs } from '../../../platform/runtime.ts';
 import { advance, type Marks, type ProgressMark, type Reached } from '../reached.ts';
 
 /** How often an edge that applies changes writes its progress. */
@@ -33,17 +34,17 @@ export class EdgeProgress {
   get dueInMs(): number | null {
     if (this.#pending.size === 0) return null;
     const everyMs = this.#uncounted > 0 ? this.#busyMs : this.#idleMs;
-    return Math.max(0, this.#writtenMs + everyMs - performance.now());
+    return Math.max(0, this.#writtenMs + everyMs - monotonicMs());
   }
 
   /** Whether progress should be written now by an edge that writes rows anyway. */
   get isDue(): boolean {
-    return performance.now() >= this.#writtenMs + this.#busyMs;
+    return monotonicMs() >= this.#writtenMs + this.#busyMs;
   }
 
   /** Makes progress due more often for a short time, because a caller waits for it. */
   expedite(): void {
-    this.#expeditedUntilMs = performance.now() + expedited.forMs;
+    this.#expeditedUntilMs = monotonicMs() + expedited.forMs;
   }
 
   /** The marks to write if the transaction that writes them also reaches `marks`, with `changes` more changes. */
@@ -65,7 +66,7 @@ export class EdgeProgress {
 
   /** Call this after `reach` and `count`, when the marks are committed. */
   written(marks: readonly ProgressMark[]): void {
-    if (marks.length > 0) this.#writtenMs = performance.now();
+    if (marks.length > 0) this.#writtenMs = monotonicMs();
     for (const { stream, position, changes } of marks) {
       this.#uncounted -= changes;
       this.#pending.delete(stream);
@@ -75,7 +76,7 @@ export class EdgeProgress {
 
   get #idleMs(): number {
     const { idleProgressMs } = this.#options;
-    return performance.now() < this.#expeditedUntilMs
+    return monotonicMs() < this.#expeditedUntilMs
       ? Math.min(expedited.everyMs, idleProgressMs)
       : idleProgressMs;
   }

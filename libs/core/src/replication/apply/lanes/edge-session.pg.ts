@@ -4,6 +4,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
+import { clearTimer, setTimer, type Timer } from '../../../platform/runtime.ts';
 import { closeClient, connect } from '../../../postgres/connect.pg.ts';
 import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
 
@@ -16,7 +17,7 @@ export class EdgeSession implements AsyncDisposable {
   readonly #lock: NodeLock;
   #opening: Promise<pg.Client> | null = null;
   #users = 0;
-  #timer: NodeJS.Timeout | undefined;
+  #timer: Timer | undefined;
 
   constructor(target: NodeAddress, application: string, lock: NodeLock) {
     this.#target = target;
@@ -26,13 +27,13 @@ export class EdgeSession implements AsyncDisposable {
 
   /** Throws `lock_lost`. */
   async use<T>(work: (client: pg.Client) => Promise<T>): Promise<T> {
-    clearTimeout(this.#timer);
+    clearTimer(this.#timer);
     this.#users += 1;
     try {
       return await work(await (this.#opening ??= this.#open()));
     } finally {
       this.#users -= 1;
-      if (this.#users === 0) this.#timer = setTimeout(() => void this[Symbol.asyncDispose](), idleMs).unref();
+      if (this.#users === 0) this.#timer = setTimer(() => void this[Symbol.asyncDispose](), idleMs).unref();
     }
   }
 
@@ -54,7 +55,7 @@ export class EdgeSession implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const opening = this.#opening;
     this.#opening = null;
-    clearTimeout(this.#timer);
+    clearTimer(this.#timer);
     await opening?.then(closeClient, () => undefined); // it never opened
   }
 }

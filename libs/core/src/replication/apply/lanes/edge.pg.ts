@@ -17,6 +17,7 @@ import { isDataChange, type LogBatch } from '../../../model/changes/change.ts';
 import { originPrefix } from '../../../model/names.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { countRowByRow } from '../../../platform/observability/row-by-row.ts';
+import { timeoutSignal } from '../../../platform/runtime.ts';
 import type { ClusterNode } from '../../../postgres/cluster-node.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 import { NodeLock } from '../../../postgres/node-lock.pg.ts';
@@ -212,7 +213,7 @@ class RunningEdge {
    */
   private async drain(lanes: Promise<void>): Promise<void> {
     this.lanes.drain();
-    const timer = AbortSignal.timeout(drainMs);
+    const timer = timeoutSignal(drainMs);
     await Promise.race([
       lanes,
       new Promise((resolve) => timer.addEventListener('abort', resolve, { once: true })),

@@ -1,3 +1,5 @@
+import { monotonicMs } from '../../../platform/runtime.ts';
+
 /**
  * Pauses a lane after work that took much longer than the fastest recent work. On a busy machine this lets the lane do
  * more per transaction, and leaves users' writes the processor time that many small transactions would take. There is
@@ -24,9 +26,9 @@ export class LanePause {
   private readonly lastMs: number[] = Array.from({ length: samples }, () => 0);
 
   async after(work: () => Promise<void>): Promise<void> {
-    const began = performance.now();
+    const began = monotonicMs();
     await work();
-    const ended = performance.now();
+    const ended = monotonicMs();
     this.untilMs = ended + this.pauseMs(ended - began);
   }
 
@@ -43,6 +45,6 @@ export class LanePause {
 
   /** The remaining time of the pause. Negative if it is over. */
   get leftMs(): number {
-    return this.untilMs - performance.now();
+    return this.untilMs - monotonicMs();
   }
 }

@@ -2,10 +2,10 @@
  * Owns the database session of a lane. It opens the session on demand, and replaces it after a failure. Changes that a
  * lane cannot apply are stored through it, durably, before the lane continues.
  */
-import { pause, jittered } from '../../../platform/loops.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
+import { jittered, pause } from '../../../platform/runtime.ts';
 import { connectionProblem } from '../../../postgres/connect.pg.ts';
 import { transaction } from '../../../postgres/transaction.pg.ts';
 import { isStalePlan } from '../../../postgres/sqlstate.ts';

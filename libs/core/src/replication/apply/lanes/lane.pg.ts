@@ -6,8 +6,9 @@
 import type { DataChange } from '../../../model/changes/change.ts';
 import { backoffMs } from '../../../platform/backoff.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
-import { pause, until } from '../../../platform/loops.ts';
+import { until } from '../../../platform/loops.ts';
 import { countRowByRow } from '../../../platform/observability/row-by-row.ts';
+import { monotonicMs, pause, wallClockMs } from '../../../platform/runtime.ts';
 import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { applyInParts, type Obstacle } from '../parking/apply-in-parts.pg.ts';
@@ -129,19 +130,19 @@ export class Lane {
       const waits = await this.#readWaits(session, transactions);
       if (waits.passing(transactions).length < transactions.length) return null;
     }
-    const began = performance.now();
+    const began = monotonicMs();
     let waitedMs = 0;
     const turn = async (): Promise<void> => {
-      const since = performance.now();
+      const since = monotonicMs();
       await waitForTurn(run, session);
-      waitedMs += performance.now() - since;
+      waitedMs += monotonicMs() - since;
     };
     const written = progressMarks(marks, changes);
     const counts = await this.#write(changesOf(transactions), written, turn);
     edge.progress.reach(marks);
     edge.progress.count(changes);
     edge.progress.written(written);
-    const tookMs = performance.now() - began - waitedMs;
+    const tookMs = monotonicMs() - began - waitedMs;
     onApplied(counts, tookMs);
     return tookMs;
   }
@@ -276,14 +277,14 @@ export class Lane {
     const { edge, onApplied } = this.#options;
     const { progress } = edge;
     const { marks } = head.run.taken;
-    const began = performance.now();
+    const began = monotonicMs();
     const isDue = isAll && (this.#connection.isDraining || progress.isDue);
     const written = isDue ? progress.toWrite(marks, changes.length) : [];
     const counts = await this.#write(changes, written);
     if (isAll) progress.reach(marks);
     progress.count(changes.length);
     progress.written(written);
-    const tookMs = performance.now() - began;
+    const tookMs = monotonicMs() - began;
     if (isAll) head.appliedInMs = tookMs;
     onApplied(counts, tookMs);
   }
@@ -299,7 +300,7 @@ export class Lane {
       changes,
       progress: marks.length > 0 ? { origin, log, marks } : null,
       lockTimeoutMs,
-      flushedLater: mayBeFlushedLater(changes, Date.now()),
+      flushedLater: mayBeFlushedLater(changes, wallClockMs()),
       ...(turn === undefined ? {} : { turn }),
     }).catch(async (cause: unknown) => {
       // If the connection is lost, the next attempt reports it.
@@ -342,8 +343,8 @@ export class Lane {
   /** Pauses and returns true, unless the run has waited long enough. Everything earlier is committed or held by now. */
   async #waitForBase(head: Head): Promise<boolean> {
     const { baseWaitMs = baseWaitMsDefault } = this.#options;
-    head.baseWait ??= { untilMs: performance.now() + baseWaitMs, pauses: 0 };
-    if (performance.now() >= head.baseWait.untilMs) return false;
+    head.baseWait ??= { untilMs: monotonicMs() + baseWaitMs, pauses: 0 };
+    if (monotonicMs() >= head.baseWait.untilMs) return false;
     await pause(backoffMs(baseBackoff, head.baseWait.pauses++), head.signal);
     return true;
   }
@@ -458,13 +459,13 @@ export class LockedTables {
   readonly #until = new Map<string, number>();
 
   get names(): string[] {
-    for (const [name, until] of this.#until) if (until <= performance.now()) this.#until.delete(name);
+    for (const [name, until] of this.#until) if (until <= monotonicMs()) this.#until.delete(name);
     return [...this.#until.keys()];
   }
 
   /** Checks which of these tables are locked now. */
   async refresh(session: ApplySession, collections: ReadonlySet<string>): Promise<void> {
     const { rows } = await session.client.query<{ name: string }>(lockedSql, [[...collections]]);
-    for (const { name } of rows) this.#until.set(name, performance.now() + validMs);
+    for (const { name } of rows) this.#until.set(name, monotonicMs() + validMs);
   }
 }

@@ -3,6 +3,7 @@
  * of them, because a transaction costs more than a change. Otherwise further lanes work ahead, on runs that share no
  * key with those before them.
  */
+import { clearTimer, monotonicMs, setTimer } from '../../../platform/runtime.ts';
 import type { LogBatch } from '../../../model/changes/change.ts';
 import { BatchSizer } from './batch-size.ts';
 import type { EdgeProgress } from './edge-progress.ts';
@@ -40,7 +41,7 @@ export class Lanes {
   /** The next transactions share a key with a run that is under way. */
   #sharesKeys = false;
   #oldestMs = 0;
-  #idleSinceMs = performance.now();
+  #idleSinceMs = monotonicMs();
   #draining = false;
   #ended = false;
   #wake: (() => void) | null = null;
@@ -51,7 +52,7 @@ export class Lanes {
   }
 
   add(batch: LogBatch): void {
-    if (this.#options.queue.changes === 0) this.#oldestMs = performance.now();
+    if (this.#options.queue.changes === 0) this.#oldestMs = monotonicMs();
     this.#options.queue.add(batch);
     this.#wake?.();
   }
@@ -117,7 +118,7 @@ export class Lanes {
 
   /** Returns true once in each `idleMs` without a change. Heartbeats make sure that this is asked. */
   #isLongIdle(): boolean {
-    const nowMs = performance.now();
+    const nowMs = monotonicMs();
     const isDue = this.#line.length === 0 && nowMs - this.#idleSinceMs > idleMs;
     const hasChanges = this.#options.queue.changes > 0;
     if (isDue || hasChanges) this.#idleSinceMs = nowMs;
@@ -126,9 +127,9 @@ export class Lanes {
 
   #sleep(ms: number | null): Promise<void> {
     return new Promise((resolve) => {
-      const timer = ms === null ? undefined : setTimeout(resolve, ms);
+      const timer = ms === null ? undefined : setTimer(resolve, ms);
       this.#wake = () => {
-        clearTimeout(timer);
+        clearTimer(timer);
         resolve();
       };
     });
@@ -145,7 +146,7 @@ export class Lanes {
       waitMs = progress.dueInMs;
     } else if (queue.changes < limit.changes) {
       const pauseMs = queue.changes < fullRunChanges ? this.#pause.leftMs : 0;
-      waitMs = Math.max(0, this.#oldestMs + syncIntervalMs - performance.now(), pauseMs);
+      waitMs = Math.max(0, this.#oldestMs + syncIntervalMs - monotonicMs(), pauseMs);
     }
     if (waitMs === null || (waitMs > 0 && !this.#draining)) return waitMs;
     this.#start(lanes[0]!, queue.take(limit), signal);
@@ -177,7 +178,7 @@ export class Lanes {
   #start(lane: Lane, taken: Taken, signal: AbortSignal): void {
     const isMeasured = this.#round.runsLeft === 0;
     this.#round.runsLeft = (isMeasured ? this.#options.lanes.length : this.#round.runsLeft) - 1;
-    this.#oldestMs = performance.now();
+    this.#oldestMs = monotonicMs();
     const run = new Run(taken, this.#line);
     const work = async (): Promise<void> => {
       const ms = await lane.apply(run, signal);

@@ -6,6 +6,7 @@
  * earlier run meets any obstacle, it rolls back and starts again when it is the head. So only the head retries, divides
  * and parks, and no later run keeps a lock that it needs.
  */
+import { clearTimer, setTimer } from '../../../platform/runtime.ts';
 import { changesOf, keyName } from '../parking/waits.ts';
 import type { Taken } from './transaction-queue.ts';
 
@@ -56,9 +57,9 @@ export class Run {
   /** Resolves when the run becomes the head or is troubled, or after this time. */
   changed(withinMs?: number): Promise<void> {
     return new Promise((resolve) => {
-      const timer = withinMs === undefined ? undefined : setTimeout(resolve, withinMs);
+      const timer = withinMs === undefined ? undefined : setTimer(resolve, withinMs);
       this.#wake = () => {
-        clearTimeout(timer);
+        clearTimer(timer);
         resolve();
       };
     });

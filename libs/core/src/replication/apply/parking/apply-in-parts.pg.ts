@@ -3,13 +3,12 @@
  * batch is divided until the failing change is alone and all others are applied. The caller decides what happens to a
  * change that still fails. Used by lanes, parked changes, copies of states, and replays.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { DataChange } from '../../../model/changes/change.ts';
 import { backoffMs } from '../../../platform/backoff.ts';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
 import { isPgquorumError } from '../../../platform/errors/error.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
-import { jittered } from '../../../platform/loops.ts';
+import { jittered, monotonicMs, sleep } from '../../../platform/runtime.ts';
 import { isStalePlan, sqlStateOf, isCondition } from '../../../postgres/sqlstate.ts';
 import type { UnversionedRows } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
@@ -68,14 +67,14 @@ export async function applyInParts<T>(
   for (let attempt = 0; ; attempt += 1) {
     items = (await how.choose?.(items)) ?? items;
     if (items.length === 0 || how.signal?.aborted === true) return;
-    const began = performance.now();
+    const began = monotonicMs();
     try {
       if (unversioned !== null) await stampRows(how.node, unversioned, how.logger);
       unversioned = null;
       await how.apply(items);
       return;
     } catch (cause) {
-      const failure = await failureOf(how.session(), cause, performance.now() - began);
+      const failure = await failureOf(how.session(), cause, monotonicMs() - began);
       if (failure.kind === 'connection' && how.reconnect !== undefined) {
         await how.reconnect(cause);
         attempt = -1;

@@ -12,6 +12,7 @@ import type { EdgeStart } from '../../../changelog/progress.pg.ts';
 import { versionTable } from '../../../collections/trigger.ts';
 import type { DataChange, LogBatch } from '../../../model/changes/change.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
+import { monotonicMs } from '../../../platform/runtime.ts';
 import { destroySocket } from '../../../postgres/driver/fields.pg.ts';
 import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { applyInParts, splitBatch } from '../parking/apply-in-parts.pg.ts';
@@ -170,12 +171,12 @@ export class SchemaReplay {
   }
 
   async #write({ session, hasAltered }: OpenTransaction, changes: readonly DataChange[]): Promise<void> {
-    const began = performance.now();
+    const began = monotonicMs();
     const request = { changes, progress: null, lockTimeoutMs, within: true };
     let counts = await applyTransaction(session, request);
     if (hasAltered && counts.skipped > 0 && (await this.#distrustEarly(session, changes)))
       counts = await applyTransaction(session, request);
-    this.#options.onApplied?.(counts, performance.now() - began);
+    this.#options.onApplied?.(counts, monotonicMs() - began);
   }
 
   /**

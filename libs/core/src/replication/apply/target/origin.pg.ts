@@ -7,6 +7,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
+import { clearTimer, setTimer } from '../../../platform/runtime.ts';
 import { briefOriginsMax } from '../../../postgres/connection-shares.ts';
 import { destroySocket } from '../../../postgres/driver/fields.pg.ts';
 import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
@@ -85,11 +86,11 @@ export class OriginMark {
     } finally {
       await taken;
       if (this.#isSet) {
-        const timer = setTimeout(giveUp, answerTimeoutMs(this.#node, resetMs)).unref();
+        const timer = setTimer(giveUp, answerTimeoutMs(this.#node, resetMs)).unref();
         void this.#client
           .query(resetSql)
           .catch(giveUp)
-          .finally(() => clearTimeout(timer));
+          .finally(() => clearTimer(timer));
       }
       [this.#origins, this.#isSet] = [null, false];
     }

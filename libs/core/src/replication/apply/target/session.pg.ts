@@ -9,6 +9,7 @@ import { runCopy } from './copy-statement.pg.ts';
 import { SendBuffer } from '../../../postgres/send-buffer.ts';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
+import { monotonicMs } from '../../../platform/runtime.ts';
 import { clientConfig, closeClient, openCounted } from '../../../postgres/connect.pg.ts';
 import { groupStatements } from '../../../postgres/driver/pipeline.pg.ts';
 import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
@@ -95,7 +96,7 @@ export class ApplySession {
    * dropped collections.
    */
   get isOld(): boolean {
-    return performance.now() - this.openedMs > sessionMsMax;
+    return monotonicMs() - this.openedMs > sessionMsMax;
   }
 
   /** Whether the WAL marks this session's changes as written by replication. */
@@ -103,7 +104,7 @@ export class ApplySession {
     return this.mark?.isSet === true;
   }
 
-  private readonly openedMs = performance.now();
+  private readonly openedMs = monotonicMs();
 
   static async open(options: SessionOptions): Promise<ApplySession> {
     const answerWithinMs = Math.max(statementMsDefault, options.statementMsMax ?? 0) + answerSlackMs;

@@ -5,6 +5,7 @@
 import type pg from 'pg';
 import { keepsSiblingsSql } from '../../../model/changes/conflict-record.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
+import { monotonicMs } from '../../../platform/runtime.ts';
 import type { RowImage, TableImage } from '../../../model/changes/change.ts';
 import type { RangePartitioning } from '../../../model/placement/partitioning.ts';
 import { columnsMarkSql } from '../../../collections/columns-mark.ts';
@@ -143,7 +144,7 @@ export class TargetCatalog {
   /** The cached definition, if it is recent. */
   known(collection: string): TargetTable | undefined {
     const known = this.tables.get(collection);
-    return known !== undefined && performance.now() - known.at < freshMs ? known.table : undefined;
+    return known !== undefined && monotonicMs() - known.at < freshMs ? known.table : undefined;
   }
 
   /** Throws `schema_drift` when the collection is not on this node. */
@@ -151,7 +152,7 @@ export class TargetCatalog {
     const known = this.known(collection);
     if (known !== undefined) return known;
     const table = await this.read(collection);
-    this.tables.set(collection, { table, at: performance.now() });
+    this.tables.set(collection, { table, at: monotonicMs() });
     return table;
   }
 

@@ -15,6 +15,7 @@ import {
 import type { ShardRole } from '../../../model/shards/entry.ts';
 import { isPgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
+import { monotonicMs } from '../../../platform/runtime.ts';
 import { hold } from '../../../postgres/driver/pipeline.pg.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
 import { commitRefused, isRefusedSql } from '../../../postgres/refusal.ts';
@@ -200,14 +201,14 @@ class Route {
   }
 
   refused(): void {
-    this.#refusals.add(performance.now());
-    this.#deliveredUntilMs = performance.now() + deliveredMs;
+    this.#refusals.add(monotonicMs());
+    this.#deliveredUntilMs = monotonicMs() + deliveredMs;
     this.#facts = null;
   }
 
   /** Returns null if the changes must take the long way. */
   async leg(changes: readonly DataChange[], request: FlightRequest): Promise<Leg | null> {
-    if (!this.#refusals.allows(performance.now())) return null;
+    if (!this.#refusals.allows(monotonicMs())) return null;
     const { catalog, roles } = this.#session;
     const table = catalog.known(this.#collection) ?? (await catalog.table(this.#collection));
     const { plain, sorts } = this.#facts?.table === table ? this.#facts : await this.#readFacts(table);
@@ -236,7 +237,7 @@ class Route {
       if (run === undefined) return 0;
       const copying = settled(copies.map(({ text, data }) => this.#session.copy(text, data)));
       const [, written] = await settled([copying, run()]);
-      if (written < chains.length) this.#deliveredUntilMs = performance.now() + deliveredMs;
+      if (written < chains.length) this.#deliveredUntilMs = monotonicMs() + deliveredMs;
       return written + copied.length;
     };
     return { route: this, lock, write, count: all.length + changes.length - applied.length };
@@ -244,9 +245,7 @@ class Route {
 
   /** `copy` would be refused for a row that a gateway has delivered already. */
   #mayBeDelivered(chains: readonly Chain[]): boolean {
-    return (
-      performance.now() < this.#deliveredUntilMs && chains.some(({ version }) => version.request !== null)
-    );
+    return monotonicMs() < this.#deliveredUntilMs && chains.some(({ version }) => version.request !== null);
   }
 
   #runner({ shape, text, values }: FlightStatement) {

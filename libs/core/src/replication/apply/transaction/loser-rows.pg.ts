@@ -2,6 +2,7 @@
  * Collects the rows of all losers in a batch and creates their conflict records. After two nodes were disconnected,
  * there may be as many losers as writes.
  */
+import { wallClockMs } from '../../../platform/runtime.ts';
 import {
   keyText,
   type ConflictRecord,
@@ -188,7 +189,7 @@ export class LoserRows {
         hlc: horizon.hlc,
       },
       state: 'superseded',
-      stateHlc: hlcFromMs(Date.now()),
+      stateHlc: hlcFromMs(wallClockMs()),
       stateOrigin: this.session.localNumber as NodeNumber,
       decidedBy: 'purge',
       reason: `${dotText(version.dot)} arrived again after it had been purged with its key`,

@@ -1,0 +1,78 @@
+/**
+ * The only source of time, timers and randomness in the product. A house rule keeps it so (test/tidy/banned.ts).
+ * loops.ts builds on it. Secrets do not come from here, but from node:crypto.
+ *
+ * Tests can let the monotonic clock and the timers run faster, which shortens all timeouts and pauses by one factor.
+ * The wall clock always runs at its real speed, because it is compared with the clocks of servers.
+ */
+import { randomBytes, randomUUID } from 'node:crypto';
+import { setTimeout as realSleep } from 'node:timers/promises';
+
+/** Node would fire a longer timer at once. */
+const timerMsMax = 2 ** 31 - 1;
+
+let speed = 1;
+let offsetMs = 0;
+
+const realMs = (ms: number): number => Math.max(0, Math.min(ms / speed, timerMsMax));
+
+/** A clock that never goes back. Use it for deadlines and durations. Only differences of its values have a meaning. */
+export const monotonicMs = (): number => offsetMs + performance.now() * speed;
+
+/** The time since 1970. It jumps when somebody sets the clock of the machine. */
+export const wallClockMs = (): number => Date.now();
+
+/** The wall clock in the format of ISO 8601. */
+export const wallClockText = (): string => new Date().toISOString();
+
+/** Converts a value of `monotonicMs` to the time since 1970, as if nobody had set the clock since the process began. */
+export const toWallClockMs = (atMs: number): number => performance.timeOrigin + (atMs - offsetMs) / speed;
+
+export interface Timer extends Disposable {
+  /** Lets the process end although the timer is pending. */
+  unref(): Timer;
+}
+
+export const setTimer = (work: () => void, ms: number): Timer => setTimeout(work, realMs(ms));
+
+export const setRepeatingTimer = (work: () => void, everyMs: number): Timer =>
+  setInterval(work, realMs(everyMs));
+
+export function clearTimer(timer: Timer | null | undefined): void {
+  timer?.[Symbol.dispose]();
+}
+
+/** A signal that aborts after this time, with a TimeoutError. It does not keep the process alive. */
+export const timeoutSignal = (ms: number): AbortSignal => AbortSignal.timeout(Math.ceil(realMs(ms)));
+
+/** Waits for this time. Rejects if the signal aborts. */
+export const sleep = (ms: number, signal?: AbortSignal): Promise<void> =>
+  realSleep(realMs(ms), undefined, { signal });
+
+/** Waits for this time, or until the signal aborts. Never rejects. */
+export async function pause(ms: number, signal: AbortSignal | undefined): Promise<void> {
+  await sleep(ms, signal).catch(() => undefined); // the caller checks the signal
+}
+
+/** A number from 0 up to, but not including, 1. */
+export const random = (): number => Math.random();
+
+/** A random time around `ms`, so that sessions that failed together do not retry together. */
+export const jittered = (ms: number): number => ms * (0.5 + random());
+
+/** A UUID. It is cheaper than `randomHex`, because Node generates them in batches. */
+export const randomId = (): string => randomUUID();
+
+/** This many random bytes, as twice as many hexadecimal digits. */
+export const randomHex = (bytes: number): string => randomBytes(bytes).toString('hex');
+
+/**
+ * For tests: from now on, timeouts and pauses take 1 / `factor` of their time. Timers that are pending keep theirs.
+ * Returns the factor before.
+ */
+export function setSpeed(factor: number): number {
+  const before = speed;
+  offsetMs += performance.now() * (before - factor);
+  speed = factor;
+  return before;
+}
