@@ -13,7 +13,7 @@ import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { nodeLockKeySql } from '#core/postgres/node-lock.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 
 const logs = await changeLogs(['wal']);
 

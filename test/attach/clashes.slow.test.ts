@@ -8,7 +8,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { checkReferences } from '#core/replication/verify/orphans.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { runVerify } from '../verify/run-verify.ts';
 import { attachAll, rowsOf } from './attaching.ts';
 

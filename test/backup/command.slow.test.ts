@@ -10,7 +10,7 @@ import { startGuarded } from '#testing/guarded-server.ts';
 import { eventually } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 
 const main = join(projectRoot, 'dist/apps/cli/src/main.js');
 

@@ -8,7 +8,7 @@ import { openTarget } from '#core/backup/targets/open.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 import { healthOf, untilProblem } from '../health/health-fixture.ts';
 import { Scene } from '../membership/scene.ts';
 import { archiveEnv, scheduleOn } from './scheduling.ts';

@@ -10,7 +10,7 @@ import { readManifest } from '#core/backup/format/backups.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { eventually } from '#testing/wait.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { Scene } from '../membership/scene.ts';
 import { crdtRules, withFields } from './restoring.ts';

@@ -9,7 +9,7 @@ import { backupScheduleSetting } from '#core/cluster/topology/backup-schedule.ts
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { eventually } from '#testing/wait.ts';
 import type { BackupPage, BackupScheduleStatus, Job } from '../../libs/client/index.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 import { followAdvice, untilProblem } from '../health/health-fixture.ts';
 import { Scene } from '../membership/scene.ts';
 import { metricIn, metricsAt } from '../support/metric-lines.ts';

@@ -9,7 +9,7 @@ import { fileURLToPath } from 'node:url';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { settingsTable } from '#core/platform/config/settings.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 import { jsonOfCli, runCli, startCli } from './run.ts';
 
 /** A server that ends each connection at once, or never answers. */

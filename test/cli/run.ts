@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { shellWord } from '#core/platform/errors/actions.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 
 export const program = [process.execPath, join(projectRoot, 'dist/apps/cli/src/main.js')] as const;
 

@@ -1,7 +1,7 @@
 /** The control plane on real servers, with one replicator process for each node, while nodes and leaders fail. */
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { type Servers, startServers } from '#testing/servers.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';

@@ -3,7 +3,7 @@
  * created again, it must not have the old rows on any node.
  */
 import { expect, test } from '@jest/globals';
-import type { AppProcess } from '../guarantees/convergence/processes.ts';
+import type { AppProcess } from '../harness/processes.ts';
 import { Scene } from '../guarantees/failpoints/scene.ts';
 
 const ask = async (gateway: AppProcess, method: string): Promise<{ status: number; body: string }> => {

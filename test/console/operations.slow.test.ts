@@ -16,7 +16,7 @@ import { eventually } from '#testing/wait.ts';
 import { readClusterFile, type ClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { jsonOfCli, program } from '../cli/run.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 import { allowRedoSql, lostPartSql, refuseRedoSql } from '../transactions/lost-part.ts';
 import { describeInBrowser } from './browser.ts';
 

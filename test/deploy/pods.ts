@@ -3,7 +3,7 @@ import { dirname, join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { eventually } from '#testing/wait.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 import { ofKind, outputOf, selectedBy, type Container, type Manifest } from './tools.ts';
 
 export type Secrets = Readonly<Record<string, Readonly<Record<string, string>>>>;

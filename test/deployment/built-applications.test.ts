@@ -16,7 +16,7 @@ import { serviceLinks } from '#testing/service-links.ts';
 import { withServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 

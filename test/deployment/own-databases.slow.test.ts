@@ -13,7 +13,7 @@ import { Guard } from '#embedded/guard.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
-import { AppProcess, cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { AppProcess, cleanEnvironment } from '../harness/processes.ts';
 
 const settings = ({ nodes, cluster }: FreshNodes): Record<string, string> => ({
   PGQUORUM_NODES: JSON.stringify(nodes.map(({ name, url, zone }) => ({ name, url, zone }))),

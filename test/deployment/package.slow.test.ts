@@ -24,7 +24,7 @@ import { startGuarded } from '#testing/guarded-server.ts';
 import { eventually } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 
 const folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-package-')));
 const app = join(folder, 'app');

@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 
 interface Step {
   readonly command: string;

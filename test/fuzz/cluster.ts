@@ -6,7 +6,7 @@ import type { Servers, TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { supportSql } from './column-types.ts';
 import type { Scenario } from './scenario.ts';
 import type { Table } from './tables.ts';

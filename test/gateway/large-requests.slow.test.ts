@@ -10,7 +10,7 @@ import * as grpc from '@grpc/grpc-js';
 import protobuf from 'protobufjs';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { failureOf } from '../support/grpc-client.ts';
 

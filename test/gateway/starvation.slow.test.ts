@@ -19,7 +19,7 @@ import { query } from '#testing/query.pg.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { Prng } from '../simulation/prng.ts';
 import { Callers, collections, definitionOf } from './starvation/callers.ts';
 import { hardshipNames, starve } from './starvation/hardships.ts';

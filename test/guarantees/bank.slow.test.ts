@@ -11,7 +11,7 @@ import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { foundOn } from '#testing/cluster.pg.ts';
 import { withServers, type Servers } from '#testing/servers.pg.ts';
 import { Bank, createBank } from './bank/bank.ts';
-import { AppProcess } from './convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 
 interface Combination {
   readonly log: LogName;

@@ -17,7 +17,7 @@ import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { Prng } from '../simulation/prng.ts';
 import { convergedServers } from './convergence/compare.ts';
 import { Ledger } from './convergence/ledger.ts';
-import { AppProcess } from './convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { readFinal } from './convergence/states.ts';
 import { RandomWriter, type WriterOptions } from './convergence/writer.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';

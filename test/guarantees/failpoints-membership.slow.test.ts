@@ -10,7 +10,7 @@ import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import type { AppProcess } from './convergence/processes.ts';
+import type { AppProcess } from '../harness/processes.ts';
 import { convergedServers } from './convergence/compare.ts';
 import { withClient } from './convergence/states.ts';
 import { failpointsOf } from './failpoints/places.ts';

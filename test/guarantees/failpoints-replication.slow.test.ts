@@ -8,7 +8,7 @@ import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import type { AppProcess } from './convergence/processes.ts';
+import type { AppProcess } from '../harness/processes.ts';
 import { withClient } from './convergence/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
 import { definition, Scene } from './failpoints/scene.ts';

@@ -13,7 +13,7 @@ import { foundOn } from '#testing/cluster.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
-import { AppProcess } from './convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { problemsOf, type Event } from './history/check.ts';

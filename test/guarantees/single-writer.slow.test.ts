@@ -11,7 +11,7 @@ import pg from 'pg';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
-import { AppProcess } from './convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
 const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));

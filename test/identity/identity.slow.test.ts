@@ -13,7 +13,7 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { confirming } from './confirming.ts';
 import { audit, baseBackup, copyFolder, goBack, identityOf, promote, Writer, type Scene } from './scene.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';

@@ -15,7 +15,7 @@ import { withServers } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { copyFolder, identityOf } from './scene.ts';
 import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
 

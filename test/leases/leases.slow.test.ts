@@ -12,7 +12,7 @@ import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 import { clusterName, FaultyCluster, partition } from './holders/cluster.ts';
 import type { Grant, HolderOptions, Write } from './holders/holder.ts';
 import { nowMs, Times } from './holders/times.ts';

@@ -13,7 +13,7 @@ import { type Servers, startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { LeaseStore } from '../../libs/library/lease-store.ts';
 import { Replicator } from '../../libs/library/replicator.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 
 const password = 'one:for@all';
 const login = `pgquorum:${encodeURIComponent(password)}`;

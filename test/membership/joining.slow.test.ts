@@ -16,7 +16,7 @@ import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { Prng } from '../simulation/prng.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
 import { Ledger } from '../guarantees/convergence/ledger.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { readFinal } from '../guarantees/convergence/states.ts';
 import { RandomWriter } from '../guarantees/convergence/writer.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';

@@ -12,7 +12,7 @@ import { sharedKafka } from '#testing/broker.kafka.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
 /** Long, because a slow process must not look like one that never reaches its failpoint. */

@@ -12,7 +12,7 @@ import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { pgBin } from '../backup/taking.ts';
 import { jsonOfCli } from '../cli/run.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { untilHealthy } from '../health/health-fixture.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { functionsOnPage, namesOnPage, needOnPage } from './footprint-page.ts';

@@ -10,7 +10,7 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 
 /** The environments of the children of a process. */
 function childEnvironments(pid: number): Record<string, string>[] {

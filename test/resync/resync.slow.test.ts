@@ -15,7 +15,7 @@ import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { Prng } from '../simulation/prng.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
 import { Ledger } from '../guarantees/convergence/ledger.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { readFinal, withClient } from '../guarantees/convergence/states.ts';
 import { RandomWriter } from '../guarantees/convergence/writer.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';

@@ -10,7 +10,7 @@ import { query } from '#testing/query.pg.ts';
 import { withServers, type ServersOptions, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { runCli, type Ended } from '../cli/run.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { audit, baseBackup, identityOf, promote, settled, Writer, type Scene } from '../identity/scene.ts';
 
 export interface Stage extends Scene {

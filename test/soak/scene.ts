@@ -15,7 +15,7 @@ import { startServers, type Servers, type TestServer } from '#testing/servers.pg
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type CollectionRequest } from '../../libs/client/index.ts';
 import { pgBin } from '../backup/taking.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { layouts, type Layout } from '../transactions/proof/scene.ts';
 import { Journal } from './journal.ts';
 import { preferBroker } from './priority.ts';

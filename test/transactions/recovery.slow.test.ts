@@ -21,7 +21,7 @@ import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { withClient } from '../guarantees/convergence/states.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { baseBackup, copyFolder, identityOf, promote } from '../identity/scene.ts';

@@ -12,7 +12,7 @@ import { eventually } from '#testing/wait.ts';
 import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { temporaryFolder } from '../backup/target-contract.ts';
 import { runCli } from '../cli/run.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 
 function startUp(dataDir: string, more: Readonly<Record<string, string>> = {}) {
   const logFile = `${dataDir}.log`;

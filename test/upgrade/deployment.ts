@@ -6,7 +6,7 @@ import { withClient } from '#embedded/database.pg.ts';
 import type { Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { buildNextRelease } from './next-release.ts';
 
 export type Release = 'this' | 'next';

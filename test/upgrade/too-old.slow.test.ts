@@ -7,7 +7,7 @@ import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { withServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { cleanEnvironment } from '../harness/processes.ts';
 import { Deployment, type Started } from './deployment.ts';
 import { nextVersion } from './next-release.ts';
 

@@ -11,7 +11,7 @@ import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { AppProcess } from '../harness/processes.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 

@@ -49,6 +49,7 @@ async function main(): Promise<void> {
   void replicator.get<Replication>(REPLICATION).tooOld.promise.then(({ code }) => stop(code, 1));
   // The parent process that opened this channel has ended, and cannot stop this process any more.
   process.on('disconnect', () => stop('disconnect'));
+  process.send?.({ kind: 'started' });
 }
 
 export function runProcess(): void {

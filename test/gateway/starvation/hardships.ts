@@ -1,7 +1,7 @@
 /** What takes resources away from gateways and replicators. Each hardship ends by itself, and destroys nothing. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { TestServer } from '#testing/servers.pg.ts';
-import type { AppProcess } from '../../guarantees/convergence/processes.ts';
+import type { AppProcess } from '../../harness/processes.ts';
 import { withClient } from '../../guarantees/convergence/states.ts';
 import type { Prng } from '../../simulation/prng.ts';
 import { collections, pick } from './callers.ts';

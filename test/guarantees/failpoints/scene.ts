@@ -16,7 +16,7 @@ import { eventually } from '#testing/wait.ts';
 import { Prng } from '../../simulation/prng.ts';
 import { convergedServers } from '../convergence/compare.ts';
 import { Ledger } from '../convergence/ledger.ts';
-import { AppProcess } from '../convergence/processes.ts';
+import { AppProcess } from '../../harness/processes.ts';
 import { readFinal } from '../convergence/states.ts';
 import { RandomWriter } from '../convergence/writer.ts';
 

@@ -12,7 +12,7 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { freePorts } from '#embedded/ports.ts';
-import { AppProcess } from '../convergence/processes.ts';
+import { AppProcess } from '../../harness/processes.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 

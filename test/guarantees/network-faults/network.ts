@@ -15,7 +15,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { Prng } from '../../simulation/prng.ts';
 import { convergedServers } from '../convergence/compare.ts';
 import { Ledger } from '../convergence/ledger.ts';
-import { AppProcess } from '../convergence/processes.ts';
+import { AppProcess } from '../../harness/processes.ts';
 import { readFinal, withClient } from '../convergence/states.ts';
 import { RandomWriter } from '../convergence/writer.ts';
 import { definition } from '../failpoints/scene.ts';

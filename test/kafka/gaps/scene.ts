@@ -14,7 +14,7 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { topicName } from '#core/model/names.ts';
-import { AppProcess } from '../../guarantees/convergence/processes.ts';
+import { AppProcess } from '../../harness/processes.ts';
 import { startGateway, type TestGateway } from '../../support/gateway-fixture.ts';
 import { audit, settled, Writer, type Scene } from '../../identity/scene.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';

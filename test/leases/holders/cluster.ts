@@ -9,7 +9,7 @@ import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { AppProcess } from '../../guarantees/convergence/processes.ts';
+import { AppProcess } from '../../harness/processes.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway, type TestGateway } from '../../support/gateway-fixture.ts';
 

@@ -14,7 +14,7 @@ import { startServers, type Servers, type TestServer } from '#testing/servers.pg
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../../libs/client/index.ts';
 import { convergedServers } from '../../guarantees/convergence/compare.ts';
-import { AppProcess } from '../../guarantees/convergence/processes.ts';
+import { AppProcess } from '../../harness/processes.ts';
 import { placedExactly } from '../../shards/placed.ts';
 
 export const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';

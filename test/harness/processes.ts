@@ -13,6 +13,12 @@ const node = join(projectRoot, 'node_modules/.bin/node');
 
 type App = 'replicator' | 'gateway' | 'cli';
 
+interface Message {
+  readonly kind: string;
+  readonly http?: number;
+  readonly grpc?: number;
+}
+
 /**
  * The environment of this process without its pgquorum settings. Only settings for all test processes are kept, such as
  * delays.
@@ -29,7 +35,7 @@ export class AppProcess {
   readonly #env: Readonly<Record<string, string>>;
   readonly #logFile: string;
   #child: ChildProcess | null = null;
-  #messages: { kind: string; http?: number; grpc?: number }[] = [];
+  #messages: Message[] = [];
   readonly #restarts: boolean;
   readonly #root: string;
   #restarting: NodeJS.Timeout | undefined;
@@ -43,7 +49,10 @@ export class AppProcess {
     app: App,
     env: Readonly<Record<string, string>>,
     logFile: string,
-    { restarts = false, root = projectRoot }: { readonly restarts?: boolean; readonly root?: string } = {},
+    {
+      restarts = false,
+      root = projectRoot,
+    }: { readonly restarts?: boolean; readonly root?: string | undefined } = {},
   ) {
     this.#app = app;
     this.#env = env;
@@ -54,6 +63,10 @@ export class AppProcess {
 
   get pid(): number | undefined {
     return this.#child?.pid;
+  }
+
+  get hasEnded(): boolean {
+    return this.#child === null || this.#child.exitCode !== null || this.#child.signalCode !== null;
   }
 
   /** Starts the process. `more` is added to its environment this time only. */
@@ -83,15 +96,20 @@ export class AppProcess {
       throw new Error(`the ${this.#app} ended by itself with code ${exitCode}; see ${this.#logFile}`);
   }
 
+  /** Waits for the message that the process sends when it works. Null if it has ended before. */
+  async started(): Promise<Message | null> {
+    for (;;) {
+      const found = this.#messages.find(({ kind }) => kind === 'listening' || kind === 'started');
+      if (found !== undefined || this.hasEnded) return found ?? null;
+      await Promise.race([once(this.#child!, 'message'), once(this.#child!, 'exit')]);
+    }
+  }
+
   /** The addresses on which a gateway listens. */
   async listening(): Promise<{ readonly http: string; readonly grpcPort: number }> {
-    for (;;) {
-      const found = this.#messages.find((message) => message.kind === 'listening');
-      if (found) return { http: `http://127.0.0.1:${found.http!}`, grpcPort: found.grpc! };
-      if (this.#child === null || this.#child.exitCode !== null)
-        throw new Error(`the ${this.#app} ended before it listened; see ${this.#logFile}`);
-      await Promise.race([once(this.#child, 'message'), once(this.#child, 'exit')]);
-    }
+    const found = await this.started();
+    if (found === null) throw new Error(`the ${this.#app} ended before it listened; see ${this.#logFile}`);
+    return { http: `http://127.0.0.1:${found.http!}`, grpcPort: found.grpc! };
   }
 
   /** Sends a message to the process, and returns its answer of the same kind. */

@@ -1,0 +1,449 @@
+/**
+ * The one cluster of the tests: nodes, replicators, gateways, and optionally regions and Kafka.
+ *
+ *     await using cluster = await startCluster({ collections: { docs: {} } });
+ *     await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
+ *     await cluster.converged('docs');
+ *
+ * The defaults are the cheapest: databases on the shared server, and one replicator and one gateway in this process.
+ * Ask for own servers and child processes only to kill or freeze them. A child that crashes fails the test. If a test
+ * fails, the logs are kept, and their folder is printed. A "place" is the index of a node.
+ */
+import { randomBytes } from 'node:crypto';
+import { cpSync, mkdtempSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from '@jest/globals';
+import pg from 'pg';
+import type { CollectionDefinition } from '#core/collections/definition.ts';
+import { readMap } from '#core/collections/shard-map.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import type { ShardMap } from '#core/model/shards/entry.ts';
+import type { NodeAddress } from '#core/platform/config/settings.ts';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { hasReachedSql } from '#core/replication/apply/reached.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import { withClient } from '#embedded/database.pg.ts';
+import type { Regions } from '#embedded/regions.ts';
+import type { KafkaBroker } from '#testing/broker.kafka.ts';
+import type { LogName } from '#testing/change-logs.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { freshNodes, type FreshNodesOptions } from '#testing/fresh-nodes.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { startServers, type Servers, type ServersOptions } from '#testing/servers.pg.ts';
+import type { TestNode, TestServer } from '#testing/servers.pg.ts';
+import { eventually, type WaitOptions } from '#testing/wait.ts';
+import { PgquorumClient, type ClientOptions } from '../../libs/client/index.ts';
+import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { placedExactly } from '../shards/placed.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
+import { startNetwork, type BrokerChoice, type Endpoint, type Network } from './network.ts';
+import { Program, type Env } from './program.ts';
+
+export interface ClusterOptions extends FreshNodesOptions {
+  /** The number of nodes at the start. Default: 3. */
+  readonly count?: number;
+  /** The number of further databases, which are no nodes yet. */
+  readonly spare?: number;
+  /** Gives each database a server of its own. */
+  readonly servers?: true | Pick<ServersOptions, 'settings' | 'environment' | 'fsync'>;
+  readonly weights?: readonly number[];
+  /** Default: `wal`, unless `brokers` is set. */
+  readonly log?: LogName;
+  /** Default: `shared`. */
+  readonly brokers?: BrokerChoice;
+  /** The region of each database, which is also its zone. True: each has a region of its own, with its name. */
+  readonly regions?: true | readonly string[];
+  /** Each value overrides fields of `testDefinition`. */
+  readonly collections?: Readonly<Record<string, Partial<CollectionDefinition>>>;
+  /** One replicator for all nodes, which is the default, or one for each. With regions, each has its own. */
+  readonly replicators?: 'one' | 'each' | 'none';
+  /** Default: 1. With regions, the first gateway is in the first region, and so on. */
+  readonly gateways?: number;
+  /** Which programs run as child processes. */
+  readonly children?: 'replicators' | 'gateways' | 'all';
+  /** Starts a child again if it has crashed, or could not start because a node was down. */
+  readonly supervised?: boolean;
+  /** Settings of all programs. Unless they say otherwise, the default consistency level is ONE. */
+  readonly env?: Env;
+  /** False: the test calls `start`, or starts the programs itself. Until then the databases are no nodes. */
+  readonly started?: boolean;
+}
+
+export interface ProgramChoice {
+  /** The node that a replicator serves. Default: all. With regions, the program runs in the region of this node. */
+  readonly beside?: number;
+  readonly env?: Env;
+  readonly isChild?: boolean;
+  /** The folder of another build. */
+  readonly root?: string;
+}
+
+export interface JobBody {
+  readonly id: string;
+  readonly state: string;
+  readonly home: string;
+  readonly result?: Record<string, unknown>;
+  readonly error?: { readonly code: string; readonly detail: string };
+}
+
+/** The environment of the tests deletes these folders, unless a test has failed. */
+const logFolders = (globalThis as Record<symbol, string[] | undefined>)[Symbol.for('pgquorum.logFolders')];
+
+/** Resolves when all programs run. Their edges may not be ready yet: see `healthy`. */
+export async function startCluster(options: ClusterOptions = {}): Promise<Cluster> {
+  await using stack = new AsyncDisposableStack();
+  const { servers: own, regions } = options;
+  const databases = { ...options, count: (options.count ?? 3) + (options.spare ?? 0) };
+  const servers = own && stack.use(await startServers({ ...databases, ...(own === true ? {} : own) }));
+  const { nodes, cluster: name } = servers
+    ? { nodes: servers.nodes, cluster: `t${randomBytes(5).toString('hex')}` }
+    : stack.use(await freshNodes(databases));
+  const endpoints =
+    regions &&
+    nodes.map(({ name, url }, at) => ({ name, url, region: regions === true ? name : regions[at]! }));
+  const brokers = options.brokers ?? (options.log === 'kafka' ? 'shared' : []);
+  const network = await startNetwork(endpoints, brokers, stack);
+  const cluster = new Cluster(options, { name, nodes, servers, endpoints, network, stack: stack.move() });
+  try {
+    if (options.started !== false) await cluster.start();
+    return cluster;
+  } catch (cause) {
+    await cluster[Symbol.asyncDispose]();
+    throw cause;
+  }
+}
+
+interface Parts {
+  readonly name: string;
+  readonly nodes: readonly TestNode[];
+  readonly servers: Servers | undefined;
+  readonly endpoints: readonly Endpoint[] | undefined;
+  readonly network: Network;
+  readonly stack: AsyncDisposableStack;
+}
+
+export class Cluster implements AsyncDisposable {
+  readonly name: string;
+  /** All databases, also the spare ones. */
+  readonly nodes: readonly TestNode[];
+  /** The places of the databases that are nodes. A program has these in its settings from its next start. */
+  places: readonly number[];
+  readonly replicators: Program[] = [];
+  readonly gateways: Program[] = [];
+  /** Has the logs. Tests may put their own files there. */
+  readonly folder = mkdtempSync(join(tmpdir(), 'pgquorum-logs-'));
+  readonly #options: ClusterOptions;
+  readonly #parts: Parts;
+  readonly #programs: Program[] = [];
+  readonly #users = new AsyncDisposableStack();
+
+  constructor(options: ClusterOptions, parts: Parts) {
+    [this.#options, this.#parts, this.name, this.nodes] = [options, parts, parts.name, parts.nodes];
+    logFolders?.push(this.folder);
+    this.places = [...this.nodes.keys()].slice(0, this.nodes.length - (options.spare ?? 0));
+    const { replicators = options.regions ? 'each' : 'one', gateways = 1 } = options;
+    if (replicators === 'one') this.replicators.push(this.program('replicator'));
+    if (replicators === 'each')
+      for (const beside of this.places) this.replicators.push(this.program('replicator', { beside }));
+    const regions = parts.endpoints?.map(({ region }) => region);
+    for (let at = 0; at < gateways; at++)
+      this.gateways.push(
+        this.program('gateway', regions && { beside: regions.indexOf([...new Set(regions)][at]!) }),
+      );
+  }
+
+  /** The databases that are nodes. */
+  get members(): TestNode[] {
+    return this.places.map((place) => this.nodes[place]!);
+  }
+
+  /** The servers of all databases. */
+  get servers(): readonly TestServer[] {
+    return this.#parts.servers?.nodes ?? missing('servers');
+  }
+
+  get regions(): Regions<Endpoint> {
+    return this.#parts.network.regions ?? missing('regions');
+  }
+
+  /** The addresses of the brokers. Empty without Kafka. */
+  get brokers(): readonly string[] {
+    return this.#parts.network.brokersFor();
+  }
+
+  /** The brokers that the test may kill. */
+  get ownBrokers(): readonly KafkaBroker[] {
+    return this.#parts.network.ownBrokers;
+  }
+
+  get replicator(): Program {
+    return this.replicators[0] ?? missing('replicators');
+  }
+
+  /** The first gateway, if it runs in this process. */
+  get gateway(): TestGateway {
+    return this.gateways[0]?.gateway ?? missing('gateways');
+  }
+
+  /** What the replicators have logged. */
+  get log(): string {
+    return this.replicators.map(({ log }) => log).join('');
+  }
+
+  get crashes(): string[] {
+    return this.#programs.flatMap(({ crashes }) => crashes);
+  }
+
+  /** Initializes the cluster, creates the collections of the options, and starts the programs. */
+  async start(): Promise<void> {
+    await this.initialize();
+    for (const [name, definition] of Object.entries(this.#options.collections ?? {}))
+      await this.create(name, definition);
+    await Promise.all([...this.replicators, ...this.gateways].map((program) => program.start()));
+  }
+
+  async initialize(): Promise<void> {
+    const log = this.brokers.length > 0 ? 'kafka' : 'wal';
+    await foundCluster({ nodes: this.addresses(), cluster: this.name, log });
+  }
+
+  regionOf(place: number): string {
+    return this.#parts.endpoints?.[place]!.region ?? missing('regions');
+  }
+
+  /** The address of a database: the direct one, or the one for a program in the region of the node `from`. */
+  address(place: number, from?: number): NodeAddress {
+    const { regions, weights } = this.#options;
+    const { name, zone } = this.nodes[place]!;
+    const seen = regions && from !== undefined ? this.regions.seenFrom(this.regionOf(from)) : this.nodes;
+    const weight = weights?.[place] ?? 1;
+    return {
+      name,
+      url: seen[place]!.url,
+      zone: typeof regions === 'object' ? regions[place]! : zone,
+      weight,
+    };
+  }
+
+  addresses(from?: number): NodeAddress[] {
+    return this.places.map((place) => this.address(place, from));
+  }
+
+  /** The settings of a program, such as the command line. With regions, it runs in that of the node `beside`. */
+  env(beside?: number): Record<string, string> {
+    const isRegional = this.#options.regions !== undefined && beside !== undefined;
+    const brokers = this.#parts.network.brokersFor(isRegional ? this.regionOf(beside) : undefined);
+    return {
+      PGQUORUM_NODES: JSON.stringify(this.addresses(beside)),
+      PGQUORUM_CLUSTER: this.name,
+      PGQUORUM_HTTP_PORT: '0',
+      PGQUORUM_GRPC_PORT: '0',
+      PGQUORUM_CONSISTENCY_LEVEL: 'one',
+      // Many tests make conflicts on purpose, and expect a healthy cluster afterwards.
+      PGQUORUM_LOST_WRITES_MAX: '1000000000',
+      ...(brokers.length > 0 && { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),
+      ...(isRegional && { PGQUORUM_ZONE: this.address(beside).zone }),
+      ...this.#options.env,
+    };
+  }
+
+  /** Defines a further program without starting it. It ends with the cluster. */
+  program(app: 'gateway' | 'replicator', { beside, env, isChild, root }: ProgramChoice = {}): Program {
+    const { children, supervised = false } = this.#options;
+    const node = beside === undefined ? undefined : this.nodes[beside]!.name;
+    const serves = app === 'replicator' && node !== undefined && { PGQUORUM_REPLICATOR_NODES: node };
+    const name = `${app}-${node ?? 'all'}-${this.#programs.length + 1}`;
+    const program = new Program({
+      app,
+      name,
+      env: () => ({ ...this.env(beside), ...serves, ...env }),
+      logFile: join(this.folder, `${name}.log`),
+      isChild: isChild ?? (children === 'all' || children === `${app}s`),
+      isSupervised: supervised,
+      root,
+    });
+    this.#programs.push(program);
+    return program;
+  }
+
+  /** A client of the gateway with this index. It follows the gateway through restarts. */
+  client(at = 0, options: Partial<ClientOptions> = {}): PgquorumClient {
+    const url = 'http://gateway';
+    const following: typeof fetch = (input, init) =>
+      fetch((input as string).replace(url, this.gateways[at]!.url), init);
+    return new PgquorumClient({ url, fetch: following, ...options });
+  }
+
+  /** Sends a request to `gateway`, and returns the body of the answer. */
+  async call<T>(method: string, path: string, body?: unknown): Promise<T> {
+    const send = () => this.gateway.send(method, path, body === undefined ? {} : { body });
+    if (method !== 'GET' && method !== 'PUT') return (await send()).body as T;
+    // These requests may be repeated. On a busy machine the gateway may assume that a node is down.
+    const answer = await eventually(`${method} ${path} is answered`, async () => {
+      const found = await send();
+      return found.status === 503 || found.status === 504 ? null : found;
+    });
+    return answer.body as T;
+  }
+
+  async job(id: string): Promise<JobBody> {
+    return (await (await fetch(`${this.gateways[0]!.url}/v1/jobs/${id}`)).json()) as JobBody;
+  }
+
+  /** Waits until the job has ended, in whatever way. */
+  finished(id: string): Promise<JobBody> {
+    return eventually(`job ${id} ends`, async () => {
+      const job = await this.job(id);
+      if (['done', 'failed', 'cancelled'].includes(job.state)) return job;
+      throw new Error(JSON.stringify(job));
+    });
+  }
+
+  /** Runs one statement on a database, as the role of pgquorum. */
+  query<R extends object = Record<string, unknown>>(
+    place: number,
+    sql: string,
+    values?: unknown[],
+  ): Promise<R[]> {
+    return query<R>(this.nodes[place]!, sql, values);
+  }
+
+  /** Runs one statement on each node, and returns the rows of each. */
+  everywhere<R extends object = Record<string, unknown>>(sql: string, values?: unknown[]): Promise<R[][]> {
+    return Promise.all(this.places.map((place) => this.query<R>(place, sql, values)));
+  }
+
+  /** Opens a session of a user on a database, or at an address. It ends with the cluster at the latest. */
+  async session(where: number | string, name = 'a user'): Promise<pg.Client & AsyncDisposable> {
+    const url = typeof where === 'string' ? where : this.nodes[where]!.url;
+    const client = new pg.Client({ connectionString: url, application_name: name });
+    client.on('error', () => undefined); // the query that fails rejects
+    await client.connect();
+    return this.use(Object.assign(client, { [Symbol.asyncDispose]: () => client.end() }));
+  }
+
+  /** Disposes of something, such as a workload, before the cluster ends. */
+  use<T extends AsyncDisposable>(user: T): T {
+    return this.#users.use(user);
+  }
+
+  /** Creates a collection. With a replication factor, the replicas of shard n begin at the nth node. */
+  async create(name: string, more: Partial<CollectionDefinition> = {}): Promise<void> {
+    const [definition, nodes] = [{ ...testDefinition, ...more }, this.addresses()];
+    const { shards, replicationFactor } = definition;
+    const replicas = Array.from({ length: replicationFactor === undefined ? 0 : shards }, (_, shard) =>
+      nodes.map((_, at) => nodes[(shard + at) % nodes.length]!.name).slice(0, replicationFactor),
+    );
+    // On a busy machine, connecting may take longer than a change of the collections allows.
+    const outcome = await eventually(`collection ${name} is created`, () =>
+      createCollection({ nodes, name, definition, replicas }).catch((cause: Error) => {
+        if (isPgquorumError(cause) && cause.code === 'replicas_unavailable') throw cause;
+        return cause;
+      }),
+    );
+    if (outcome instanceof Error) throw outcome;
+  }
+
+  /** The shard map that the first node has. Empty if all nodes hold all rows. */
+  map(collection: string): Promise<ShardMap> {
+    return withClient(this.members[0]!.url, (client) => readMap(client, collection));
+  }
+
+  /** Adds a spare database as a node, and waits until it has joined. */
+  async join(place: number): Promise<void> {
+    const { name, url, zone } = this.address(place);
+    const { job } = await this.client().replication.addReplica({ name, url, zone });
+    this.places = [...this.places, place];
+    if ((this.#options.replicators ?? (this.#options.regions && 'each')) === 'each') {
+      const isListed = async () => (await this.query(place, 'select from pgquorum.node')).length > 0;
+      await eventually(`${name} is registered`, isListed);
+      const replicator = (this.replicators[place] ??= this.program('replicator', { beside: place }));
+      if (!replicator.isAwake) await replicator.start();
+    }
+    expect(await this.finished(job.id)).toMatchObject({ state: 'done' });
+  }
+
+  /** Removes a node, and waits until it has left. */
+  async leave(place: number): Promise<void> {
+    const { job } = await this.client().replication.removeReplica(this.nodes[place]!.name);
+    expect(await this.finished(job.id)).toMatchObject({ state: 'done' });
+    this.places = this.places.filter((one) => one !== place);
+  }
+
+  /** Waits until no gateway reports a problem. */
+  async healthy(options?: WaitOptions): Promise<void> {
+    for (const [at, { name }] of this.gateways.entries())
+      await eventually(
+        `${name} says that the cluster is healthy`,
+        async () => {
+          expect(await this.client(at).cluster.health()).toMatchObject({ status: 'healthy', problems: [] });
+          return true;
+        },
+        options,
+      );
+  }
+
+  /** Waits until each node is confirmed, and has complete edges from all others. This needs no gateway. */
+  async ready(): Promise<void> {
+    const sql = `select from pgquorum.node where started = pg_postmaster_start_time()
+      and not exists (select from pgquorum.source where state <> 'ready')
+      and (select count(*) from pgquorum.source where log <> 'capture') >= $1`;
+    for (const node of this.members)
+      await eventually(
+        `${node.name} is confirmed, and all its edges are ready`,
+        async () => (await query(node, sql, [this.places.length - 1])).length > 0,
+      );
+  }
+
+  /** Waits until each node has applied or parked all that the others have committed so far. */
+  async caughtUp(): Promise<void> {
+    const ends = await this.everywhere<{ number: number; lsn: string }>(
+      `select number, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn from pgquorum.node`,
+    );
+    // On an idle node, only a heartbeat moves the positions further.
+    await this.everywhere('update pgquorum.heartbeat set at = clock_timestamp()');
+    const sql = `select from pgquorum.source s where s.origin = $1 and ${hasReachedSql('s', '$2::bigint')}`;
+    for (const [at, origin] of this.members.entries())
+      for (const target of this.members.filter((node) => node !== origin))
+        await eventually(
+          `${target.name} has applied the changes of ${origin.name}`,
+          async () => (await query(target, sql, [ends[at]![0]!.number, ends[at]![0]!.lsn])).length > 0,
+        );
+  }
+
+  /** Waits until all replicas have the same state of each key, and no other node has the key. */
+  async converged(collection: string, places = this.places): Promise<void> {
+    const nodes = places.map((place) => this.nodes[place]!);
+    const { length: shards } = await withClient(nodes[0]!.url, (client) => readMap(client, collection));
+    await (shards > 0 ? placedExactly(nodes, collection, { shards }) : convergedServers(nodes, collection));
+  }
+
+  /** Also keeps the data of the servers after the end, and returns their folder. */
+  keep(): string {
+    const servers = this.#parts.servers ?? missing('servers');
+    servers.keep();
+    return servers.folder;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    if (this.#users.disposed) return;
+    await using stack = this.#parts.stack;
+    stack.defer(() => {
+      for (const { name, logFile } of this.#parts.servers?.nodes ?? [])
+        cpSync(logFile, join(this.folder, `${name}.log`));
+      if (this.crashes.length > 0) throw new Error(this.crashes.join('\n'));
+    });
+    stack.defer(async () => {
+      // Programs in this process stop in order, which needs the network.
+      this.#parts.network.regions?.reconnect();
+      this.#parts.network.regions?.shape({ roundTripMs: 0 });
+      await Promise.all(this.#programs.map((program) => program[Symbol.asyncDispose]()));
+    });
+    await this.#users.disposeAsync();
+  }
+}
+
+function missing(option: keyof ClusterOptions): never {
+  throw new Error(`this needs a cluster with the option "${option}"`);
+}

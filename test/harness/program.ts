@@ -1,0 +1,189 @@
+/**
+ * A gateway or a replicator of a test cluster. It runs in the process of the test, which is cheap, or as a child
+ * process, which can also be killed and frozen. A child that ends without being told to has crashed.
+ */
+import { appendFileSync, existsSync, readFileSync } from 'node:fs';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { loadSettings } from '#core/platform/config/settings.ts';
+import type { Failpoint } from '#core/platform/faults/failpoint.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/embedded.ts';
+import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { AppProcess } from './processes.ts';
+
+export type Env = Readonly<Record<string, string>>;
+
+export interface ProgramOptions {
+  readonly app: 'gateway' | 'replicator';
+  readonly name: string;
+  /** Called at each start, because the nodes of the cluster may have changed. */
+  readonly env: () => Env;
+  readonly logFile: string;
+  readonly isChild: boolean;
+  /** Starts the child again if it crashes, or if it cannot start because a node is down. */
+  readonly isSupervised: boolean;
+  /** The folder of another build. */
+  readonly root?: string | undefined;
+}
+
+const restartPauseMs = 500;
+
+export class Program {
+  readonly name: string;
+  /** Describes each time that the child has crashed. The cluster fails the test if there is an entry at its end. */
+  readonly crashes: string[] = [];
+  /** Where a gateway listens, or has listened last. */
+  url = '';
+  /** False while it is frozen, and from its end until it has started again. */
+  isAwake = false;
+  readonly #options: ProgramOptions;
+  /** Aborts when the test ends the present run of the program. */
+  #run = new AbortController();
+  #child: AppProcess | undefined;
+  #embedded: Promise<AsyncDisposable> | undefined;
+  #gateway: TestGateway | undefined;
+
+  constructor(options: ProgramOptions) {
+    this.name = options.name;
+    this.#options = options;
+  }
+
+  /** The child of the last start. */
+  get process(): AppProcess {
+    if (this.#child === undefined) throw new Error(`${this.name} has not been started as a child process`);
+    return this.#child;
+  }
+
+  get gateway(): TestGateway {
+    if (this.#gateway === undefined) throw new Error(`${this.name} is no gateway that runs in this process`);
+    return this.#gateway;
+  }
+
+  /** All that it has logged, in all of its runs. */
+  get log(): string {
+    const { logFile } = this.#options;
+    return (existsSync(logFile) ? readFileSync(logFile, 'utf8') : '') + (this.#gateway?.log.join('') ?? '');
+  }
+
+  /** Resolves when it works, or when the test has ended it. `more` is added to its settings this time only. */
+  async start(more: Env = {}): Promise<void> {
+    const { signal } = (this.#run = new AbortController());
+    if (this.#options.isChild) await this.#startChild(more, signal);
+    else await (this.#embedded = this.#startEmbedded(more));
+    this.isAwake = !signal.aborted;
+  }
+
+  /** Stops it in order. Fails if it does not end cleanly. */
+  async stop(): Promise<void> {
+    const wasAwake = this.isAwake;
+    const code = await this.#end('SIGTERM');
+    if (wasAwake && code !== 0) throw new Error(this.#describe(`stopped with code ${code}`));
+  }
+
+  async kill(): Promise<void> {
+    if (this.#embedded !== undefined)
+      throw new Error(`${this.name} runs in this process, and cannot be killed`);
+    await this.#end('SIGKILL');
+  }
+
+  /** Freezes the child or lets it continue. */
+  signal(signal: 'SIGSTOP' | 'SIGCONT'): void {
+    this.process.signal(signal);
+    this.isAwake = signal === 'SIGCONT';
+  }
+
+  /**
+   * Ends the program, starts it as a child, and waits until it dies at the `time`th pass of the failpoint.
+   * `during` runs meanwhile. The program stays dead.
+   */
+  async dies(
+    point: Failpoint,
+    { time = 1, during }: { readonly time?: number; readonly during?: () => Promise<unknown> } = {},
+  ): Promise<void> {
+    await this.#end('SIGKILL');
+    const before = this.log.length;
+    const child = this.#spawn({ PGQUORUM_TEST_FAULTS: 'on', PGQUORUM_TEST_FAILPOINT: `${point}:${time}` });
+    const reached = (): boolean => this.log.includes(`reached failpoint ${point}\n`, before);
+    const work = async (): Promise<void> => {
+      if (this.#options.app === 'gateway') this.url = (await child.listening()).http;
+      this.isAwake = true;
+      await during?.();
+    };
+    const death = async (): Promise<void> => {
+      await eventually(`${this.name} reaches ${point}:${time}`, () => child.hasEnded);
+      this.isAwake = false;
+      if ((await child.endedBy()) !== 'SIGKILL')
+        throw new Error(this.#describe(`ended before ${point}:${time}`));
+      await eventually(`${this.name} has logged that it reached ${point}`, reached);
+    };
+    await Promise.all([work(), death()]);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#end('SIGKILL');
+  }
+
+  /** Returns the exit code. */
+  async #end(signal: 'SIGKILL' | 'SIGTERM'): Promise<number | null> {
+    this.#run.abort();
+    this.isAwake = false;
+    const embedded = this.#embedded;
+    if (embedded === undefined) return (await this.#child?.kill(signal)) ?? null;
+    this.#embedded = undefined;
+    await (await embedded.catch(() => undefined))?.[Symbol.asyncDispose](); // `start` has thrown that error
+    appendFileSync(this.#options.logFile, this.#gateway?.log.join('') ?? '');
+    this.#gateway = undefined;
+    return 0;
+  }
+
+  async #startEmbedded(more: Env): Promise<AsyncDisposable> {
+    const env = { ...this.#options.env(), ...more };
+    const settings = loadSettings(env);
+    if (this.#options.app === 'gateway') {
+      this.#gateway = await startGateway({ nodes: settings.nodes!, cluster: settings.cluster, env });
+      this.url = `http://127.0.0.1:${this.#gateway.gateway.httpPort}`;
+      return this.#gateway;
+    }
+    const write = (line: string): void => appendFileSync(this.#options.logFile, line);
+    const loops = await startReplicator(
+      settings,
+      createLogger({ app: 'replicator', level: settings.logLevel, write }),
+    );
+    return { [Symbol.asyncDispose]: () => loops.close() };
+  }
+
+  async #startChild(more: Env, run: AbortSignal): Promise<void> {
+    const { app, isSupervised } = this.#options;
+    for (; !run.aborted; await sleep(restartPauseMs)) {
+      const child = this.#spawn(more);
+      const started = await child.started();
+      if (started !== null) {
+        if (app === 'gateway') this.url = `http://127.0.0.1:${started.http}`;
+        void this.#watch(child, run);
+        return;
+      }
+      if (run.aborted) return;
+      if (!isSupervised) throw new Error(this.#describe('ended while it started'));
+    }
+  }
+
+  #spawn(more: Env): AppProcess {
+    const { app, env, logFile, root } = this.#options;
+    this.#child = new AppProcess(app, env(), logFile, { root });
+    this.#child.start(more);
+    return this.#child;
+  }
+
+  async #watch(child: AppProcess, run: AbortSignal): Promise<void> {
+    const signal = await child.endedBy();
+    if (run.aborted) return;
+    this.isAwake = false;
+    this.crashes.push(this.#describe(`has crashed (${signal ?? 'without a signal'})`));
+    if (this.#options.isSupervised) await this.start();
+  }
+
+  #describe(what: string): string {
+    return `${this.name} ${what}. Its log ends with:\n${this.log.slice(-3000)}`;
+  }
+}
