@@ -1,11 +1,11 @@
-import { monotonicMs } from '../../../platform/runtime.ts';
-
 /**
  * Pauses a lane after work that took much longer than the fastest recent work. On a busy machine this lets the lane do
  * more per transaction, and leaves users' writes the processor time that many small transactions would take. There is
  * no pause if all work is slow (a slow machine, a distant target) or if the machine has time to spare: it would only
  * delay changes.
  */
+import { monotonicMs } from '../../../platform/runtime.ts';
+
 const pauseMsMax = 50;
 /** No pause follows work that is shorter than this. */
 const longMs = 4;
