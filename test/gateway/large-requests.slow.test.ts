@@ -135,7 +135,7 @@ const sparseField = field(
   ),
   field(2, floats.subarray(0, 4 * 300)),
 );
-const keyed = field(3, field(3, 'a key'));
+const keyed = (): Buffer => field(3, field(3, crypto.randomUUID()));
 
 const tooLarge = 'body_too_large';
 const cases: [name: string, outcome: string, request: () => Promise<string>][] = [
@@ -304,7 +304,7 @@ const cases: [name: string, outcome: string, request: () => Promise<string>][] =
         'Vectors/Upsert',
         field(1, 'dense'),
         fields(5000, (at) => field(2, field(1, `${at}`), field(2, field(2, floats)))),
-        keyed,
+        keyed(),
       ),
   ],
   [
@@ -315,7 +315,7 @@ const cases: [name: string, outcome: string, request: () => Promise<string>][] =
         'Vectors/Upsert',
         field(1, 'sparse'),
         fields(5000, (at) => field(2, field(1, `${at}`), field(2, sparseField))),
-        keyed,
+        keyed(),
       ),
   ],
   [
@@ -365,13 +365,24 @@ const cases: [name: string, outcome: string, request: () => Promise<string>][] =
   ],
 ];
 
+/**
+ * The host of a virtual machine can stall a process that touches new memory, and that counts as its processor time. It
+ * only ever adds time. So a request gets three tries, and one that needs too much itself fails in all of them.
+ */
+async function longestTurnMs(request: () => Promise<void>): Promise<number> {
+  let leastMs = Infinity;
+  for (let tries = 0; tries < 3 && leastMs >= turnMsMax; tries += 1) {
+    await app.ask('longest turn');
+    await request();
+    leastMs = Math.min(leastMs, (await app.ask<{ longestMs: number }>('longest turn')).longestMs);
+  }
+  return leastMs;
+}
+
 test.each(cases)('%s: %s', async (name, outcome, request) => {
-  await app.ask('longest turn');
-  const answer = await request();
-  const { longestMs } = await app.ask<{ longestMs: number }>('longest turn');
+  const longestMs = await longestTurnMs(async () => expect(await request()).toBe(outcome));
   if (process.env['PGQUORUM_TEST_VERBOSE'] === '1')
-    process.stderr.write(`${Math.round(longestMs)} ms: ${name}: ${answer}\n`);
-  expect(answer).toBe(outcome);
+    process.stderr.write(`${Math.round(longestMs)} ms: ${name}\n`);
   expect(longestMs).toBeLessThan(turnMsMax);
 });
 
@@ -381,16 +392,21 @@ test('the largest operation of a transaction is passed on to another gateway, an
   const body = `{"op":"upsert","collection":"dense",${rows(1250, dense('0.12345678'))}}`;
   const headers = { 'content-type': 'application/json' };
   for (const [owner, sender] of [gateways, gateways.toReversed()]) {
-    const begun = await fetch(`${owner}/v1/transactions?timeoutMs=120000`, { method: 'POST' });
-    const path = `/v1/transactions/${((await begun.json()) as { id: string }).id}`;
-    await app.ask('longest turn');
-    const answer = await fetch(`${sender}${path}/execute?timeoutMs=120000`, {
-      method: 'POST',
-      headers,
-      body,
+    const longestMs = await longestTurnMs(async () => {
+      const begun = await fetch(`${owner}/v1/transactions`, {
+        method: 'POST',
+        headers,
+        body: '{"timeoutMs":300000}',
+      });
+      const path = `/v1/transactions/${((await begun.json()) as { id: string }).id}`;
+      const answer = await fetch(`${sender}${path}/execute?timeoutMs=120000`, {
+        method: 'POST',
+        headers,
+        body,
+      });
+      expect(await answer.json()).toMatchObject({ count: 1250 });
+      await fetch(`${owner}${path}/rollback`, { method: 'POST' });
     });
-    expect(await answer.json()).toMatchObject({ count: 1250 });
-    expect((await app.ask<{ longestMs: number }>('longest turn')).longestMs).toBeLessThan(turnMsMax);
-    await fetch(`${owner}${path}/rollback`, { method: 'POST' });
+    expect(longestMs).toBeLessThan(turnMsMax);
   }
 });

@@ -504,19 +504,22 @@ export class Transaction {
   }
 
   #found({ node }: Participant, collection: CollectionRow, rows: readonly StoredRow[]): OperationResult {
-    const vectors = rows.flatMap((row): TransactionVector[] => {
+    const read = rows.flatMap((row) => {
       const found = resultOf(row, { node: node.name, collection, nameOf: this.#nameOf });
-      if ('error' in found) return [];
-      this.#readBytes += (found.embedding?.text.length ?? 0) + (found.metadata?.text.length ?? 0);
-      if (this.#readBytes > readBytesMax)
-        throw new PgquorumError(
-          'answer_too_large',
-          `one request of a transaction may read ${readBytesMax} bytes`,
-        );
-      return [
-        { ...found, embedding: found.embedding?.parse() ?? null, metadata: found.metadata?.parse() ?? null },
-      ];
+      return 'error' in found ? [] : [found];
     });
+    for (const { embedding, metadata } of read)
+      this.#readBytes += (embedding?.text.length ?? 0) + (metadata?.text.length ?? 0);
+    if (this.#readBytes > readBytesMax)
+      throw new PgquorumError(
+        'answer_too_large',
+        `one request of a transaction may read ${readBytesMax} bytes`,
+      );
+    const vectors = read.map((found): TransactionVector => ({
+      ...found,
+      embedding: found.embedding?.parse() ?? null,
+      metadata: found.metadata?.parse() ?? null,
+    }));
     return { count: vectors.length, vectors };
   }
 }

@@ -210,29 +210,34 @@ export function metadataText(metadata: unknown): string {
   if (metadata === undefined) return '{}';
   if (!isObject(metadata) || isRawNumber(metadata))
     throw new PgquorumError('invalid_metadata', 'metadata: must be an object');
-  checkJson(metadata, 1);
+  // The texts are counted first, so that huge metadata is refused before it is copied.
+  checkJson(metadata, 1, { characters: metadataBytesMax });
   const text = JSON.stringify(metadata);
-  if (Buffer.byteLength(text) > metadataBytesMax)
-    throw new PgquorumError('invalid_metadata', `metadata: is larger than ${metadataBytesMax} bytes`);
+  if (Buffer.byteLength(text) > metadataBytesMax) throw metadataTooLarge();
   return text;
 }
 
+const metadataTooLarge = () =>
+  new PgquorumError('invalid_metadata', `metadata: is larger than ${metadataBytesMax} bytes`);
+
 /** Rejects what jsonb cannot store: NUL, unpaired surrogates, and numbers beyond its range. */
-export function checkJson(value: unknown, level: number): void {
-  if (typeof value === 'string') checkJsonText(value);
+export function checkJson(value: unknown, level: number, left = { characters: Infinity }): void {
+  if (typeof value === 'string') checkJsonText(value, left);
   if (typeof value !== 'object' || value === null) return;
   if (isRawNumber(value)) return checkRange(value.rawJSON);
   if (level > metadataLevelsMax)
     throw new PgquorumError('invalid_metadata', `metadata: has more than ${metadataLevelsMax} levels`);
-  if (Array.isArray(value)) for (const inner of value) checkJson(inner, level + 1);
+  if (Array.isArray(value)) for (const inner of value) checkJson(inner, level + 1, left);
   else
     for (const key of Object.keys(value)) {
-      checkJsonText(key);
-      checkJson((value as Record<string, unknown>)[key], level + 1);
+      checkJsonText(key, left);
+      checkJson((value as Record<string, unknown>)[key], level + 1, left);
     }
 }
 
-function checkJsonText(text: string): void {
+function checkJsonText(text: string, left: { characters: number }): void {
+  left.characters -= text.length;
+  if (left.characters < 0) throw metadataTooLarge();
   if (text.includes('\0'))
     throw new PgquorumError('invalid_metadata', 'metadata: contains the character NUL');
   if (!text.isWellFormed())

@@ -37,7 +37,8 @@ test('a text that is parsed in pieces has the same value, or the same refusal, a
   const replaced = fc.constantFrom(long, '"__proto__"', '"embedding"', '1e400', '[1,2]', '');
   const edits = (what: fc.Arbitrary<string>) => fc.array(fc.tuple(fc.nat(), what), { maxLength: 3 });
   await fc.assert(
-    fc.asyncProperty(tokens, edits(inserted), edits(replaced), async (parts, inserts, replaces) => {
+    fc.asyncProperty(tokens, edits(inserted), edits(replaced), async (given, inserts, replaces) => {
+      const parts = [...given];
       for (const [at, part] of replaces)
         if (/\w/.test(parts[at % parts.length]!)) parts[at % parts.length] = part;
       for (const [at, part] of inserts) parts.splice(at % (parts.length + 1), 0, part);
@@ -51,6 +52,21 @@ test('a text that is parsed in pieces has the same value, or the same refusal, a
     }),
     { numRuns: 1500 },
   );
+});
+
+test('a long string is the same wherever its pieces end', async () => {
+  const unit = '€😀\\ud83d\\ude00\\\\u\\"';
+  for (let shift = 0; shift < Buffer.byteLength(unit); shift += 1) {
+    const string = `"${'a'.repeat(shift)}${unit.repeat(8000)}`;
+    expect(await read(`{"a":${string}"}`)).toEqual({ a: JSON.parse(`${string}"`) as string });
+    for (const text of [string, `${string}\\u"`, `[${string}\n"]`])
+      expect(await codeOf(text)).toBe('malformed_json');
+  }
+});
+
+test('a number keeps its digits also if it is the whole text', async () => {
+  for (const parsed of [parseLossless(' 5e-3241'), await read(' 5e-3241')])
+    expect(JSON.stringify(parsed)).toBe('5e-3241');
 });
 
 test('the numbers of embeddings count little, but only where a request has embeddings', async () => {

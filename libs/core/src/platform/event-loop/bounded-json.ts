@@ -78,7 +78,7 @@ const weights = new Map([
   ['values', sparseWeight],
 ]);
 
-const [quote, comma, colon, backslash] = [0x22, 0x2c, 0x3a, 0x5c];
+const [quote, comma, colon, backslash, letterU] = [0x22, 0x2c, 0x3a, 0x5c, 0x75];
 const [openList, closeList, openObject, closeObject] = [0x5b, 0x5d, 0x7b, 0x7d];
 /** Refuses bytes that are not UTF-8 instead of replacing them. */
 const utf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
@@ -123,6 +123,8 @@ class Scan {
   #at: number;
   /** Where the last string is. */
   #text = { start: 0, end: 0 };
+  /** A string that is longer than a piece, as far as it is parsed. */
+  #long: { readonly start: number; value: string } | null = null;
 
   constructor(bytes: Buffer, options: JsonOptions) {
     this.#bytes = bytes;
@@ -138,7 +140,7 @@ class Scan {
   step(): boolean {
     const bytes = this.#bytes;
     const end = Math.min(bytes.length, this.#at + pieceBytes);
-    let at = this.#at;
+    let at = this.#long === null ? this.#at : this.#continueString(this.#at);
     while (at < end) {
       const byte = bytes[at]!;
       if (byte === quote) at = this.#string(at);
@@ -155,25 +157,47 @@ class Scan {
   }
 
   result(): unknown {
-    if (this.#levels.length > 1) throw new SyntaxError('a list or an object is not closed');
+    if (this.#levels.length > 1 || this.#long !== null) throw new SyntaxError('a value is not closed');
     const values = this.#cut(this.#levels[0]!, this.#bytes.length) as unknown[];
     if (values.length > 1) throw new SyntaxError('there is more than one value');
     return values[0];
   }
 
-  /** Returns the position behind the string. */
+  /** Returns the position behind the string, or behind its first piece. */
   #string(start: number): number {
-    const bytes = this.#bytes;
-    let end = start + 1;
-    while (end < bytes.length && bytes[end] !== quote) end += bytes[end] === backslash ? 2 : 1;
-    end += 1;
+    const end = this.#pieceEnd(start + 1);
+    if (this.#bytes[end] === quote || end >= this.#bytes.length) {
+      this.#text = { start, end: end + 1 };
+      return end + 1;
+    }
     const level = this.#levels.at(-1)!;
-    // A long value is no part of a piece, where it would be searched for numbers.
-    const isValue = level.isList || level.nameEnd > level.from;
-    if (end - start > pieceBytes && isValue)
-      this.#member(level, start, end, JSON.parse(utf8.decode(bytes.subarray(start, end))));
-    this.#text = { start, end };
-    return end;
+    if (!level.isList && level.nameEnd <= level.from)
+      throw this.#tooLarge(`a name of more than ${nameBytesMax} bytes`);
+    // A long value is parsed by itself, so it is not searched for numbers.
+    this.#long = { start, value: '' };
+    return this.#continueString(start + 1);
+  }
+
+  /** Parses the next piece of a long string, and returns the position behind it. */
+  #continueString(from: number): number {
+    const long = this.#long!;
+    const end = this.#pieceEnd(from);
+    long.value += JSON.parse(`"${this.#decode(from, end)}"`) as string;
+    if (this.#bytes[end] !== quote) return end;
+    this.#long = null;
+    this.#member(this.#levels.at(-1)!, long.start, end + 1, long.value);
+    return end + 1;
+  }
+
+  /** Where a string ends, or else its next piece. No piece ends within an escape or a character. */
+  #pieceEnd(from: number): number {
+    const bytes = this.#bytes;
+    const end = Math.min(bytes.length, from + pieceBytes);
+    let at = from;
+    while (at < end && bytes[at] !== quote)
+      at += bytes[at] !== backslash ? 1 : bytes[at + 1] === letterU ? 6 : 2;
+    while (at < end + 3 && (bytes[at]! & 0xc0) === 0x80) at += 1;
+    return at;
   }
 
   #name(): void {

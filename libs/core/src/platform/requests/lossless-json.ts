@@ -60,7 +60,7 @@ function areSafeNumbers(values: readonly unknown[]): boolean {
 }
 
 /** Numbers with more digits than every double can keep, or possibly too small for a double. */
-const longDecimal = /[:,[]\s*(-?(?:\d[\d.]{15,}(?:[eE][+-]?\d+)?|[\d.]+[eE]-\d{3,}))/g;
+const longDecimal = /(?:^|[:,[])\s*(-?(?:\d[\d.]{15,}(?:[eE][+-]?\d+)?|[\d.]+[eE]-\d{3,}))/g;
 const embedding = /"embedding"\s*:\s*([[{])/g;
 
 /**
