@@ -7,6 +7,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
+import pg from 'pg';
 import { chownTo, makeTraversableFolder } from '#embedded/account.ts';
 import {
   grantOrigins,
@@ -20,6 +21,7 @@ import {
 import { freePorts, isPortFree } from '#embedded/ports.ts';
 import { PostgresServer } from '#embedded/server.ts';
 import { guardWhileAlive } from '#embedded/guard.ts';
+import { query } from './query.pg.ts';
 import { isPortTaken, majorsOf, type TestNode } from './servers.pg.ts';
 import { copyTemplate, templateFor, templateSettings, type TestMajor } from './template.pg.ts';
 import { sharedInTestRun, testRunPid } from './test-run.ts';
@@ -65,20 +67,7 @@ export async function freshNodes(options: FreshNodesOptions = {}): Promise<Fresh
       const database = `${cluster}_${name}`;
       const url = (role: string, password: string, into: string) =>
         serverUrl({ role, password, port: server.port, database: into });
-      await withClient(url('postgres', server.superPassword, 'postgres'), (client) =>
-        // On servers without fsync, this takes a third of the time of copying through the WAL.
-        client.query(
-          `create database ${database} template ${runtimeDatabase} owner ${runtimeRole} strategy file_copy`,
-        ),
-      );
-      if (options.originPrivileges === undefined && options.bare !== true)
-        await withClient(url('postgres', server.superPassword, database), (client) =>
-          grantOrigins(client, runtimeRole),
-        );
-      if (options.bare === true)
-        await withClient(url(runtimeRole, server.rolePassword, database), (client) =>
-          client.query('drop publication pgquorum; drop schema pgquorum cascade'),
-        );
+      await copyDatabase(url('postgres', server.superPassword, database), templateOf(options));
       nodes.push({
         name,
         zone: `z${place + 1}`,
@@ -94,47 +83,60 @@ export async function freshNodes(options: FreshNodesOptions = {}): Promise<Fresh
   return { nodes, cluster, [Symbol.asyncDispose]: dispose };
 }
 
+/** Each shared server has these copies of the runtime database, so that no test has to prepare its databases. */
+const templates = {
+  with_origins: (client: pg.Client) => grantOrigins(client, runtimeRole),
+  bare: (client: pg.Client) => client.query('drop publication pgquorum; drop schema pgquorum cascade'),
+};
+
+function templateOf({ bare, originPrivileges }: FreshNodesOptions): string {
+  if (bare === true) return 'bare';
+  return originPrivileges === undefined ? 'with_origins' : runtimeDatabase;
+}
+
+const databaseOf = (url: string): string => decodeURIComponent(new URL(url).pathname.slice(1));
+
+/** Runs a statement outside of the database, on a connection that stays open for the next one. */
+const onServer = <R extends object>(superUrl: string, sql: string, values?: unknown[]): Promise<R[]> =>
+  query<R>({ url: withDatabase(superUrl, 'postgres') }, sql, values);
+
+/** On servers without fsync, copying files takes a third of the time of copying through the WAL. */
+const copyDatabase = (superUrl: string, template: string): Promise<unknown> =>
+  onServer(
+    superUrl,
+    `create database ${databaseOf(superUrl)} template ${template} owner ${runtimeRole} strategy file_copy`,
+  );
+
 /** A privilege on a parameter outlasts the database. It would make later tests on this server fail. */
-function assertNoGrant(superUrl: string): Promise<void> {
-  return withClient(withDatabase(superUrl, 'postgres'), async (client) => {
-    const { rowCount } = await client.query(
-      `select where has_parameter_privilege($1, 'session_replication_role', 'set')`,
-      [runtimeRole],
-    );
-    if (rowCount === 0) return;
-    await client.query(`revoke set on parameter session_replication_role from ${runtimeRole}`);
-    throw new Error(
-      'this test granted session_replication_role on a shared server: set originPrivileges: true',
-    );
-  });
+async function assertNoGrant(superUrl: string): Promise<void> {
+  const sql = `select where has_parameter_privilege($1, 'session_replication_role', 'set')`;
+  if ((await onServer(superUrl, sql, [runtimeRole])).length === 0) return;
+  await onServer(superUrl, `revoke set on parameter session_replication_role from ${runtimeRole}`);
+  throw new Error(
+    'this test granted session_replication_role on a shared server: set originPrivileges: true',
+  );
 }
 
 /** Removes everything that prevents dropping the database: prepared transactions, sessions, slots. */
 async function dropDatabase(superUrl: string): Promise<void> {
-  const database = decodeURIComponent(new URL(superUrl).pathname.slice(1));
-  await withClient(superUrl, async (client) => {
-    const { rows } = await client.query<{ gid: string }>(
-      'select gid from pg_catalog.pg_prepared_xacts where database = current_database()',
-    );
-    for (const { gid } of rows) await client.query(`rollback prepared ${client.escapeLiteral(gid)}`);
-  });
-  await withClient(withDatabase(superUrl, 'postgres'), async (client) => {
-    await client.query(
-      'select pg_terminate_backend(pid, 5000) from pg_catalog.pg_stat_activity where datname = $1',
-      [database],
-    );
-    await client.query(
-      'select pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots where database = $1',
-      [database],
-    );
-    await client.query(`drop database ${client.escapeIdentifier(database)} with (force)`);
-    // The server has room for only so many origins. Those of nodes that still run are in use.
-    await client.query(`do $$ declare origin text; begin
+  const database = databaseOf(superUrl);
+  const ask = <R extends object>(sql: string) => onServer<R>(superUrl, sql, [database]);
+  for (const { gid } of await ask<{ gid: string }>('select gid from pg_prepared_xacts where database = $1'))
+    await withClient(superUrl, (client) => client.query(`rollback prepared ${pg.escapeLiteral(gid)}`));
+  // A call that waits takes 100 ms for each session. So all sessions are told to end before that.
+  await ask('select pg_terminate_backend(pid) from pg_stat_activity where datname = $1');
+  await ask('select pg_terminate_backend(pid, 5000) from pg_stat_activity where datname = $1');
+  await ask('select pg_drop_replication_slot(slot_name) from pg_replication_slots where database = $1');
+  await onServer(superUrl, `drop database ${database} with (force)`);
+  // The server has room for only so many origins. Those of nodes that still run are in use.
+  await onServer(
+    superUrl,
+    `do $$ declare origin text; begin
       for origin in select roname from pg_catalog.pg_replication_origin where starts_with(roname, 'pgquorum_') loop
         begin perform pg_replication_origin_drop(origin); exception when others then null; end;
       end loop;
-    end $$`);
-  });
+    end $$`,
+  );
 }
 
 function sharedServer(major: TestMajor, originPrivileges: boolean): Promise<SharedServer> {
@@ -185,5 +187,9 @@ async function startShared(
     database: 'postgres',
   });
   if (options.originPrivileges) await prepareDatabase({ superUrl, rolePassword, originPrivileges: true });
+  for (const [name, prepare] of Object.entries(templates)) {
+    await copyDatabase(withDatabase(superUrl, name), runtimeDatabase);
+    await withClient(withDatabase(superUrl, name), async (client) => void (await prepare(client)));
+  }
   return { port: server.port, superPassword, rolePassword };
 }
