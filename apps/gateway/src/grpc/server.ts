@@ -93,12 +93,16 @@ export class GrpcServer extends ServerGrpc {
   }
 }
 
+/** Reading the files is half the work of a start, so the gateways of a process share the result. */
+let loaded: loader.PackageDefinition | undefined;
+
 function loadDefinition(valuesMax: number): loader.PackageDefinition {
-  const definition = loader.loadSync(services.map(protoFileOf), {
+  loaded ??= loader.loadSync(services.map(protoFileOf), {
     includeDirs: [protoFolder],
     longs: String,
     enums: String,
   });
+  const definition = { ...loaded };
   for (const name of healthNames.slice(1))
     definition[name] = readable(
       definition[name] as grpc.ServiceDefinition,
