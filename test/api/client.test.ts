@@ -8,7 +8,7 @@ import { PgquorumClient, type Change, type WrittenItem } from '../../libs/client
 import { FaultyProxy } from './client/faulty-proxy.ts';
 import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { allOf } from '../imports/line-client.ts';
-import { operationOf } from './openapi/exchange.ts';
+import { operationOf } from '#testing/openapi-exchange.ts';
 import { allOperations } from '#api/catalog.ts';
 
 let gateway: TestGateway;

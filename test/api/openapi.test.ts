@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { exchangeProblem, operationOf } from './openapi/exchange.ts';
+import { exchangeProblem, operationOf } from '#testing/openapi-exchange.ts';
 import type { Operation } from '#api/operation.ts';
 import { allOperations } from '#api/catalog.ts';
 import { openApiDocument } from '#api/generate/openapi.ts';

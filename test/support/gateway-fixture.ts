@@ -3,9 +3,9 @@ import type pg from 'pg';
 import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { exchangeProblem } from '#testing/openapi-exchange.ts';
 import { query } from '#testing/query.pg.ts';
 import { createGateway, type Gateway } from '../../apps/gateway/src/gateway.ts';
-import { exchangeProblem } from '../api/openapi/exchange.ts';
 
 export interface NodeUrl {
   readonly name: string;

@@ -1,16 +1,7 @@
 /** A plain gRPC client that has only the .proto files. */
-import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
-import { loadSync } from '@grpc/proto-loader';
 import protobuf from 'protobufjs';
-import { protoFileOf, services } from '#api/catalog.ts';
-import { projectRoot } from '#core/platform/config/project-root.ts';
-
-const definition = loadSync(services.map(protoFileOf), {
-  includeDirs: [join(projectRoot, 'libs/core/proto')],
-  longs: String,
-  defaults: true,
-}) as unknown as Record<string, grpc.ServiceDefinition>;
+import { definition, messages } from '#testing/proto-files.ts';
 
 type Message = Record<string, unknown>;
 
@@ -21,9 +12,6 @@ const status = protobuf.parse(
   message ErrorInfo { string reason = 1; string domain = 2; map<string, string> metadata = 3; }`,
   { keepCase: true },
 ).root;
-const messages = new protobuf.Root();
-messages.resolvePath = (_from, file) => join(projectRoot, 'libs/core/proto', file);
-messages.loadSync('pgquorum/v1/vectors.proto');
 
 export interface Failure {
   readonly status: string;

@@ -1,6 +1,6 @@
 /**
  * Compares requests and responses of gateways with their own OpenAPI document. Every test that uses `send` of the
- * fixture does this.
+ * fixture does this. All test files of a worker share this module, so each schema is compiled once.
  */
 import { Ajv2020, type ValidateFunction } from 'ajv/dist/2020.js';
 import { openApiDocument } from '#api/generate/openapi.ts';
