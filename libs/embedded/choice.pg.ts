@@ -6,7 +6,7 @@
 import { existsSync, readFileSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { hasPgvectorFaults, pgvectorSafe } from '#core/membership/preflight/preflight.ts';
-import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { makeTraversableFolder, serverAccount } from './account.ts';
 import type { DataFolder } from './data-folder.ts';
 import { removeContainer } from './docker.ts';
@@ -93,7 +93,7 @@ async function forNodes(options: ChoiceOptions, major: number): Promise<Installa
     }
     return found;
   } catch (cause) {
-    if (!isPgquorumError(cause) || cause.code !== 'postgres_missing') throw cause;
+    if (!hasCode(cause, 'postgres_missing')) throw cause;
     const where = made.pgBin ?? made.pgImage;
     throw new PgquorumError(
       'postgres_missing',

@@ -3,7 +3,7 @@
  * one is written, whatever happens to other tables.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { controlCollection } from './cluster.ts';

@@ -3,7 +3,7 @@
  * writes a row whose newer version is still on its way. To delay an edge, its WAL sender is frozen for a moment.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import type { Choice } from './choice.ts';

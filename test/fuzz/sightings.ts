@@ -3,7 +3,7 @@
  * delta leaves the versions equal, and the next write of the row may hide it before the round ends.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import type { Written } from './journal.ts';

@@ -5,7 +5,8 @@
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from '@jest/globals';
-import { isTransient, isUnreachable, sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { isKind, isUnreachable } from '#core/postgres/classify.ts';
+import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCli } from '../cli/run.ts';
@@ -108,7 +109,7 @@ export class Application {
       return await this.#run<R>(node, sql);
     } catch (cause) {
       const state = sqlStateOf(cause) ?? '';
-      if (!isUnreachable(cause) && !isTransient(cause) && !states.includes(state))
+      if (!isUnreachable(cause) && !isKind(cause, 'deadlock') && !states.includes(state))
         throw new Error(`node ${node + 1}: ${sql}`, { cause });
       this.#scene.journal.failed(kind, isUnreachable(cause) ? 'unreachable' : state);
       return null;

@@ -2,7 +2,7 @@
  * The faults of a run. They are drawn like cards, so each kind comes once before any comes again. Each fault ends by
  * itself. The next one does not wait until the cluster has recovered, and sometimes two happen at once.
  */
-import { isUnreachable } from '#core/postgres/sqlstate.ts';
+import { isUnreachable } from '#core/postgres/classify.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Choice } from '../fuzz/choice.ts';

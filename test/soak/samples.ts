@@ -4,7 +4,8 @@ import { join } from 'node:path';
 import { testPages } from '#core/changelog/wal/heartbeat.pg.ts';
 import { historyMax } from '#core/cluster/topology/decide.ts';
 import { samplePeriodMs } from '#core/health/traffic/samples.ts';
-import { isTransient, isUnreachable, sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { isKind, isUnreachable } from '#core/postgres/classify.ts';
+import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { trendOf, type Sample, type Trend } from './level.ts';
@@ -64,7 +65,7 @@ export class Samples {
     for (const server of servers)
       await this.#ofServer(server, rows).catch((cause: unknown) => {
         // A server is down, or a migration has locked or dropped a version table.
-        if (!isUnreachable(cause) && !isTransient(cause) && sqlStateOf(cause) !== '42P01') throw cause;
+        if (!isUnreachable(cause) && !isKind(cause, 'deadlock') && sqlStateOf(cause) !== '42P01') throw cause;
       });
     for (const [table, count] of rows) this.#add('rows', table, count);
     const latest = (kind: Kind): string =>

@@ -1,7 +1,7 @@
 /** Turns whatever a command throws into a message with the next step, and an exit code. */
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { PgquorumError as ClientError } from '../../../libs/client/error.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import type { Cli } from './cli.ts';
 import { CommandError, exitCodes } from './exit.ts';
 import { eraseBar } from './progress.ts';

@@ -14,7 +14,7 @@ import type { ReplicaFallbackOptions } from '#core/changelog/wal/replica-fallbac
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import type { ChangeLogReader, ChangeLogWriter, Positions } from '#core/changelog/port.ts';
 import { lsnText } from '#core/changelog/lsn.ts';
-import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { timeoutSignal } from '#core/platform/runtime.ts';
 import { deleteTopics, topicEnd, topicEndIfAny } from '#core/changelog/kafka/topic.kafka.ts';
 import { hasAppliedTopic, type TopicApplied } from '#core/replication/resync/hand-over.pg.ts';
@@ -262,7 +262,7 @@ async function endOfTopic(
       return await reader.hasTransaction({ from, until: positions, signal: AbortSignal.any([signal, late]) });
     } catch (cause) {
       // Without an answer the caller goes on waiting. An edge that has lost its position says so itself.
-      if (late.aborted || (isPgquorumError(cause) && cause.code === 'position_lost')) return true;
+      if (late.aborted || hasCode(cause, 'position_lost')) return true;
       throw cause;
     } finally {
       await reader.close();

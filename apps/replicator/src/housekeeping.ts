@@ -17,9 +17,9 @@ import { pruneJobs } from '#core/jobs/job-store.pg.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import type { Replication } from './tokens.ts';
 
 const forgetEveryMs = 60_000;

@@ -7,11 +7,11 @@ import { ownLeases } from '#core/cluster/leases/own.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { emitEvent } from '#core/jobs/events/log.pg.ts';
 import {
   anyIndexDueSql,

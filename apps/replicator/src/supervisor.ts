@@ -4,13 +4,13 @@
  * other nodes go on.
  */
 import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import type { Replication } from './tokens.ts';
 import { wantedLoops, keyOf, servedOf, type LoopOptions } from './loops.ts';
 import { ClusterView } from './cluster-view.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { monotonicMs, pause } from '#core/platform/runtime.ts';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { ProcessReporter } from '#core/cluster/versions/processes.pg.ts';
 
 const againMs = 1000;

@@ -4,8 +4,9 @@ import { limitsOf, newest } from '#core/platform/bandwidth/limits.ts';
 import type { EdgePace } from '#core/platform/bandwidth/pace.ts';
 import { PaceWatch } from '#core/platform/bandwidth/pace-watch.pg.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
-import { isNodeFailure, type Node } from '#core/cluster/nodes/node.pg.ts';
+import type { Node } from '#core/cluster/nodes/node.pg.ts';
 import type { ClusterStatus } from '#core/health/status.pg.ts';
+import { isNodeFailure } from '#core/postgres/classify.ts';
 import type { Replication } from './tokens.ts';
 
 export function applyLimits(r: Replication): (schedule: Schedule) => Promise<void> {

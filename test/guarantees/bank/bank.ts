@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
-import { isUnreachable } from '#core/postgres/sqlstate.ts';
+import { isUnreachable } from '#core/postgres/classify.ts';
 import type { TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attach } from '../../attach/attaching.ts';

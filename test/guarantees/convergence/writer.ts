@@ -1,7 +1,7 @@
 /** Random writes to random nodes through SQL and HTTP. Acknowledged writes are added to the ledger. */
 import pg from 'pg';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import type { Ledger } from './ledger.ts';
 
 export interface WriterOptions {

@@ -5,7 +5,7 @@
  * again.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import { query } from '#testing/query.pg.ts';
 import { isLost } from '../convergence/writer.ts';
 import { mixedCollections, type Scene } from './scene.ts';

@@ -5,7 +5,7 @@
  */
 import pg from 'pg';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { isLost } from '../convergence/writer.ts';
 import { mixedCollections } from './scene.ts';

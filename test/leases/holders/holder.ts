@@ -8,7 +8,8 @@ import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { isConnectionError, sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
+import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { nowMs } from './times.ts';
 
 export interface HolderOptions {

@@ -4,7 +4,8 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
-import { isConnectionError, sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
+import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';

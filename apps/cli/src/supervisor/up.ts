@@ -10,7 +10,7 @@ import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
 import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
 import { Regions } from '#embedded/regions.ts';
-import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { clearUninstallMark } from '#core/postgres/uninstalled.pg.ts';
@@ -249,13 +249,13 @@ function stopSignal(): StopSignal {
 /** This command starts all processes of embedded nodes. So no older one runs, and it ends an upgrade by itself. */
 async function openEmbedded(opening: FoundOptions, { root }: DataFolder): Promise<OpenedCluster> {
   const opened = await openOrFoundAgain(opening).catch((cause: unknown) => {
-    if (isPgquorumError(cause) && cause.code === 'node_misfit')
+    if (hasCode(cause, 'node_misfit'))
       throw new CommandError(cause.code, cause.detail, {
         hint:
           `The data folder ${root} has that cluster. To begin an empty cluster with the new settings, set ` +
           'PGQUORUM_DATA_DIR to another folder.',
       });
-    if (!isPgquorumError(cause) || cause.code !== 'migration_changed') throw cause;
+    if (!hasCode(cause, 'migration_changed')) throw cause;
     throw new PgquorumError(
       'migration_changed',
       `the data folder ${root} was made by a development build of pgquorum, and cannot be upgraded. To begin with ` +
@@ -274,7 +274,7 @@ const openOrFoundAgain: typeof openCluster = async (opening) => {
   try {
     return await openCluster(opening);
   } catch (cause) {
-    if (!isPgquorumError(cause) || cause.code !== 'uninstalled') throw cause;
+    if (!hasCode(cause, 'uninstalled')) throw cause;
     print(
       'pgquorum was uninstalled from the embedded nodes: founding a new cluster beside their plain tables',
     );

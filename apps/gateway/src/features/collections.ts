@@ -27,7 +27,7 @@ import { parseRowFilter } from '#core/data/search/filter-sql.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
@@ -93,7 +93,7 @@ export class CollectionsController {
   async #defaults(name: string): Promise<DefinitionDefaults> {
     const { numShards: shards, conflictResolution: strategy, replicationFactor } = this.settings;
     const there = await this.directory.get(name, deadlineIn(defaultTimeoutMs)).catch((cause: unknown) => {
-      if (isPgquorumError(cause) && cause.code === 'collection_not_found') return null;
+      if (hasCode(cause, 'collection_not_found')) return null;
       throw cause;
     });
     if (there === null) return { shards, strategy, replicationFactor, nodes: this.nodes.serving.length };

@@ -23,7 +23,7 @@ import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
-import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { provide, settingsToken } from '../core.module.ts';
@@ -100,7 +100,7 @@ export class ConflictsController {
     const hasTenants = await this.directory.get(collection, deadline).then(
       ({ definition }) => definition.tenant !== undefined,
       (cause: unknown) => {
-        if (isPgquorumError(cause) && cause.code === 'collection_not_found') return false;
+        if (hasCode(cause, 'collection_not_found')) return false;
         throw cause;
       },
     );

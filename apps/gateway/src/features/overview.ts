@@ -11,7 +11,7 @@ import { Flows, writesPerSecond } from '#core/health/traffic/rates.ts';
 import { readTraffic } from '#core/health/traffic/samples.pg.ts';
 import { samplePeriodMs } from '#core/health/traffic/samples.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode } from '#core/platform/errors/error.ts';
 import { settingsToken } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 import { ControlModule } from './control.ts';
@@ -38,7 +38,7 @@ class OverviewController {
       this.views.health(),
       // The overview is needed most when no node answers.
       this.control.read().catch((cause: unknown) => {
-        if (isPgquorumError(cause) && cause.code === 'replicas_unavailable') return null;
+        if (hasCode(cause, 'replicas_unavailable')) return null;
         throw cause;
       }),
     ]);

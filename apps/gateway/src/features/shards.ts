@@ -19,7 +19,7 @@ import { checkKey } from '#core/data/writes/item.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { integerIn, invalid } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
 import { monotonicMs, wallClockMs } from '#core/platform/runtime.ts';
@@ -149,7 +149,7 @@ export class ShardsController {
     const found: Result<'listHotShards'>['items'][number][] = [];
     for (const { name } of await this.directory.list(deadlineIn(defaultTimeoutMs))) {
       const measured = await this.#measured(name).catch((cause: unknown) => {
-        if (isPgquorumError(cause) && cause.code === 'collection_not_found') return [];
+        if (hasCode(cause, 'collection_not_found')) return [];
         throw cause;
       });
       found.push(...hotShards(measured).map((shard) => ({ collection: name, ...shard })));

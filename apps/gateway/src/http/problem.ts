@@ -7,8 +7,8 @@ import { type z } from 'zod';
 import { type itemProblem } from '#api/schemas.ts';
 import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { isConnectionError } from '#core/postgres/classify.ts';
 import { requestError, troubleError } from '#core/postgres/request-error.ts';
-import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { retryAfterMsOf } from '../access/limits.ts';
 
 export type Problem = z.output<typeof itemProblem>;

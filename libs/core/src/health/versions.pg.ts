@@ -5,8 +5,8 @@ import { adoptOwnVersion } from '../cluster/versions/raise.pg.ts';
 import { joinVersions, upgradeOf, type Versions } from '../cluster/versions/versions.ts';
 import { programVersions } from '../platform/config/versions.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
+import { isDriverTimeout, isUnreachable } from '../postgres/classify.ts';
 import { settled } from '../postgres/settled.ts';
-import { isTimeout, isUnreachable } from '../postgres/sqlstate.ts';
 import { readReport } from './status/report.pg.ts';
 
 export interface VersionsView extends Versions {
@@ -22,7 +22,7 @@ export async function readVersions({ all }: Nodes): Promise<VersionsView> {
       try {
         if (isUp) return [(await readReport(statusPool, 'versions')).versions];
       } catch (cause) {
-        if (!isUnreachable(cause) && !isTimeout(cause)) throw cause;
+        if (!isUnreachable(cause) && !isDriverTimeout(cause)) throw cause;
       }
       unreachable.push(name);
       return [];

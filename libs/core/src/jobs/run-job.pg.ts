@@ -11,10 +11,11 @@ import type { Logger } from '../platform/observability/logger.ts';
 import { TimeLeft } from '../platform/time-left.ts';
 import { every } from '../platform/loops.ts';
 import { monotonicMs, setTimer } from '../platform/runtime.ts';
+import { isConnectionError, isJobWaiting, isTemporary } from '../postgres/classify.ts';
 import { withConnection } from '../postgres/connect.pg.ts';
 import { locks } from '../postgres/locks.ts';
 import { troubleError } from '../postgres/request-error.ts';
-import { classifySqlState, isConnectionError, sqlStateOf } from '../postgres/sqlstate.ts';
+import { sqlStateOf } from '../postgres/sqlstate.ts';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
 import { retryPauseMs, type JobError, type JobHandle, type JobWorks, type ReportedProgress } from './job.ts';
 
@@ -262,7 +263,7 @@ class JobRun {
     const error = errorOf(failure);
     const { kind, error: before } = this.#claimed;
     // Nothing failed. The job runs again after a pause, however often that takes. It logs the reason once.
-    if (isPgquorumError(failure) && failure.extra['waits'] === true) {
+    if (isJobWaiting(failure)) {
       if (before?.detail !== error.detail)
         this.#options.logger.info({ job: id, kind, err: failure }, 'a job waits and will be retried');
       return this.#write(
@@ -312,11 +313,4 @@ function errorOf(failure: unknown): JobError {
         ? "the replicator's log has the details"
         : `a database answered SQLSTATE ${sqlstate}; the replicator's log has the details`,
   };
-}
-
-function isTemporary(failure: unknown): boolean {
-  if (isPgquorumError(failure)) return failure.entry.retry;
-  if (isConnectionError(failure)) return true;
-  const sqlstate = sqlStateOf(failure);
-  return sqlstate !== null && classifySqlState(sqlstate) === 'retry';
 }

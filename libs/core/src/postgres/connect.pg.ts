@@ -10,13 +10,14 @@ import type { NodeAddress } from '../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { delayedSocketsOf } from '../platform/faults/delays.ts';
 import { clearTimer, monotonicMs, setTimer } from '../platform/runtime.ts';
+import { isConnectionError } from './classify.ts';
 import type { ExpectedNode } from './cluster-node.ts';
 import { destroySocket, useLiveOptions } from './driver/fields.pg.ts';
 import type { Querying } from './driver/statements.pg.ts';
 import { settled } from './settled.ts';
 import { groupStatements, inOneAnswer } from './driver/pipeline.pg.ts';
 import { SerialClient } from './driver/serial-client.pg.ts';
-import { isConnectionError, sqlStateOf } from './sqlstate.ts';
+import { sqlStateOf } from './sqlstate.ts';
 import { answerTimeoutMs, connectTimeoutMs, noteRoundTrip, type ConnectPatience } from './timeouts.ts';
 
 export interface ConnectOptions {

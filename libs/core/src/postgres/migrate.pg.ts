@@ -12,6 +12,7 @@ import { projectRoot } from '../platform/config/project-root.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { jittered, monotonicMs, sleep } from '../platform/runtime.ts';
 import { programVersions } from '../platform/config/versions.ts';
+import { isConnectionError, isLockConflict } from './classify.ts';
 import { locks } from './locks.ts';
 import {
   appliedSql,
@@ -20,7 +21,6 @@ import {
   type AppliedMigration,
   type Migration,
 } from './migrations.ts';
-import { isConnectionError, isLockConflict } from './sqlstate.ts';
 import { transaction } from './transaction.pg.ts';
 import { refuseUninstalled } from './uninstalled.pg.ts';
 

@@ -181,37 +181,9 @@ function violatedConstraint({ constraint, column }: DatabaseError, sqlstate: str
   return nulls ? `column ${column} may not be null (SQLSTATE ${sqlstate})` : `SQLSTATE ${sqlstate}`;
 }
 
-/** The statement was made for another state of the table, or the table is gone. */
-export const isStaleDefinition = (cause: unknown): boolean =>
-  hasCondition(
-    cause,
-    'undefined_table',
-    'undefined_column',
-    'data_exception',
-    'string_data_length_mismatch',
-    'feature_not_supported',
-    'datatype_mismatch',
-  );
-
-/** A write named an older embedding model than its key already has. */
-export const isLaterModel = (cause: unknown): boolean =>
-  hasCondition(cause, 'model_outdated', 'model_required');
-
-/** The node has no lease with so high an epoch: either it is behind, or the epoch was never granted. */
-export const isUnknownEpoch = (cause: unknown): boolean => hasCondition(cause, 'lease_epoch_unknown');
-
-/** The node cannot tell whether a lease is held. Another node may. */
-export const lacksLeases = (cause: unknown): boolean =>
-  isUnknownEpoch(cause) || hasCondition(cause, 'leases_behind');
-
 /** Returns the message of a trigger that names the writer of a shard, or null for any other error. */
 export function otherWriterIn(cause: unknown): string | null {
   if (!hasCondition(cause, 'writer_elsewhere')) return null;
   const { message } = cause as DatabaseError;
   return message.includes(' is written on node ') ? message : null;
 }
-
-/** The node does not hold or write the shard, or has another epoch of the shard map. */
-export const isStaleMap = (cause: unknown): boolean =>
-  hasCondition(cause, 'stale_shard_map', 'writer_elsewhere') ||
-  (isPgquorumError(cause) && cause.code === 'stale_shard_map');

@@ -3,12 +3,12 @@
  * connection is cut, so that the server rolls it back. But a commit that was already sent may still take effect.
  */
 import type pg from 'pg';
-import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
+import { hasRetryCode, PgquorumError } from '../platform/errors/error.ts';
 import { clearTimer, monotonicMs, setTimer, sleep } from '../platform/runtime.ts';
+import { isConnectionError, isPoolExhausted, isStalePlan } from './classify.ts';
 import { timeOver, type Deadline } from './deadline.ts';
+import { hasCondition } from './sqlstate.ts';
 import { destroySocket, socketOf } from './driver/fields.pg.ts';
-import { isConnectionError, isPoolExhausted, isStalePlan } from './sqlstate.ts';
-import { isReadOnly } from './unwritable.pg.ts';
 
 const retryMs = 200;
 
@@ -48,7 +48,7 @@ export async function patiently<T>(deadline: Deadline, work: () => Promise<T>): 
       return await work();
     } catch (cause) {
       const isLast = remainingMs(deadline) <= retryMs || isOver(deadline);
-      if (isLast || !isPgquorumError(cause) || !cause.entry.retry) throw cause;
+      if (isLast || !hasRetryCode(cause)) throw cause;
     }
     await sleep(retryMs);
   }
@@ -123,7 +123,8 @@ export async function withSession<T>(
   } catch (cause) {
     isBroken = isConnectionError(cause);
     // A session stays read-only if its database or role was when it began.
-    if (isStalePlan(cause) || isReadOnly(cause)) alteredMs.set(pool, monotonicMs());
+    if (isStalePlan(cause) || hasCondition(cause, 'read_only_sql_transaction'))
+      alteredMs.set(pool, monotonicMs());
     throw cutOff ?? cause;
   } finally {
     clearTimer(timer);

@@ -1,9 +1,9 @@
 /** Sessions on several nodes for one piece of work. None of them outlives it. */
 import type pg from 'pg';
-import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../platform/errors/error.ts';
+import { isUnreachable } from './classify.ts';
 import { closeClient, connect, type ConnectOptions, type Server } from './connect.pg.ts';
 import { settled } from './settled.ts';
-import { isUnreachable } from './sqlstate.ts';
 
 type Place = { readonly name: string } & (Server | { readonly address: Server });
 
@@ -87,7 +87,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
         this.#nodes.map(async (node) => ({ name: node.name, node, client: await this.on(node.name) })),
       );
     } catch (cause) {
-      if (needsAll === undefined || !isPgquorumError(cause) || cause.code !== 'node_unreachable') throw cause;
+      if (needsAll === undefined || !hasCode(cause, 'node_unreachable')) throw cause;
       throw new PgquorumError('replicas_unavailable', `${cause.detail}; ${needsAll}`, { cause });
     }
   }

@@ -1,12 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import { PgquorumError } from '../platform/errors/error.ts';
-import {
-  classifySqlState,
-  isConnectionError,
-  isUnreachable,
-  sqlStateOf,
-  type ErrorClass,
-} from './sqlstate.ts';
+import { classifySqlState, sqlStateOf, type ErrorClass } from './sqlstate.ts';
 
 describe('what a database error while applying means', () => {
   const expected: readonly (readonly [ErrorClass, readonly string[]])[] = [
@@ -64,57 +57,6 @@ describe('what a database error while applying means', () => {
 
   test('a state that nobody thought of is for the operator: nothing is thrown away', () => {
     for (const state of ['99999', 'ZZ000', '38000']) expect(classifySqlState(state)).toBe('operator');
-  });
-});
-
-describe('a lost connection', () => {
-  test.each([
-    'ECONNREFUSED',
-    'ECONNRESET',
-    'EPIPE',
-    'ETIMEDOUT',
-    '57P01',
-    '57P02',
-    '57P03',
-    '08006',
-    '53300',
-  ])('is told from the code %s', (code) => {
-    expect(isConnectionError(Object.assign(new Error('x'), { code }))).toBe(true);
-  });
-
-  test('is told from what the driver says', () => {
-    for (const message of [
-      'Connection terminated unexpectedly',
-      'Connection terminated',
-      'timeout expired',
-      'Client has encountered a connection error and is not queryable',
-      'Client was closed and is not queryable',
-    ]) {
-      expect(isConnectionError(new Error(message))).toBe(true);
-    }
-    expect(
-      isConnectionError(new AggregateError([Object.assign(new Error('x'), { code: 'ECONNREFUSED' })])),
-    ).toBe(true);
-  });
-
-  test('is not what the database answered, or a mistake of ours', () => {
-    for (const error of [
-      Object.assign(new Error('x'), { code: '23505' }),
-      new TypeError('x is not a function'),
-      null,
-      undefined,
-      'text',
-    ])
-      expect(isConnectionError(error)).toBe(false);
-  });
-
-  test('is a node that can not be reached, in our own words too', () => {
-    const lost = Object.assign(new Error('x'), { code: 'ECONNRESET' });
-    expect(isUnreachable(lost)).toBe(true);
-    expect(isUnreachable(new PgquorumError('node_unreachable', 'node a', { cause: lost }))).toBe(true);
-    // Our own code says what it is, whatever the text and the cause say.
-    expect(isUnreachable(new PgquorumError('timeout', 'timeout expired', { cause: lost }))).toBe(false);
-    expect(isUnreachable(Object.assign(new Error('x'), { code: '23505' }))).toBe(false);
   });
 });
 

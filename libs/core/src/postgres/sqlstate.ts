@@ -11,7 +11,6 @@
  *   paused.
  * - poison: this change cannot be applied here. It becomes a dead letter.
  */
-import { isPgquorumError } from '../platform/errors/error.ts';
 
 export type ErrorClass = 'retry' | 'wait-for-other' | 'operator' | 'poison';
 
@@ -164,83 +163,3 @@ export function problemText(error: unknown): string {
 /** Finds one of these conditions in the text of a stored problem. */
 export const sqlStateInText = (...wanted: readonly Condition[]): RegExp =>
   new RegExp(`\\((SQLSTATE )?(${wanted.map(sqlState).join('|')})\\)`);
-
-/**
- * "cached plan must not change result type": the table was altered after the statement was prepared. On this
- * connection, the server will always refuse the statement.
- */
-export const isStalePlan = (error: unknown): boolean =>
-  hasCondition(error, 'feature_not_supported') &&
-  (error as { routine?: string }).routine === 'RevalidateCachedQuery';
-
-/** "maximum number of prepared transactions reached" */
-export const lacksPreparedSlot = (error: unknown): boolean =>
-  hasCondition(error, 'out_of_memory') && (error as { routine?: string }).routine === 'MarkAsPreparing';
-
-const networkCodes: ReadonlySet<string> = new Set([
-  'ECONNREFUSED',
-  'ECONNRESET',
-  'EPIPE',
-  'ETIMEDOUT',
-  'EHOSTUNREACH',
-  'ENETUNREACH',
-  'ENOTFOUND',
-  'EAI_AGAIN',
-  'ENOENT',
-  'ECONNABORTED',
-  'EHOSTDOWN',
-  'ENETDOWN',
-  // This process or its machine has no socket left.
-  'EMFILE',
-  'ENFILE',
-  'ENOBUFS',
-  'EADDRNOTAVAIL',
-]);
-
-/** Messages of the driver for lost connections, which have no code. */
-const driverMessages = [
-  /connection (terminated|ended|closed)/i,
-  /client (has encountered a connection error|was closed)/i,
-  /timeout expired|query read timeout|not queryable/i,
-];
-
-const connectionLost: readonly Condition[] = [
-  'any_connection_exception',
-  'admin_shutdown',
-  'crash_shutdown',
-  'cannot_connect_now',
-  'idle_in_transaction_session_timeout',
-  'idle_session_timeout',
-  'too_many_connections',
-];
-
-/** Whether the connection was lost, or could not be opened. */
-export function isConnectionError(error: unknown): boolean {
-  if (sqlStateOf(error) !== null) return hasCondition(error, ...connectionLost);
-  const code = (error as { code?: unknown } | null)?.code;
-  if (typeof code === 'string' && networkCodes.has(code)) return true;
-  if (error instanceof AggregateError) return error.errors.some(isConnectionError);
-  return error instanceof Error && driverMessages.some((message) => message.test(error.message));
-}
-
-/** Like `isConnectionError`, but also recognizes `node_unreachable`, which `connect` and others throw. */
-export const isUnreachable = (error: unknown): boolean =>
-  isPgquorumError(error) ? error.code === 'node_unreachable' : isConnectionError(error);
-
-/** The server has cancelled the statement, or the driver has stopped waiting for an answer or a connection. */
-export const isTimeout = (error: unknown): boolean =>
-  hasCondition(error, 'query_canceled') ||
-  isPoolExhausted(error) ||
-  (error instanceof Error && /query read timeout/i.test(error.message));
-
-/** All connections of a pool were busy for too long. */
-export const isPoolExhausted = (error: unknown): boolean =>
-  error instanceof Error && /timeout exceeded when trying to connect/i.test(error.message);
-
-/** The error goes away if the transaction is repeated at once. */
-export const isTransient = (error: unknown): boolean =>
-  hasCondition(error, 'deadlock_detected', 'serialization_failure');
-
-/** Another transaction was in the way. A later attempt may succeed. */
-export const isLockConflict = (error: unknown): boolean =>
-  hasCondition(error, 'lock_not_available') || isTransient(error);

@@ -6,11 +6,11 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
+import { isConnectionError, isStatementError } from './classify.ts';
 import { quoteText } from './identifier.ts';
 import { runAfterBinding, runPortal, runPrepared } from './driver/statements.pg.ts';
 import { commitRefused } from './refusal.ts';
 import { settled } from './settled.ts';
-import { isConnectionError, sqlStateOf } from './sqlstate.ts';
 import { hold, openGroup, closeGroup } from './driver/pipeline.pg.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
@@ -158,7 +158,7 @@ async function rolledBack<T>(
     return await work();
   } catch (cause) {
     // If the server answered with an error, it did not commit. The exception is an error that the connection is ending.
-    if (sqlStateOf(cause) !== null && !isConnectionError(cause)) progress.commitSent = false;
+    if (isStatementError(cause)) progress.commitSent = false;
     if (!progress.commitSent) await rollBack(client);
     throw cause;
   }

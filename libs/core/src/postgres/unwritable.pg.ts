@@ -4,9 +4,8 @@
  * the evidence (changelog/wal/heartbeat.pg.ts).
  */
 import type pg from 'pg';
-import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
+import { PgquorumError } from '../platform/errors/error.ts';
 import type { Unwritable } from './cluster-node.ts';
-import { hasCondition, isUnreachable } from './sqlstate.ts';
 
 export type { Unwritable };
 
@@ -31,13 +30,3 @@ export async function requireWritable(client: pg.ClientBase, node: string): Prom
   const why = await readUnwritable(client);
   if (why !== null) throw cannotWrite(node, why);
 }
-
-export const isReadOnly = (error: unknown): boolean => hasCondition(error, 'read_only_sql_transaction');
-export const isDiskFull = (error: unknown): boolean => hasCondition(error, 'disk_full');
-
-/** The work has failed because its node cannot write. */
-export const isWriteRefused = (error: unknown): boolean =>
-  isReadOnly(error) || isDiskFull(error) || (isPgquorumError(error) && error.code === 'node_cannot_serve');
-
-/** The work has failed because its node does not answer, or cannot write. */
-export const isOutOfService = (error: unknown): boolean => isUnreachable(error) || isWriteRefused(error);

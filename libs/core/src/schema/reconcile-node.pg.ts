@@ -7,13 +7,14 @@
  * changes have done to its collections.
  */
 import type pg from 'pg';
+import { isUnreachable } from '../postgres/classify.ts';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
 import { type Schedule, every } from '../platform/loops.ts';
 import { WorkChecks } from '../postgres/work-checks.pg.ts';
 import { withConnection } from '../postgres/connect.pg.ts';
 import { withWatchdog } from '../postgres/watchdog.pg.ts';
 import type { Logger } from '../platform/observability/logger.ts';
-import { hasCondition, isUnreachable } from '../postgres/sqlstate.ts';
+import { hasCondition } from '../postgres/sqlstate.ts';
 import { reconcileConnection, reconcilePlacement } from '../cluster/control/reconcile.pg.ts';
 import { newestTopology, TopologyStore } from '../cluster/control/store.pg.ts';
 import { readTopology, readMemberStatus } from '../cluster/control/tables.pg.ts';

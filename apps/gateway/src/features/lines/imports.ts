@@ -16,7 +16,7 @@ import { positionsOf } from '#core/data/writes/write-token.pg.ts';
 import { tokenText } from '#core/data/writes/token.ts';
 import type { WriteContext, Writer } from '#core/data/writes/writer.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
@@ -212,7 +212,7 @@ async function* partsOf(body: AsyncIterable<BodyPart>, signal: AbortSignal): Asy
     const { done, value } = await within(deadlineIn(silenceMaxMs, signal), next).catch((cause: unknown) => {
       next.catch(() => undefined); // nobody waits for it any more
       if (signal.aborted) throw endOf(signal);
-      throw cause instanceof PgquorumError && cause.code === 'timeout'
+      throw hasCode(cause, 'timeout')
         ? new PgquorumError('timeout', `no data of the body arrived for ${silenceMaxMs} ms`)
         : cause;
     });

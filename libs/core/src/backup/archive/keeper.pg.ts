@@ -9,7 +9,7 @@ import { dropSlots } from '../../cluster/control/retire.pg.ts';
 import { backupScheduleSql } from '../../cluster/topology/backup-schedule.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { backoffMs } from '../../platform/backoff.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasCode } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -280,7 +280,7 @@ class KeptArchive {
       await writer.run();
       this.#ended = this.#archive.outdated;
     } catch (cause) {
-      if (!isPgquorumError(cause) || cause.code !== 'position_lost') throw cause;
+      if (!hasCode(cause, 'position_lost')) throw cause;
       this.#ended = cause.detail;
     }
   }

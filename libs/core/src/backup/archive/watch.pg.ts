@@ -7,9 +7,9 @@ import { backoffMs } from '../../platform/backoff.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
+import { isOutOfService } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Sessions } from '../../postgres/sessions.pg.ts';
-import { isOutOfService } from '../../postgres/unwritable.pg.ts';
 import { endArchive, overBudget } from './keeper.pg.ts';
 import { archiveFactsSql, backupArchives, type BackupArchive, type NodeArchives } from './state.ts';
 

@@ -2,7 +2,7 @@
 import { pipeline, Readable } from 'node:stream';
 import { buffer } from 'node:stream/consumers';
 import { createGunzip } from 'node:zlib';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import type { BackupTarget, Cancellable } from '../targets/target.ts';
 import {
@@ -70,7 +70,7 @@ export async function listBackups(target: BackupTarget): Promise<BackupList> {
   const found: (Manifest | null | 'damaged')[] = [];
   const find = (id: string) =>
     findManifest(target, id).catch((cause: unknown) => {
-      if (isPgquorumError(cause) && cause.code === 'backup_damaged') return 'damaged' as const;
+      if (hasCode(cause, 'backup_damaged')) return 'damaged' as const;
       throw cause;
     });
   for (let at = 0; at < ids.length; at += readsAtOnce)

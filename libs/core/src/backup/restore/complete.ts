@@ -9,7 +9,6 @@
  */
 import { keyText, type KeyTexts } from '../../model/changes/change.ts';
 import { join, type Clock } from '../../model/clocks/clock.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
 import {
   conflictsLabel,
   partOf,
@@ -20,6 +19,7 @@ import {
 } from '../archive/files.ts';
 import { readAfter, readArchive, type ArchiveSource } from '../archive/read.ts';
 import type { BackupCollection, BackupNode, Manifest } from '../format/manifest.ts';
+import { hasCode } from '../../platform/errors/error.ts';
 import type { BackupTarget } from '../targets/target.ts';
 
 export interface Cut {
@@ -201,7 +201,7 @@ class Completer {
         }
     } catch (cause) {
       // A damaged file must not prevent a restore to a moment before it. The result names what is missing.
-      if (!isPgquorumError(cause) || cause.code !== 'backup_damaged') throw cause;
+      if (!hasCode(cause, 'backup_damaged')) throw cause;
     }
     return reached.timeMs;
   }

@@ -5,7 +5,6 @@
  * The last heartbeat before a mark says up to when the node had everything (archive/received.ts). That is always a
  * little before the moment. So this reads on, until a heartbeat shows that the rest has arrived, and checks what came.
  */
-import { isPgquorumError } from '../../platform/errors/error.ts';
 import {
   conflictsLabel,
   receivedOf,
@@ -17,6 +16,7 @@ import {
 import { readAfter, receivedBefore, timeText, type ArchiveSource } from '../archive/read.ts';
 import { limitsOf, obstacleText, writesText, type Limit, type Scope } from '../archive/received.ts';
 import type { BackupNode } from '../format/manifest.ts';
+import { hasCode } from '../../platform/errors/error.ts';
 import { readAheadMs, type Cut } from './complete.ts';
 
 export interface Missing {
@@ -119,7 +119,7 @@ async function checkArrivals(
         }
   } catch (cause) {
     // A damaged file must not prevent a restore to a moment before it. The result names what is not known.
-    if (!isPgquorumError(cause) || cause.code !== 'backup_damaged') throw cause;
+    if (!hasCode(cause, 'backup_damaged')) throw cause;
   }
   let isUndecided = false;
   for (const limit of awaited ?? []) {

@@ -26,7 +26,7 @@ import { downNodes, nodeNamed, noTopology } from '../../cluster/topology/topolog
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { cancelJob, readJob, startJob } from '../../jobs/job-store.pg.ts';
 import type { JobError, JobRequest } from '../../jobs/job.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { randomId, wallClockMs, wallClockText } from '../../platform/runtime.ts';
@@ -127,7 +127,7 @@ class Scheduler {
       await this.#retain(schedule, archiving);
     } catch (cause) {
       // Another holder of the lease was first. The next round reads what it has decided.
-      const isOvertaken = isPgquorumError(cause) && cause.code === 'version_mismatch';
+      const isOvertaken = hasCode(cause, 'version_mismatch');
       if (!isOvertaken && !this.#signal.aborted) throw cause;
     } finally {
       this.#options.onRuns(this.#runs);
@@ -225,7 +225,7 @@ class Scheduler {
 
   async #cancel(run: BackupRun): Promise<void> {
     await tryOnNode(this.#sessions, run.node, (home) => cancelJob(home, run.job)).catch((cause: unknown) => {
-      if (!isPgquorumError(cause) || !['job_finished', 'job_irrevocable'].includes(cause.code)) throw cause;
+      if (!hasCode(cause, 'job_finished', 'job_irrevocable')) throw cause;
     });
   }
 

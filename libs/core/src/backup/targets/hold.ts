@@ -6,7 +6,7 @@
  * A reader takes the hold first, and then reads the manifest. Retention removes the manifest first, and then looks for
  * holds again. So a reader that has got the manifest keeps all files.
  */
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasCode } from '../../platform/errors/error.ts';
 import { pause, wallClockMs, wallClockText } from '../../platform/runtime.ts';
 import type { BackupTarget, Cancellable } from './target.ts';
 
@@ -31,8 +31,7 @@ export async function holdBackup(target: BackupTarget, id: string, holder: strin
   const ended = new AbortController();
   const renew = () => target.write(name, `${wallClockText()}\n`, { plain: true, signal: ended.signal });
   await renew().catch((cause: unknown) => {
-    if (!isPgquorumError(cause) || !['backup_target_refused', 'backup_target_full'].includes(cause.code))
-      throw cause;
+    if (!hasCode(cause, 'backup_target_refused', 'backup_target_full')) throw cause;
   });
   const renewing = (async () => {
     for (;;) {

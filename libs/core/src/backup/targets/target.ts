@@ -5,7 +5,7 @@
  * Sizes and checksums are those of the stored bytes, so they can be checked without the key, and with `sha256sum`.
  */
 import { createHash } from 'node:crypto';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import type { Encryption } from './encryption.ts';
 import type { ListedFile, Storage } from './port.ts';
 
@@ -83,7 +83,7 @@ export class BackupTarget {
       yield* this.#encryption.decrypt(this.#stored(name, options), `${this.place}/${name}`);
     } catch (cause) {
       // A damaged header looks like one for another key. The checksum tells them apart.
-      if (options.expected !== undefined && isPgquorumError(cause) && cause.code === 'backup_key_missing')
+      if (options.expected !== undefined && hasCode(cause, 'backup_key_missing'))
         await this.check(name, options.expected, options);
       throw cause;
     }
@@ -95,7 +95,7 @@ export class BackupTarget {
     try {
       for await (const chunk of this.read(name, options)) chunks.push(chunk);
     } catch (cause) {
-      if (isPgquorumError(cause) && cause.code === 'backup_file_missing') return null;
+      if (hasCode(cause, 'backup_file_missing')) return null;
       throw cause;
     }
     return Buffer.concat(chunks);

@@ -1,6 +1,6 @@
 /** Runs the job `verify-backup`. It changes nothing in the cluster. */
 import type { JobWork } from '../../jobs/job.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { archiveReach, checkArchive, listArchive, type ArchiveSource } from '../archive/read.ts';
 import { readManifest } from '../format/backups.ts';
@@ -58,7 +58,7 @@ async function verifyArchive(source: ArchiveSource): Promise<{ files: number; ti
     const { files, last } = await checkArchive(source);
     return { files, timeMs: last.timeMs };
   } catch (cause) {
-    if (!isPgquorumError(cause) || cause.code !== 'backup_key_missing') throw cause;
+    if (!hasCode(cause, 'backup_key_missing')) throw cause;
     const { last, gap } = await archiveReach(source);
     if (gap !== null) throw new PgquorumError('backup_file_missing', gap);
     return { files: (await listArchive(source)).length, timeMs: last.timeMs };

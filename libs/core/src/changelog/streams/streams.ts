@@ -5,9 +5,11 @@
  */
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import { FetchQueue } from '../kafka/fetch-queue.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+
 import { clearTimer, pause, setRepeatingTimer } from '../../platform/runtime.ts';
-import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
+import { isTemporary } from '../../postgres/classify.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { ChangeChannel } from './channel.ts';
 import {
   checkHeld,
@@ -114,7 +116,7 @@ export class ChangeStreams {
     const places = await Promise.all(
       this.#channels.map(async (channel): Promise<[string, OriginPosition]> => {
         const { generation, first, end } = await channel.source.held().catch((cause: unknown) => {
-          if (!isTransient(cause)) throw cause;
+          if (!isTemporary(cause) && !hasCondition(cause, ...busy)) throw cause;
           throw new PgquorumError('replicas_unavailable', `the changes of ${channel.origin} cannot be read`, {
             cause,
           });
@@ -137,7 +139,8 @@ export class ChangeStreams {
     await Promise.all(
       this.#channels.map(async ({ origin, source }) => {
         const held = await source.held().catch((cause: unknown): HeldLog | null => {
-          if (isTransient(cause)) return null; // checked again when the origin can be read
+          // The position is checked again when the origin can be read.
+          if (isTemporary(cause) || hasCondition(cause, ...busy)) return null;
           throw cause;
         });
         if (held !== null) checkHeld(origin, position.get(origin)!, held);
@@ -233,7 +236,7 @@ async function pump({ channel, position, queue, waiting, signal, caller }: Pump)
       }
     } catch (cause) {
       if (signal.aborted) return;
-      if (isGone(cause)) return queue.fail(asExpired(origin, cause));
+      if (hasCode(cause, ...goneCodes)) return queue.fail(asExpired(origin, cause));
       waiting.set(origin, isPgquorumError(cause) ? cause.detail : 'the node cannot be reached');
       await pause(retryMs, signal);
     }
@@ -244,28 +247,13 @@ async function pump({ channel, position, queue, waiting, signal, caller }: Pump)
  * All other errors are reported in `waiting` and retried. A broken connection can cause many different errors, and the
  * position stays valid.
  */
-const isGone = (cause: unknown): boolean =>
-  isPgquorumError(cause) && (cause.code === 'position_lost' || cause.code === 'position_expired');
+const goneCodes = ['position_lost', 'position_expired'] as const;
 
-/**
- * Whether the error may be temporary: the node or Kafka cannot be reached, is shutting down, has no resources left, or
- * an object is in use.
- */
-function isTransient(cause: unknown): boolean {
-  if (isPgquorumError(cause)) return cause.entry.retry;
-  return (
-    isConnectionError(cause) ||
-    hasCondition(
-      cause,
-      'any_insufficient_resources',
-      'any_object_not_in_prerequisite_state',
-      'any_operator_intervention',
-    )
-  );
-}
+/** The origin has no resources left, or an object is in use. A reader can wait until that has passed. */
+const busy = ['any_insufficient_resources', 'any_object_not_in_prerequisite_state'] as const;
 
 function asExpired(origin: string, cause: unknown): Error {
-  if (isPgquorumError(cause) && cause.code === 'position_lost')
+  if (hasCode(cause, 'position_lost'))
     return new PgquorumError('position_expired', `the changes of ${origin}: ${cause.detail}`, { cause });
   return cause instanceof Error ? cause : new Error(String(cause));
 }

@@ -9,8 +9,8 @@ import { widestType } from '../../collections/key-types.ts';
 import { baseTypeNameSql, namesObjectsSql } from '../../collections/type-name.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { isKind } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
-import { isStaleDefinition } from '../../postgres/request-error.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { RelationRole } from './join.ts';
 import type { Relation } from './pgoutput.ts';
@@ -86,7 +86,7 @@ export class NoBinaryForm extends PgquorumError {
 export const isReadOutdated = (cause: unknown): boolean =>
   cause instanceof ColumnsChanged ||
   cause instanceof NoBinaryForm ||
-  isStaleDefinition(cause) ||
+  isKind(cause, 'stale-definition') ||
   // A column now has another type, which the old output function does not accept.
   hasCondition(cause, 'undefined_function');
 

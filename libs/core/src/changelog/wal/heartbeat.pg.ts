@@ -7,7 +7,6 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { isDiskFull } from '../../postgres/unwritable.pg.ts';
 
 const application = 'pgquorum heartbeat';
 /** Pages of pgquorum.disk_test. A disk that was full needs more than a few free pages before it counts as usable. */
@@ -84,7 +83,7 @@ class HeartbeatWriter {
     try {
       return (await this.#client.query<Beat>({ name: 'beat', text: beatSql, values: [pages] })).rows[0]!;
     } catch (cause) {
-      if (!isDiskFull(cause)) throw cause;
+      if (!hasCondition(cause, 'disk_full')) throw cause;
       return null;
     }
   }
@@ -94,7 +93,7 @@ class HeartbeatWriter {
     try {
       await this.#client.query('lock table pgquorum.disk_test nowait; truncate pgquorum.disk_test');
     } catch (cause) {
-      if (!hasCondition(cause, 'lock_not_available') && !isDiskFull(cause)) throw cause;
+      if (!hasCondition(cause, 'lock_not_available', 'disk_full')) throw cause;
     }
   }
 }

@@ -23,7 +23,7 @@ import { shownRow, withWholeRow } from '../../model/changes/delta.ts';
 import { sameClock } from '../../model/clocks/clock.ts';
 import { sameDot, type NodeNumber } from '../../model/clocks/dot.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import type { OriginCatalog } from './catalog.pg.ts';
 import type { Joined, Reread } from './join.ts';
 import type { ReplicaFallback } from './replica-fallback.pg.ts';

@@ -5,13 +5,13 @@
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
+import { isOutOfService } from '../../postgres/classify.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { raftNodeDefaults } from '../../raft/raft-node-settings.ts';
 import { type ControlSettings, ControlMember } from './member.pg.ts';
 import { type ControlConnections } from './connections.pg.ts';
-import { isOutOfService } from '../../postgres/unwritable.pg.ts';
 
 /** Timers hardly matter here: a stand-in asks for votes at once, and notifications announce messages. */
 const settings: ControlSettings = {

@@ -16,10 +16,11 @@
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, randomId, sleep, wallClockText } from '../../platform/runtime.ts';
+import { isDatabaseError, isOutOfService, isUnreachable } from '../../postgres/classify.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
-import { isUnreachable, sqlStateOf, hasCondition } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
 import { distanceOf, spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { indexLeap, termsPerGeneration } from '../../raft/core/message.ts';
@@ -37,7 +38,7 @@ import { cancelledJoinId } from '../topology/node-commands.ts';
 import type { AbortCommand, CommitCommand } from '../topology/transaction-state.ts';
 import { wantedVoters, withVoters } from '../topology/voters.ts';
 import { latestStatus, type MemberStatus } from '../topology/member-status.ts';
-import { cannotWrite, isOutOfService } from '../../postgres/unwritable.pg.ts';
+import { cannotWrite } from '../../postgres/unwritable.pg.ts';
 import {
   clusterVersion,
   requireProposable,
@@ -206,7 +207,7 @@ export class TopologyStore implements AsyncDisposable {
         const topology = await this.decide({ kind: 'set', name, revision, value }, by);
         return { value, revision: revision + 1, topology };
       } catch (cause) {
-        if (!isPgquorumError(cause) || cause.code !== 'version_mismatch') throw cause;
+        if (!hasCode(cause, 'version_mismatch')) throw cause;
       }
     }
   }
@@ -452,7 +453,7 @@ export class TopologyStore implements AsyncDisposable {
     try {
       return await work(await this.#connections.on(address));
     } catch (cause) {
-      if (!isUnreachable(cause) && sqlStateOf(cause) === null) throw cause;
+      if (!isDatabaseError(cause)) throw cause;
       this.#nodes.delete(name);
       this.#failures.set(name, cause);
       await this.#connections.close(name);
@@ -477,9 +478,6 @@ export class TopologyStore implements AsyncDisposable {
     return this.release();
   }
 }
-
-export const isUndecided = (cause: unknown): boolean =>
-  isPgquorumError(cause) && cause.code === 'replicas_unavailable';
 
 function throwIfRefused({ history }: Topology, { id }: TopologyProposal): void {
   const { refusal } = history.get(id)!;

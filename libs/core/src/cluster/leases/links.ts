@@ -5,7 +5,7 @@
  * Majorities of two processes overlap even if one of them has missed a change of the nodes: the voters change by one
  * node at a time, and only when a majority of them knows the change before it (control/member.pg.ts).
  */
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import {
   orAfter,
   type LeaseLink,
@@ -145,9 +145,7 @@ export class Links {
 
   /** The error for a caller whose answers came from too few nodes. */
   tooFew(answers: ReadonlyMap<string, Report>): PgquorumError {
-    const refusal = [...this.#failures.values()].find(
-      ({ cause }) => isPgquorumError(cause) && cause.code === 'lease_unsupported',
-    );
+    const refusal = [...this.#failures.values()].find(({ cause }) => hasCode(cause, 'lease_unsupported'));
     if (refusal !== undefined) return refusal.cause as PgquorumError;
     const names = this.nodes.length === 0 ? this.#names() : this.voters.map(({ name }) => name);
     const reasons = names.flatMap((name) => {

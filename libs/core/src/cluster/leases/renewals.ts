@@ -6,21 +6,13 @@
  * ends in time if the gateway is frozen. There is one session for each of a few TTLs, so that a client with a short TTL
  * does not make the leases of all others fragile.
  */
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { Shares, type Claimant } from '../../platform/requests/shares.ts';
 import { Links } from './links.ts';
 import { checkResource, checkTtl, leaseInfo, parseEpoch, type LeaseInfo } from '../topology/lease-names.ts';
 import type { LeaseNetwork } from './port.ts';
 import { LeaseReader } from './reader.ts';
-import {
-  isPassing,
-  LeaseStore,
-  lost,
-  type Held,
-  type Lost,
-  type Released,
-  type WriterLease,
-} from './store.ts';
+import { LeaseStore, lost, type Held, type Lost, type Released, type WriterLease } from './store.ts';
 
 const sessionTtlsMs = [16_000, 8000, 4000, 2000, 1000];
 
@@ -89,7 +81,7 @@ export class RenewedLeases {
       .then((isFree) => (isFree ? acquire(0) : null))
       .catch((cause: unknown) => {
         // A caller that waits for the lease also waits for the nodes.
-        if (options.waitMs === 0 || !isPassing(cause)) throw cause;
+        if (options.waitMs === 0 || !hasCode(cause, 'replicas_unavailable')) throw cause;
         return null;
       });
     if (first?.kind === 'granted') return first;

@@ -5,7 +5,7 @@
  * errors. The store opens its session when it needs one, and a new one after the last one was lost.
  * docs/guides/leases.md describes it for users.
  */
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import {
   checkHolder,
@@ -111,7 +111,8 @@ export class LeaseStore implements AsyncDisposable {
         // A caller that waits for a lease also waits for the nodes. If they have never answered, a setting may be
         // wrong.
         const patientUntilMs = wish.wasInLine ? untilMs : Math.min(untilMs, beganMs + firstAnswerWithinMs);
-        if (this.#isClosed || timers.now() > patientUntilMs || !isPassing(cause)) throw cause;
+        if (this.#isClosed || timers.now() > patientUntilMs || !hasCode(cause, 'replicas_unavailable'))
+          throw cause;
         await pauseOn(timers, pollEveryMs, signal);
       }
     }
@@ -345,9 +346,6 @@ interface Wish extends AcquireOptions {
   /** Those that did not wait. */
   attempts: number;
 }
-
-export const isPassing = (cause: unknown): boolean =>
-  isPgquorumError(cause) && cause.code === 'replicas_unavailable';
 
 interface Holding {
   readonly store: LeaseStore;

@@ -8,10 +8,10 @@
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { clearTimer, monotonicMs, setTimer } from '../../platform/runtime.ts';
+import { isConnectionError } from '../../postgres/classify.ts';
 import { checkExpected, type Server } from '../../postgres/connect.pg.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
-import { isConnectionError } from '../../postgres/sqlstate.ts';
 import type { LentConnection, StatusSession } from '../../postgres/status-session.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 

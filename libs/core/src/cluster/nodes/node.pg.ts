@@ -13,7 +13,7 @@ import type { ChangedTable } from '../../collections/changed-table.ts';
 import { sentTypes, typeSql, type SentType } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { toCommonMoment } from '../../platform/common-moment.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { largeShare } from '../../platform/requests/shares.ts';
 import { WaitingRoom, type Leave } from '../../platform/requests/waiting-room.ts';
 import {
@@ -24,6 +24,7 @@ import {
   wallClockMs,
   type Timer,
 } from '../../platform/runtime.ts';
+import { isConnectionError, isDriverTimeout, isNodeFailure, isStalePlan } from '../../postgres/classify.ts';
 import { connectionProblem, createPool, type Server } from '../../postgres/connect.pg.ts';
 import { ConnectionBudget, detectLostClient } from '../../postgres/connection-budget.pg.ts';
 import { statusConnections } from '../../postgres/connection-shares.ts';
@@ -41,7 +42,7 @@ import {
   withSession,
   type SessionOptions,
 } from '../../postgres/session.pg.ts';
-import { isConnectionError, isStalePlan, isTimeout, hasCondition } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { BorrowedSession } from './borrowed-session.pg.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
@@ -51,7 +52,7 @@ import { Probe, type ProbeAnswer, type Probed } from './probe.pg.ts';
 import { StalledCommits } from './stalled-commits.pg.ts';
 import { answerTimeoutMs, connectTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { TableLocks, type TableUse } from './table-locks.pg.ts';
-import { isDiskFull, type Unwritable } from '../../postgres/unwritable.pg.ts';
+import type { Unwritable } from '../../postgres/unwritable.pg.ts';
 
 const probeUpMs = 1000;
 const probeDownMs = 200;
@@ -76,26 +77,6 @@ const momentMs = 3000;
 const lateMs = 1000;
 /** How long a disk counts as full after a statement has failed because of it. Smaller writes may still succeed. */
 const diskFullForMs = 30_000;
-
-/** Returns true if the next node should be asked after this error, because the problem may affect only this node. */
-export function isNodeFailure(error: unknown): boolean {
-  if (error instanceof PgquorumError) return error.code === 'node_unreachable';
-  return (
-    isConnectionError(error) ||
-    hasCondition(
-      error,
-      'any_invalid_authorization',
-      'invalid_catalog_name',
-      'read_only_sql_transaction',
-      'node_removed',
-      'any_insufficient_resources',
-    )
-  );
-}
-
-/** The node is up, but no connection became free in time. */
-export const isOverloaded = (error: unknown): boolean =>
-  error instanceof PgquorumError && error.code === 'overloaded';
 
 /** `joining` is null while it is unknown. The node may still be empty, or it may hold data that others rely on. */
 export type KnownNode = Omit<ClusterNode, 'joining'> & { readonly joining: boolean | null };
@@ -390,7 +371,7 @@ export class Node implements StatusSession {
       });
     } catch (cause) {
       if (isConnectionError(cause) && !hasCondition(cause, 'too_many_connections')) this.noticeLoss();
-      if (isDiskFull(cause))
+      if (hasCondition(cause, 'disk_full'))
         this.#diskFull = {
           sinceMs: this.diskFullSinceMs ?? wallClockMs(),
           untilMs: monotonicMs() + diskFullForMs,
@@ -677,7 +658,7 @@ async function borrow<T>(pool: pg.Pool, work: (client: pg.PoolClient) => Promise
     client.release();
     return result;
   } catch (cause) {
-    if (!isTimeout(cause)) client.release(true);
+    if (!isDriverTimeout(cause)) client.release(true);
     else
       client.query('').then(
         () => client.release(),
@@ -729,7 +710,7 @@ export function askEach<T>(
       try {
         return { node, answer: await node.run(deadlineIn(sessionTimeoutMs(node.address, withinMs)), ask) };
       } catch (failure) {
-        const silent = isPgquorumError(failure) && failure.code === 'timeout';
+        const silent = hasCode(failure, 'timeout');
         if (!silent && !isNodeFailure(failure)) throw failure;
         return { node, failure };
       }

@@ -7,7 +7,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { clearTimer, monotonicMs, pause, setRepeatingTimer } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import {
@@ -65,9 +65,6 @@ const locksSql = `select c.name as collection, l.relation::regclass::text as rel
 const pollMs = 200;
 /** For this long after a lock, the node may lack writes that other nodes accepted in its place. */
 const behindMs = 30_000;
-
-export const isTableBusy = (cause: unknown): cause is PgquorumError =>
-  isPgquorumError(cause) && cause.code === 'table_busy';
 
 /** Pauses before a request tries a locked table again. Returns false if it has no time for another try. */
 export async function pauseForLock(deadline: Deadline): Promise<boolean> {

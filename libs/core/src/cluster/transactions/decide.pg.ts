@@ -3,15 +3,16 @@
  * a decision. If it takes long, the next node is asked: only the first command in the log counts.
  */
 import type pg from 'pg';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasRetryCode } from '../../platform/errors/error.ts';
 import { pause, randomId } from '../../platform/runtime.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { deadlineIn, isOver, remainingMs } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { answerTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { sendProposal } from '../control/tables.pg.ts';
-import { isNodeFailure, type Node } from '../nodes/node.pg.ts';
+import type { Node } from '../nodes/node.pg.ts';
 import type { Nodes } from '../nodes/nodes.pg.ts';
 import { livenessNamed } from '../topology/topology.ts';
 import type { AbortCommand, CommitCommand, TransactionDecision } from '../topology/transaction-state.ts';
@@ -50,7 +51,7 @@ export async function decideTransaction(
       leaders.set(nodes, found.leader);
       return found;
     } catch (cause) {
-      if (!isNodeFailure(cause) && !(isPgquorumError(cause) && cause.entry.retry)) throw cause;
+      if (!isNodeFailure(cause) && !hasRetryCode(cause)) throw cause;
       await pause(failedPauseMs, deadline.signal);
     }
   }

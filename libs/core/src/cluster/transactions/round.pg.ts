@@ -8,13 +8,14 @@
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { random, randomId } from '../../platform/runtime.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';
 import { sendProposal } from '../control/tables.pg.ts';
-import { isNodeFailure, type Node } from '../nodes/node.pg.ts';
+import type { Node } from '../nodes/node.pg.ts';
 import type { Nodes } from '../nodes/nodes.pg.ts';
 import type { Topology } from '../topology/topology.ts';
 import type { SettleCommand } from '../topology/transaction-state.ts';

@@ -1,10 +1,10 @@
 /** For work that must not overtake a transaction in doubt: moves, removals, changes of tables, backups. */
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasRetryCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { settled } from '../../postgres/settled.ts';
 import type { Reached } from '../../replication/verify/catch-up.pg.ts';
-import { isNodeFailure } from '../nodes/node.pg.ts';
 import { Nodes } from '../nodes/nodes.pg.ts';
 import { Round, type RoundOptions } from './round.pg.ts';
 import { askUp } from './survey.pg.ts';
@@ -72,7 +72,7 @@ class Settling {
     let obstacle: string | undefined;
     const isSettled = async (): Promise<boolean> => {
       obstacle = await this.#round().catch((cause: unknown) => {
-        if (!isNodeFailure(cause) && !(isPgquorumError(cause) && cause.entry.retry)) throw cause;
+        if (!isNodeFailure(cause) && !hasRetryCode(cause)) throw cause;
         return (cause as Error).message;
       });
       signal?.throwIfAborted();

@@ -1,9 +1,9 @@
 /** Raises the cluster version, and checks it for commands that use the databases directly. */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { programVersions, requireKnownVersion } from '../../platform/config/versions.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { TopologyStore } from '../control/store.pg.ts';
 import { hasTopologyTables } from '../control/tables.pg.ts';
 import { clusterVersion, clusterVersionSql, versionSetting } from '../topology/cluster-version.ts';

@@ -21,11 +21,12 @@ import {
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import { isLockConflict } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { hasCondition, isLockConflict } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import {
   clashesOf,

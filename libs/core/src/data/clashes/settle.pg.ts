@@ -8,7 +8,7 @@ import { hasKey } from '../../collections/row-statements.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
 import { compareVersions, versionFrom, type VersionFields } from '../../model/versioning/version.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -179,8 +179,7 @@ class Round {
       this.#hasReplayed = true;
       return 'replayed';
     } catch (cause) {
-      if (!isPgquorumError(cause) || !['replay_failed', 'dead_letter_not_found'].includes(cause.code))
-        throw cause;
+      if (!hasCode(cause, 'replay_failed', 'dead_letter_not_found')) throw cause;
       return cause.extra['failure'] === 'retry' ? 'locked' : 'refused';
     }
   }

@@ -1,6 +1,6 @@
 /** Lists and counts conflict records. A record exists on all nodes that hold its shard. */
 import type pg from 'pg';
-import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { listCollections, readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -9,6 +9,7 @@ import { versionTable } from '../../collections/trigger.ts';
 import { conflictJsonSql } from '../../model/changes/conflict-record.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { makeCursor } from '../../platform/requests/list-query.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import {

@@ -7,12 +7,12 @@ import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { isLockConflict, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
-import { isLockConflict } from '../../postgres/sqlstate.ts';
 import { committing, type CommitProgress, begin } from '../../postgres/transaction.pg.ts';
-import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import {
   dotOf,
   versionView,

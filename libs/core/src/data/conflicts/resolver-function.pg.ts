@@ -4,9 +4,10 @@
  * the function does or sets remains.
  */
 import type pg from 'pg';
+import { isStatementError } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { mayRun } from '../../postgres/rights.pg.ts';
-import { isConnectionError, sqlStateOf, hasCondition } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { ResolverFailure, resolverVersion, type Resolver } from './resolver.ts';
@@ -74,7 +75,7 @@ export async function openFunction(
         const text = rows[0]!.result;
         return text === null ? null : parseLossless(text);
       } catch (cause) {
-        if (isConnectionError(cause) || sqlStateOf(cause) === null) throw cause;
+        if (!isStatementError(cause)) throw cause;
         if (hasCondition(cause, 'query_canceled'))
           throw new ResolverFailure(`took longer than ${timeoutMs} ms`, { cause });
         throw new ResolverFailure(`failed: ${(cause as Error).message}`, { cause });

@@ -5,10 +5,10 @@
  */
 import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
+import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { sqlStateOf, isConnectionError, isLockConflict } from '../../postgres/sqlstate.ts';
 import { compareVersions, type Version } from '../../model/versioning/version.ts';
 import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import {
@@ -199,8 +199,5 @@ async function unlessLocked<T>(client: pg.ClientBase, work: () => Promise<T>): P
 function failureText(cause: unknown): string | null {
   if (cause instanceof ResolverFailure) return cause.message;
   if (cause instanceof PgquorumError) return cause.code.startsWith('conflict_') ? cause.detail : null;
-  const state = sqlStateOf(cause);
-  return state === null || isConnectionError(cause)
-    ? null
-    : `its result cannot be written: ${(cause as Error).message}`;
+  return isStatementError(cause) ? `its result cannot be written: ${(cause as Error).message}` : null;
 }

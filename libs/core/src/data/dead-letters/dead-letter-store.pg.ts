@@ -5,8 +5,9 @@
 import type pg from 'pg';
 import { changeCodec } from '../../changelog/encoding/codec.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { makeCursor } from '../../platform/requests/list-query.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import {

@@ -3,10 +3,11 @@
  * and may repeat some events: delivery is at least once. While its client is slow, a stream holds at most one page and
  * no connection.
  */
+import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { pause, wallClockMs } from '../../platform/runtime.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
-import { isNodeFailure, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import {
   eventView,

@@ -9,15 +9,14 @@
  * the replica has it when its page is read.
  */
 import type pg from 'pg';
-import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
-import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { ofTenantSql } from '../../collections/tenants.ts';
 import { sameKey } from '../../collections/unversioned-rows.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import { readWhole } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { requestError } from '../../postgres/request-error.ts';
@@ -128,7 +127,7 @@ export class Exporter {
             hasUnversioned(client, collection, splitTenant(filter).tenant),
           )
           .catch((cause: unknown) => {
-            if (isNodeFailure(cause) || isTableBusy(cause)) return false; // the export did without this node
+            if (isNodeFailure(cause) || hasCode(cause, 'table_busy')) return false; // the export did without this node
             throw requestError(cause, collection.name);
           }),
       ),

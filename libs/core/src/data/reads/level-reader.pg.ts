@@ -16,13 +16,14 @@
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { staleMapTries } from '../collections/directory.pg.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { isStaleDefinition, isStaleMap, requestError } from '../../postgres/request-error.ts';
+import { requestError } from '../../postgres/request-error.ts';
 import { forUsers, remainingMs, within } from '../../postgres/session.pg.ts';
 import { hasAcknowledgedSql } from '../../changelog/wal/confirmed.pg.ts';
-import { isNodeFailure, isOverloaded, type Node } from '../../cluster/nodes/node.pg.ts';
-import { isTableBusy, pauseForLock, type TableUse } from '../../cluster/nodes/table-locks.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import { pauseForLock, type TableUse } from '../../cluster/nodes/table-locks.pg.ts';
 import { covers, includes, sameClock } from '../../model/clocks/clock.ts';
 import type { KeyItem } from '../writes/item.ts';
 import { type Consistency } from '../../platform/config/levels.ts';
@@ -168,10 +169,10 @@ export class LevelReader {
         items = differing;
       }
     } catch (cause) {
-      if (isStaleMap(cause)) return true;
-      if (isTableBusy(cause) && (await pauseForLock(options.deadline)))
+      if (isKind(cause, 'stale-map')) return true;
+      if (hasCode(cause, 'table_busy') && (await pauseForLock(options.deadline)))
         return this.#readGroup(group, options, found, cause);
-      if (isStaleDefinition(cause)) this.#router.directory.forget(collection.name);
+      if (isKind(cause, 'stale-definition')) this.#router.directory.forget(collection.name);
       const known = requestError(cause, collection.name);
       if (!(known instanceof PgquorumError)) throw known;
       const error = known.code === 'timeout' ? (lock ?? known) : known;
@@ -220,7 +221,7 @@ export class LevelReader {
       const [home, ...others] = up;
       if (home === undefined || !isMet(options.level, group.sets, new Set(up.map(({ name }) => name))))
         throw (
-          [...failed.values()].find((cause) => isOverloaded(cause) || isTableBusy(cause)) ??
+          [...failed.values()].find((cause) => hasCode(cause, 'overloaded', 'table_busy')) ??
           new PgquorumError(
             'replicas_unavailable',
             `fewer replicas of the shard are available than the ${requiredOf(options.level, group.sets)} that ` +
@@ -251,7 +252,7 @@ export class LevelReader {
     const enough = (): boolean => isMet(level, group.sets, held);
     const onFailure = (node: Node) => (cause: unknown) => {
       // An overloaded or locked node should not delay the answer, if the others are enough.
-      if (!isNodeFailure(cause) && !isOverloaded(cause) && !isTableBusy(cause)) throw cause;
+      if (!isNodeFailure(cause) && !hasCode(cause, 'overloaded', 'table_busy')) throw cause;
       failed.set(node, cause);
       others.delete(node);
     };
@@ -333,7 +334,7 @@ export class LevelReader {
     const rows = await this.#readAgreed(home, group, { deadline, access: 'read' }, (client) =>
       readRows(client, collection, ids, { siblings: options.siblings, seen: true }),
     ).catch((cause: unknown) => {
-      if (isNodeFailure(cause) || isTableBusy(cause)) return null;
+      if (isNodeFailure(cause) || hasCode(cause, 'table_busy')) return null;
       throw cause;
     });
     if (rows === null) return home;
@@ -396,7 +397,7 @@ export class LevelReader {
         await within(deadline, this.#states.send(home, collection, [...states.values()], deadline));
       return null;
     } catch (cause) {
-      if (isNodeFailure(cause) || isTableBusy(cause)) return asked;
+      if (isNodeFailure(cause) || hasCode(cause, 'table_busy')) return asked;
       throw cause;
     }
   }

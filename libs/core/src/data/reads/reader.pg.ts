@@ -5,9 +5,10 @@
  */
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isKind } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { isStaleMap, requestError } from '../../postgres/request-error.ts';
+import { requestError } from '../../postgres/request-error.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
 import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
@@ -88,12 +89,12 @@ export class Reader {
           ? this.#atOne(collection, waiting, options)
           : this.#levels.read(collection, waiting, { ...options, level });
       const found = await reading.catch((cause: unknown) => {
-        if (all.size > 0 && isTimeout(cause)) return new Map<string, ReadResult>();
+        if (all.size > 0 && hasCode(cause, 'timeout')) return new Map<string, ReadResult>();
         throw cause;
       });
       // If the time runs out in a later try, `not_yet_visible` remains the answer.
       for (const [id, result] of found)
-        if (!(all.has(id) && 'error' in result && isTimeout(result.error))) all.set(id, result);
+        if (!(all.has(id) && 'error' in result && hasCode(result.error, 'timeout'))) all.set(id, result);
       waiting = waiting.filter(({ id }) => isNotYetVisible(all.get(id)!));
       if (waiting.length === 0 || remainingMs(deadline) <= tokenPollMs) return all;
       // The next read reports the abort.
@@ -129,7 +130,7 @@ export class Reader {
           read = await this.#readInTime(node, current, asked, options);
         } catch (cause) {
           // The node also refuses the newest map, and other nodes have already answered for all of these items.
-          if (isStaleMap(cause) && refused.has(node) && asked.every((item) => answered.has(item)))
+          if (isKind(cause, 'stale-map') && refused.has(node) && asked.every((item) => answered.has(item)))
             return asked;
           throw cause;
         }
@@ -266,8 +267,6 @@ async function readHeld(
   );
   return reached === false ? null : found;
 }
-
-const isTimeout = (cause: unknown): boolean => cause instanceof PgquorumError && cause.code === 'timeout';
 
 const isNotYetVisible = (result: ReadResult): boolean =>
   'error' in result && result.error.code === 'not_yet_visible';

@@ -2,7 +2,7 @@
  * What a gateway expects of the topology, and how a node refuses it.
  *
  * A gateway's shard map and list of nodes may be a moment old. So a transaction that depends on them begins with
- * `assertTopology`. If the node knows a newer topology, it refuses with PQ020 (`isStaleMap`). If it agrees, it keeps
+ * `assertTopology`. If the node knows a newer topology, it refuses with PQ020 (`stale-map`). If it agrees, it keeps
  * the topology unchanged until the transaction ends.
  */
 import type pg from 'pg';

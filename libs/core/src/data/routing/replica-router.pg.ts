@@ -4,28 +4,24 @@
  *
  * - Items with the same first node are sent there together.
  * - If a node fails, its items go to the next nodes of their shards.
- * - If a node refuses the shard map (`isStaleMap`), the gateway reads the map again and retries.
+ * - If a node refuses the shard map (`stale-map`), the gateway reads the map again and retries.
  * - A write in a leased collection goes only to the writer of its shard. It waits while the shard changes its writer.
  * - If the table is locked on a node, its items go to the next nodes too. If none of them can help, they wait for the
  *   lock.
  * - Any other error fails only the items that were sent to that node.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
-import { isTableBusy, pauseForLock } from '../../cluster/nodes/table-locks.pg.ts';
+import { pauseForLock } from '../../cluster/nodes/table-locks.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver } from '../../postgres/session.pg.ts';
-import {
-  isStaleDefinition,
-  isStaleMap,
-  isUnknownEpoch,
-  lacksLeases,
-  otherWriterIn,
-} from '../../postgres/request-error.ts';
+import { otherWriterIn } from '../../postgres/request-error.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { staleMapTries, type CollectionDirectory } from '../collections/directory.pg.ts';
 
 export interface Routed {
@@ -147,20 +143,25 @@ export class ReplicaRouter {
     try {
       left = await route.work(node, items, state);
     } catch (cause) {
-      if (isTableBusy(cause))
+      if (hasCode(cause, 'table_busy'))
         return route.waitsForLock === true
           ? this.#awaitLock(items, route, { ...state, lock: cause })
           : this.#route(items, route, { ...next, lock: state.lock ?? cause });
-      const isElsewhere = isNodeFailure(cause) || lacksLeases(cause);
-      const lacksWriter = isStaleMap(cause) || isElsewhere || (isTimeout(cause) && !node.isUp);
+      const isElsewhere = isNodeFailure(cause) || isKind(cause, 'stale-leases');
+      const lacksWriter =
+        isKind(cause, 'stale-map') || isElsewhere || (hasCode(cause, 'timeout') && !node.isUp);
       if (route.writes && state.collection.writers !== undefined && lacksWriter)
         return this.#awaitWriter(items, route, { ...state, cause });
-      if (isStaleMap(cause) && state.refusals < staleMapTries)
+      if (isKind(cause, 'stale-map') && state.refusals < staleMapTries)
         return this.#routeByNewerMap(node, items, route, state);
       if (isElsewhere) return this.#route(items, route, { ...next, cause });
-      if (isStaleDefinition(cause)) this.directory.forget(state.collection.name);
+      if (isKind(cause, 'stale-definition')) this.directory.forget(state.collection.name);
       const use = { collection: state.collection.name, access: route.writes ? 'write' : 'read' } as const;
-      return route.failed(items, (isTimeout(cause) ? node.locks.errorFor(use) : undefined) ?? cause, node);
+      return route.failed(
+        items,
+        (hasCode(cause, 'timeout') ? node.locks.errorFor(use) : undefined) ?? cause,
+        node,
+      );
     }
     if (left.length > 0) await this.#route(left, route, { ...next, isAnswered: true });
   }
@@ -182,7 +183,7 @@ export class ReplicaRouter {
       if (isOver(route.deadline)) throw timeOver(route.deadline);
       collection = await this.directory.newerThan(state.collection, route.deadline);
     } catch (cause) {
-      const isLate = isOver(route.deadline) || isTimeout(cause);
+      const isLate = isOver(route.deadline) || hasCode(cause, 'timeout');
       return route.failed(items, isLate ? noWriter(state, items[0]!) : cause, null);
     }
     await this.#route(items, route, { ...state, collection, tried: new Set() });
@@ -205,11 +206,9 @@ export class ReplicaRouter {
   }
 }
 
-const isTimeout = (cause: unknown): boolean => isPgquorumError(cause) && cause.code === 'timeout';
-
 function noneLeft(cause: unknown): PgquorumError | null {
   if (cause === null) return null;
-  return isUnknownEpoch(cause)
+  return hasCondition(cause, 'lease_epoch_unknown')
     ? new PgquorumError(
         'fenced',
         'no node with the shard knows this epoch of the lease; nothing was written',
@@ -219,7 +218,7 @@ function noneLeft(cause: unknown): PgquorumError | null {
 }
 
 function noWriter({ collection: { name, writers }, cause }: RouteState, { shard }: Routed): PgquorumError {
-  if (isUnknownEpoch(cause)) return noneLeft(cause)!;
+  if (hasCondition(cause, 'lease_epoch_unknown')) return noneLeft(cause)!;
   // The node had confirmed that it is the writer of the request's shards, so the trigger refused a different shard.
   const other = otherWriterIn(cause);
   if (other !== null)

@@ -10,22 +10,22 @@
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { staleMapTries, type CollectionDirectory } from '../collections/directory.pg.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { isStaleDefinition, isStaleMap, requestError } from '../../postgres/request-error.ts';
+import { requestError } from '../../postgres/request-error.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
 import type { Reader } from '../reads/reader.pg.ts';
 import type { ReadResult } from '../reads/stored-vector.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
 import { pause } from '../../platform/runtime.ts';
-import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
 import type { OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { isTableBusy, pauseForLock } from '../../cluster/nodes/table-locks.pg.ts';
+import { pauseForLock } from '../../cluster/nodes/table-locks.pg.ts';
 import { versionView } from '../../model/versioning/version-view.ts';
 import { jsonOfEmbedding, textOfEmbedding } from '../writes/embedding.ts';
-import { checkTokenOf, notYetVisible, isBehind } from '../writes/token.ts';
+import { checkTokenOf, notYetVisible } from '../writes/token.ts';
 import { attempt, connectionsMax, partsOf } from './batch.ts';
 import { coverInTime, NodeSearcher, type FoundRows, type Row } from './node-searcher.pg.ts';
 import { checkDirection, scoreOf, type SearchRequest } from './request.ts';
@@ -203,9 +203,9 @@ export class Searcher {
           : await this.#searchShards(collection, part, deadline);
       } catch (cause) {
         // If the time runs out in a later try, `not_yet_visible` remains the answer.
-        if (behind !== null && isPgquorumError(cause) && cause.code === 'timeout') throw behind;
-        if (isTableBusy(cause) && (await pauseForLock(deadline))) continue;
-        if (!isBehind(cause) || remainingMs(deadline) <= tokenPollMs) throw cause;
+        if (behind !== null && hasCode(cause, 'timeout')) throw behind;
+        if (hasCode(cause, 'table_busy') && (await pauseForLock(deadline))) continue;
+        if (!hasCode(cause, 'not_yet_visible') || remainingMs(deadline) <= tokenPollMs) throw cause;
         behind = cause;
         // The writes that the token names have not arrived yet. If the pause is aborted, the next search reports it.
         await pause(tokenPollMs, deadline.signal);
@@ -234,8 +234,8 @@ export class Searcher {
           ...explained(part[at]!, [found]),
         }));
       } catch (cause) {
-        if (isBehind(cause)) behind = cause;
-        else if (isTableBusy(cause)) lock ??= cause;
+        if (hasCode(cause, 'not_yet_visible')) behind = cause;
+        else if (hasCode(cause, 'table_busy')) lock ??= cause;
         else if (!isNodeFailure(cause)) throw this.#failure(collection, cause);
       }
     }
@@ -275,15 +275,20 @@ export class Searcher {
       const causes = answers.map((answer) =>
         answer.status === 'rejected' ? (answer.reason as unknown) : null,
       );
-      const other = causes.find((cause) => cause !== null && !isForOthers(cause) && !isStaleMap(cause));
+      const isForOthers = causes.map(
+        (cause) => isNodeFailure(cause) || hasCode(cause, 'not_yet_visible', 'table_busy'),
+      );
+      const other = causes.find(
+        (cause, at) => cause !== null && !isForOthers[at] && !isKind(cause, 'stale-map'),
+      );
       if (other !== undefined) throw this.#failure(collection, other);
       causes.forEach((cause, at) => {
-        if (isBehind(cause)) behind = true;
-        if (isTableBusy(cause)) lock ??= cause;
-        if (cause !== null && isForOthers(cause)) failed.add(asked[at]![0]);
+        if (hasCode(cause, 'not_yet_visible')) behind = true;
+        if (hasCode(cause, 'table_busy')) lock ??= cause;
+        if (isForOthers[at]) failed.add(asked[at]![0]);
       });
       if (causes.some((cause) => cause !== null)) {
-        if (causes.some(isStaleMap)) {
+        if (causes.some((cause) => isKind(cause, 'stale-map'))) {
           staleTries += 1;
           if (staleTries > staleMapTries)
             throw new PgquorumError(
@@ -321,7 +326,7 @@ export class Searcher {
   }
 
   #failure(collection: CollectionRow, cause: unknown): unknown {
-    if (isStaleDefinition(cause)) this.#directory.forget(collection.name);
+    if (isKind(cause, 'stale-definition')) this.#directory.forget(collection.name);
     return requestError(cause, collection.name);
   }
 
@@ -374,10 +379,6 @@ function nearOf(
 
 const explained = (search: Search, found: readonly FoundRows[]): Pick<SearchResult, 'explain'> =>
   search.request.explain ? { explain: found.flatMap((one) => one.explained.get(search) ?? []) } : {};
-
-/** Whether another node may succeed. */
-const isForOthers = (cause: unknown): boolean =>
-  isNodeFailure(cause) || isBehind(cause) || isTableBusy(cause);
 
 /**
  * Drops rows beyond `maxDistance`. The query does not do that: if no further row is near enough, an index scan would go

@@ -1,9 +1,8 @@
 /** The errors of transactions. After `transaction_aborted` nothing was written, and a retry may succeed. */
-import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
-import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { isLaterModel, isStaleMap, lacksLeases, requestError } from '../../postgres/request-error.ts';
-import { hasCondition, isStalePlan, isTransient, lacksPreparedSlot } from '../../postgres/sqlstate.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isKind, isNodeFailure, isStalePlan, lacksPreparedSlot } from '../../postgres/classify.ts';
+import { requestError } from '../../postgres/request-error.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 
 export type AbortReason =
   | 'deadlock'
@@ -25,9 +24,7 @@ export const aborted = (reason: AbortReason, why: string, cause?: unknown): Pgqu
   });
 
 export const abortReasonOf = (error: unknown): AbortReason | undefined =>
-  isPgquorumError(error) && error.code === 'transaction_aborted'
-    ? (error.extra['reason'] as AbortReason)
-    : undefined;
+  hasCode(error, 'transaction_aborted') ? (error.extra['reason'] as AbortReason) : undefined;
 
 export const outcomeUnknown = (id: string, why: string): PgquorumError =>
   new PgquorumError(
@@ -43,19 +40,20 @@ export function failureOf(
 ): unknown {
   const on = node === undefined ? 'a node' : `node ${node}`;
   const because = (reason: AbortReason, why: string) => aborted(reason, why, cause);
-  if (isTransient(cause)) return because('deadlock', `a deadlock with another transaction on ${on}`);
-  if (hasCondition(cause, 'lock_not_available') || isTableBusy(cause))
+  if (isKind(cause, 'deadlock')) return because('deadlock', `a deadlock with another transaction on ${on}`);
+  if (hasCondition(cause, 'lock_not_available') || hasCode(cause, 'table_busy'))
     return because(
       'lock_timeout',
       `another transaction on ${on} held a lock too long, perhaps in a deadlock`,
     );
   if (hasCondition(cause, 'query_canceled', 'idle_in_transaction_session_timeout'))
     return because('timeout', `the time of the transaction was over on ${on}`);
-  if (isLaterModel(cause)) return because('conflict', 'another transaction has written a later model');
+  if (isKind(cause, 'later-model'))
+    return because('conflict', 'another transaction has written a later model');
   if (hasCondition(cause, 'transaction_unsettled')) return because('node', (cause as Error).message);
-  if (isStaleMap(cause) || isStalePlan(cause))
+  if (isKind(cause, 'stale-map') || isStalePlan(cause))
     return because('topology', `the shards or the table have changed on ${on}`);
-  if (lacksLeases(cause)) return because('node', `${on} does not know the lease`);
+  if (isKind(cause, 'stale-leases')) return because('node', `${on} does not know the lease`);
   if (hasCondition(cause, 'too_many_connections'))
     return because('node', `${on} has no free connection (max_connections, or the limit of the role)`);
   if (lacksPreparedSlot(cause))

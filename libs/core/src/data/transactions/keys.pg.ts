@@ -9,13 +9,14 @@
  * record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
  */
 import { insertRecords } from '../../changelog/request-records.pg.ts';
-import { isNodeFailure, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasRetryCode } from '../../platform/errors/error.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
@@ -119,7 +120,7 @@ async function endAttempt(
       }),
     );
   } catch (cause) {
-    const isSilent = isNodeFailure(cause) || (isPgquorumError(cause) && cause.entry.retry);
+    const isSilent = isNodeFailure(cause) || hasRetryCode(cause);
     if (!isSilent && !hasCondition(cause, 'lock_not_available')) throw cause;
     const names = writers.map(({ name }) => name).join(', ');
     throw aborted(

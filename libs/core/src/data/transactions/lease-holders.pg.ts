@@ -23,7 +23,7 @@ import {
   transactionGroup,
   transactionLease,
 } from '../../collections/writers.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasRetryCode } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
@@ -171,7 +171,7 @@ export class LeaseHolders {
       return [...new Set([...needed.map(groupText), text])];
     };
     await store.set(neededGroupsSetting, valueFor, 'pgquorum').catch((cause: unknown) => {
-      if (!isPgquorumError(cause) || !cause.entry.retry) throw cause;
+      if (!hasRetryCode(cause)) throw cause;
       throw aborted('node', `the first locking read needs a decision of the cluster: ${cause.detail}`, cause);
     });
   }

@@ -5,7 +5,7 @@
  */
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
-import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { Fence } from '../../cluster/topology/lease-names.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
@@ -16,9 +16,10 @@ import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasRetryCode, PgquorumError } from '../../platform/errors/error.ts';
 import { pause, wallClockMs } from '../../platform/runtime.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -75,7 +76,7 @@ function askAll<T>(nodes: Nodes, deadline: Deadline, ask: (client: pg.PoolClient
       try {
         return await node.run(deadlineIn(withinMs, deadline.signal), (client) => ask(client, node));
       } catch (cause) {
-        if (isNodeFailure(cause) || (isPgquorumError(cause) && cause.entry.retry)) return null;
+        if (isNodeFailure(cause) || hasRetryCode(cause)) return null;
         throw cause;
       }
     }),
@@ -229,7 +230,7 @@ export async function acknowledge(
         level,
         checksLeases: committed.hasTwoPhases !== true,
       }).catch((cause: unknown) => {
-        if (!isPgquorumError(cause) || !cause.entry.retry || 'transaction' in cause.extra) throw cause;
+        if (!hasRetryCode(cause) || 'transaction' in cause.extra) throw cause;
         throw cause.code === 'write_outcome_unknown'
           ? outcomeUnknown(id, cause.detail)
           : notYetReached(id, cause.detail);

@@ -5,10 +5,11 @@
 import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { isConnectionError } from '../../postgres/classify.ts';
 import { createPool } from '../../postgres/connect.pg.ts';
 import { detectLostClient } from '../../postgres/connection-budget.pg.ts';
 import { deadlineIn, forUsers, withSession } from '../../postgres/session.pg.ts';
-import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 
 /** A connection that its user keeps between requests. */
 export interface HeldSession {

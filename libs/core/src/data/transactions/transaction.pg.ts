@@ -15,13 +15,12 @@ import { versionView } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { Settings } from '../../platform/config/settings.ts';
-import { isPgquorumError, PgquorumError, unreachable } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import { clearTimer, jittered, setTimer } from '../../platform/runtime.ts';
+import { isConnectionError, isKind } from '../../postgres/classify.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
-import { isStaleDefinition } from '../../postgres/request-error.ts';
 import { deadlineIn, isOver, remainingMs } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { isConnectionError } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { resultOf, type StoredRow } from '../reads/stored-vector.ts';
 import { expectWriting } from '../routing/expected-topology.pg.ts';
@@ -199,9 +198,7 @@ export class Transaction {
     where: Parameters<typeof failureOf>[1] = {},
   ): Promise<unknown> {
     const wasCut = this.#cut.signal.aborted || isOver(deadline);
-    const tooLarge = (await this.end(cause)).find(
-      (one) => isPgquorumError(one) && one.code === 'answer_too_large',
-    );
+    const tooLarge = (await this.end(cause)).find((one) => hasCode(one, 'answer_too_large'));
     if (tooLarge !== undefined) return tooLarge;
     if (wasCut)
       return aborted(
@@ -214,7 +211,7 @@ export class Transaction {
     if (
       abortReasonOf(failure) === 'topology' ||
       abortReasonOf(failure) === 'node' ||
-      isStaleDefinition(cause)
+      isKind(cause, 'stale-definition')
     )
       await this.#refresh(deadline);
     return failure;
@@ -452,7 +449,7 @@ export class Transaction {
         others,
       );
     } catch (cause) {
-      if (!isPgquorumError(cause) || cause.code !== 'timeout') throw cause;
+      if (!hasCode(cause, 'timeout')) throw cause;
       throw aborted(
         'lock_timeout',
         `node ${node.name} did not get the newest rows of ${collection.name} in time`,

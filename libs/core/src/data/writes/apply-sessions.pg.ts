@@ -2,13 +2,13 @@
  * The sessions of a gateway that apply changes to one node. They are opened on demand, and closed after an idle time.
  */
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
+import { isStalePlan, isUnreachable } from '../../postgres/classify.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
 import { clearTimer, setTimer, type Timer } from '../../platform/runtime.ts';
-import { isStalePlan, isUnreachable } from '../../postgres/sqlstate.ts';
 
 export interface ApplySessionsOptions {
   readonly target: NodeAddress;

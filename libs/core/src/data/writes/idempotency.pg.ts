@@ -14,14 +14,15 @@ import type pg from 'pg';
 import { hasAcknowledgedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { isMet, type ReplicaSets } from '../../model/consistency.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { uuidArray } from '../../postgres/binary-array.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { keyReused, requestError } from '../../postgres/request-error.ts';
 import { settled } from '../../postgres/settled.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
-import { isNodeFailure, isOverloaded, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { requestStatement, statement } from '../../collections/write-statements.ts';
 import { GroupQueue, lastDeadline, type Grouped } from './group-queue.ts';
 import { cheapGroups, classifyGroupFailure } from './shared-writes.pg.ts';
@@ -130,7 +131,7 @@ async function ask<R>(
     return (await queue.run(question)).get(request.id) as Answer<R>;
   } catch (cause) {
     // A node that leaves may lose its tables at any moment.
-    if (isNodeFailure(cause) || isOverloaded(cause) || node.isAside) return null;
+    if (isNodeFailure(cause) || hasCode(cause, 'overloaded') || node.isAside) return null;
     throw busy ?? requestError(cause, table?.collection);
   } finally {
     stop?.();

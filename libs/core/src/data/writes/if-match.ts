@@ -1,5 +1,5 @@
 /** Compare-and-set for the header If-Match, whose value is the text of a version, `<origin>.<counter>`. Pure. */
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { versionText, type VersionColumns } from '../../model/versioning/version-view.ts';
 
 export function parseIfMatch(text: string | null): string | null {
@@ -26,6 +26,4 @@ export const versionMismatch = (current: VersionColumns | null): PgquorumError =
 
 /** The version that was found instead of the expected one. Undefined for any other error. */
 export const foundInstead = (error: unknown): VersionColumns | undefined =>
-  isPgquorumError(error) && error.code === 'version_mismatch'
-    ? (error.cause as VersionColumns | undefined)
-    : undefined;
+  hasCode(error, 'version_mismatch') ? (error.cause as VersionColumns | undefined) : undefined;

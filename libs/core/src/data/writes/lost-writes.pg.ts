@@ -8,7 +8,7 @@
  * pgquorum.lost_write does. The note also covers writes that have no record, because the old writer had overwritten
  * them.
  */
-import { isNodeFailure, isOverloaded, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
@@ -26,8 +26,9 @@ import {
   type VersionFields,
 } from '../../model/versioning/version.ts';
 import { sameDot, type Dot } from '../../model/clocks/dot.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { int2Array, int8Array, textArray } from '../../postgres/binary-array.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { replicaSets } from '../routing/expected-topology.pg.ts';
 import type { LevelContext } from './acknowledgement.ts';
@@ -145,7 +146,7 @@ async function ask(
     );
     return found.rows;
   } catch (cause) {
-    if (isNodeFailure(cause) || isOverloaded(cause)) return null;
+    if (isNodeFailure(cause) || hasCode(cause, 'overloaded')) return null;
     throw cause;
   }
 }

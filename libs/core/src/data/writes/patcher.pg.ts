@@ -10,7 +10,7 @@
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { lineOf } from '../../collections/writers.ts';
-import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import {
   clockView,
   dotOf,
@@ -21,6 +21,7 @@ import {
 } from '../../model/versioning/version-view.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { foundInstead } from './if-match.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';

@@ -9,8 +9,7 @@
  */
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';
 import { RowsNeeded } from '../../replication/apply/target/outcomes.ts';
-import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
-import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease } from '../../collections/writers.ts';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
@@ -20,12 +19,12 @@ import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/c
 import { dotOf } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { until } from '../../platform/loops.ts';
 import { pause } from '../../platform/runtime.ts';
+import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { isStaleMap } from '../../postgres/request-error.ts';
 import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';
 import { staleMapTries } from '../collections/directory.pg.ts';
 import { expectHolders, expectWriting, replicaSets } from '../routing/expected-topology.pg.ts';
@@ -76,8 +75,8 @@ const namesRequest = ({ version, losers, requests }: WriteChange, request: strin
 
 /** Records a failure that is worth a retry. */
 function recordFailure(key: PendingKey, node: Node, cause: unknown): void {
-  key.isLost ||= isNodeFailure(cause) || isTableBusy(cause);
-  if (isTableBusy(cause)) (key.locks ??= new Map()).set(node.name, cause);
+  key.isLost ||= isNodeFailure(cause) || hasCode(cause, 'table_busy');
+  if (hasCode(cause, 'table_busy')) (key.locks ??= new Map()).set(node.name, cause);
 }
 
 export class QuorumReplicator {
@@ -204,7 +203,7 @@ export class QuorumReplicator {
     };
     const bringFrom = async (other: Node, unchanged?: Unchanged): Promise<void> => {
       const states = await this.#states.read(other, { ...wanted, unchanged }).catch((cause: unknown) => {
-        if (isStaleMap(cause) || isTableBusy(cause)) refusal = cause;
+        if (isKind(cause, 'stale-map') || hasCode(cause, 'table_busy')) refusal = cause;
         throw cause;
       });
       if (states.size > 0)
@@ -220,7 +219,7 @@ export class QuorumReplicator {
       .flatMap((name) => nodes.byName(name) ?? [])
       .filter((other) => other !== node && other.isUp)
       .map((other) => bringFrom(other, { kind: 'row' }));
-    await enough(asked, () => isEnough() || isStaleMap(refusal));
+    await enough(asked, () => isEnough() || isKind(refusal, 'stale-map'));
     if (isEnough()) return;
     throw (
       refusal ??
@@ -491,7 +490,7 @@ export class QuorumReplicator {
         });
       } catch (cause) {
         const newer =
-          isStaleMap(cause) && refusals < sourceRefusalsMax && !isOver(deadline)
+          isKind(cause, 'stale-map') && refusals < sourceRefusalsMax && !isOver(deadline)
             ? await this.#newerThan(current, deadline)
             : null;
         if (newer === null) {
@@ -535,7 +534,7 @@ export class QuorumReplicator {
           // A row that the node can never accept must not keep the others out. The change log does the same.
           if (some.length > 1 && classifyFailure(cause).kind === 'poison')
             return Promise.all(some.map((key) => deliver(node, [key])));
-          isRefused ||= isStaleMap(cause);
+          isRefused ||= isKind(cause, 'stale-map');
           for (const key of some) recordFailure(key, node, cause);
           const about = { err: cause, node: node.name, collection: current.name };
           this.#logger.debug(about, 'a replica did not accept a write');

@@ -7,16 +7,16 @@
  * `table_busy`, and the router finds another node.
  */
 import { poolMax } from '../../postgres/driver/fields.pg.ts';
-import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { sentAs } from '../../collections/definition.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
+import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { isLaterModel } from '../../postgres/request-error.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
-import { sqlStateOf, hasCondition, isCondition, isTransient } from '../../postgres/sqlstate.ts';
+import { sqlStateOf, hasCondition, isCondition } from '../../postgres/sqlstate.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { expectAll } from '../routing/expected-topology.pg.ts';
 import { GroupQueue, lastDeadline, type Failure, type Grouped } from './group-queue.ts';
@@ -151,7 +151,7 @@ export function classifyGroupFailure(cause: unknown): Failure {
   const sqlstate = sqlStateOf(cause);
   if (sqlstate === null || (isNodeFailure(cause) && !isCondition(sqlstate, ...outOfResources))) return 'all';
   if (isCondition(sqlstate, 'lock_not_available')) return 'locked';
-  return isTransient(cause) || isLaterModel(cause) || isCondition(sqlstate, 'query_canceled')
+  return isKind(cause, 'deadlock', 'later-model') || isCondition(sqlstate, 'query_canceled')
     ? 'again'
     : 'own';
 }
@@ -218,7 +218,7 @@ export async function retryTransient<T>(work: () => Promise<T>): Promise<T> {
     try {
       return await work();
     } catch (cause) {
-      if (!(isTransient(cause) || isLaterModel(cause)) || tries === transientTries) throw cause;
+      if (!isKind(cause, 'deadlock', 'later-model') || tries === transientTries) throw cause;
     }
   }
 }

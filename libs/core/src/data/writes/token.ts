@@ -7,7 +7,7 @@
  * anyway, as long as it names only keys of their tenant. Pure.
  */
 import { z } from 'zod';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { isCount, valuesIn } from '../../platform/requests/fields.ts';
 import type { Dot, NodeNumber } from '../../model/clocks/dot.ts';
 import { isOfTenant } from '../../collections/tenants.ts';
@@ -136,9 +136,6 @@ export const writesOf = (token: Token, ids: readonly string[]): readonly TokenWr
   const wanted = new Set(ids);
   return token.writes.filter(({ id }) => wanted.has(id));
 };
-
-export const isBehind = (cause: unknown): boolean =>
-  isPgquorumError(cause) && cause.code === 'not_yet_visible';
 
 export const notYetVisible = (): PgquorumError =>
   new PgquorumError('not_yet_visible', 'no available node has the write that the token names');

@@ -32,8 +32,9 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { randomId } from '../../platform/runtime.ts';
+import { isKind } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { isStaleDefinition, requestError } from '../../postgres/request-error.ts';
+import { requestError } from '../../postgres/request-error.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type CommittedWrite, type LevelContext } from './acknowledgement.ts';
@@ -587,7 +588,7 @@ async function explainStale(
   cause: unknown,
   { node, name, deadline }: { readonly node: Node; readonly name: string; readonly deadline: Deadline },
 ): Promise<PgquorumError | null> {
-  if (!isStaleDefinition(cause)) return null;
+  if (!isKind(cause, 'stale-definition')) return null;
   // If this fails, the caller still reports the statement's own error.
   return node.run(deadline, (client) => findChange(client, name)).catch(() => null);
 }

@@ -5,12 +5,13 @@
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
+import { isDatabaseError } from '../../postgres/classify.ts';
 import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts';
 import { loadMigrations, missingMigrations } from '../../postgres/migrate.pg.ts';
 import type { Migration } from '../../postgres/migrations.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import { msSql } from '../../postgres/time.ts';
-import { isUnreachable, sqlStateOf, sqlStateInText } from '../../postgres/sqlstate.ts';
+import { sqlStateInText } from '../../postgres/sqlstate.ts';
 import { ControlConnections } from '../../cluster/control/connections.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { MemberStatus } from '../../cluster/topology/member-status.ts';
@@ -40,7 +41,7 @@ const schemasKeptMs = 3000;
 
 /** A problem is reported also if its cause cannot be read. */
 function unknownIfFailed(cause: unknown): undefined {
-  if (!isUnreachable(cause) && sqlStateOf(cause) === null && !/timeout/i.test(String(cause))) throw cause;
+  if (!isDatabaseError(cause) && !/timeout/i.test(String(cause))) throw cause;
   return undefined;
 }
 

@@ -10,9 +10,10 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { lockBriefly } from '../../collections/catalog.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
+import { isConnectionError } from '../../postgres/classify.ts';
 import { withWatchdog } from '../../postgres/watchdog.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { keepAliveSql } from '../../postgres/lock-session.pg.ts';
@@ -33,7 +34,7 @@ import {
 import { wantedVoters, withVoters } from '../../cluster/topology/voters.ts';
 import { beginTopology, beginLog } from '../../cluster/control/tables.pg.ts';
 import type { Command } from '../../cluster/topology/decide.ts';
-import { isUndecided, TopologyStore } from '../../cluster/control/store.pg.ts';
+import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
 import { adoptMembers } from '../../cluster/control/reconcile.pg.ts';
 import { adoptNumber } from '../../cluster/control/adopt.pg.ts';
@@ -57,7 +58,6 @@ import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { cannotWrite, requireWritable } from '../../postgres/unwritable.pg.ts';
 import { flushSql } from '../../postgres/flush.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { isConnectionError } from '../../postgres/sqlstate.ts';
 import { withVersion } from '../../cluster/topology/cluster-version.ts';
 import { programVersions } from '../../platform/config/versions.ts';
 
@@ -125,7 +125,7 @@ export async function decideOrRegroup(
     try {
       await store.decide(command, by);
     } catch (cause) {
-      if (!isUndecided(cause)) throw cause;
+      if (!hasCode(cause, 'replicas_unavailable')) throw cause;
       onRegroup?.(cause);
       for (const { client } of inLockOrder(open))
         await lockBriefly(client, () => client.query(`select pg_advisory_lock(${locks.collections})`));

@@ -10,14 +10,13 @@
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, pause, sleep } from '../../platform/runtime.ts';
+import { isOutOfService, isUnreachable } from '../../postgres/classify.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode, UnreachableNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { type Topology, nodeNamed, nodesEverNamed, numbersOf } from '../../cluster/topology/topology.ts';
 import { type FoundOptions, setUp } from './found.pg.ts';
 import { type FoundNode } from '../../model/node-numbers.ts';
 import { survey, type Survey, type SurveyEntry } from './survey.pg.ts';
-import { isOutOfService } from '../../postgres/unwritable.pg.ts';
 
 export interface OpenedCluster {
   readonly topology: Topology;

@@ -7,10 +7,10 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { LogKind } from '../../model/names.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
+import { isKind } from '../../postgres/classify.ts';
 import { withConnection, describeOther } from '../../postgres/connect.pg.ts';
-import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 import { withWatchdog } from '../../postgres/watchdog.pg.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { migrate, missingMigrations } from '../../postgres/migrate.pg.ts';
 import { reconcileDumpRights } from '../../collections/dump-rights.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
@@ -168,8 +168,8 @@ async function migrated(entry: SurveyEntry): Promise<SurveyEntry> {
     return entry;
   } catch (problem) {
     // A process that started now would use the node with its old schema. A node that cannot write counts as down.
-    const hasFailed = isPgquorumError(problem) && problem.code === 'migration_failed';
-    if (hasFailed && !isWriteRefused(problem.cause)) throw problem;
+    const hasFailed = hasCode(problem, 'migration_failed');
+    if (hasFailed && !isKind(problem.cause, 'unwritable')) throw problem;
     return { ...entry, problem };
   }
 }

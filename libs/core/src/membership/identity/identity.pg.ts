@@ -16,10 +16,10 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs, randomId } from '../../platform/runtime.ts';
 import { closeReturned } from './returned.pg.ts';
+import { isOutOfService, isUnreachable } from '../../postgres/classify.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { StatusSession } from '../../postgres/status-session.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { dropPurged } from '../../replication/purging/drop-purged.pg.ts';
 import { TopologyStore, newestTopology } from '../../cluster/control/store.pg.ts';
 import { nextNumber } from '../../cluster/topology/topology.ts';
@@ -31,7 +31,7 @@ import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } fro
 import { continueAfterPromotion, forgetAwaited, mirroredSql } from './promoted.pg.ts';
 import { openAloneIfCancelled, reopen, serverSql, timelineSql } from './upgraded.pg.ts';
 import { finishRenumbering, startRenumbering } from './renumber.pg.ts';
-import { cannotWrite, isOutOfService, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
+import { cannotWrite, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 export interface IdentityOptions {
   readonly node: ClusterNode;

@@ -10,11 +10,11 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasRetryCode } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
+import { isConnectionError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { isConnectionError } from '../../postgres/sqlstate.ts';
 import { decideOn } from '../../cluster/control/store.pg.ts';
 import { closeNode } from './close.pg.ts';
 import { isLost, isRemovedNumber, type NodeTopology } from '../../cluster/topology/topology.ts';
@@ -99,7 +99,7 @@ async function notifyRemoved(node: Place, cluster: string, known: NodeTopology):
     });
   } catch (cause) {
     if (isConnectionError(cause)) return false;
-    if (isPgquorumError(cause) && cause.entry.retry) return false; // unreachable or in use: tried again later
+    if (hasRetryCode(cause)) return false; // unreachable or in use: tried again later
     throw cause;
   }
 }

@@ -12,9 +12,9 @@
 import type pg from 'pg';
 import type { NewSlot } from '../../changelog/wal/create-slot.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { isOutOfService } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { isOutOfService } from '../../postgres/unwritable.pg.ts';
 import { recreateSlot } from '../../replication/resync/recreate-slot.pg.ts';
 
 /** The value of pgquorum.node.pg_upgrade. */

@@ -22,9 +22,9 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { until, type Schedule } from '../../platform/loops.ts';
+import { isStatementError, isUnreachable } from '../../postgres/classify.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { isConnectionError, isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { takeShardsJob } from '../../shards/moves/jobs.pg.ts';
@@ -220,7 +220,7 @@ async function makeAdditions(
     try {
       if ((await createAddition(client, addition)) && kind === 'index') failpoint('join-index-built');
     } catch (cause) {
-      if (sqlStateOf(cause) === null || isConnectionError(cause)) throw cause;
+      if (!isStatementError(cause)) throw cause;
       logger.error(
         { err: cause, table: quoteTable(table), statement },
         'this statement failed here, although the other nodes have the object: run it by hand',

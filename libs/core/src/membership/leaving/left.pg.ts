@@ -6,7 +6,7 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { hasCondition } from '../../postgres/sqlstate.ts';
+import { isLockConflict } from '../../postgres/classify.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { publicationName, slotPrefix } from '../../model/names.ts';
 import { dropSlots } from '../../cluster/control/retire.pg.ts';
@@ -35,7 +35,7 @@ export async function dropOwnSchema(
     });
   } catch (cause) {
     // The tables are locked by users, or by loops of processes that do not know of the removal yet.
-    if (hasCondition(cause, 'lock_not_available', 'deadlock_detected'))
+    if (isLockConflict(cause))
       throw new PgquorumError('table_busy', `other sessions use the schema pgquorum of node ${node}`, {
         cause,
       });

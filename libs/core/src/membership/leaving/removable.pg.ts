@@ -1,7 +1,8 @@
 /** Checks that a node is silent before it is declared lost. */
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 
 const reachWithinMs = 5000;

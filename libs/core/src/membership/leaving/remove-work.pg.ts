@@ -35,18 +35,19 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { shardLeasePrefix } from '../../collections/writers.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
-import { isUnreachable, hasCondition } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emptyNode } from '../../shards/moves/empty.pg.ts';
 import { Mover, type MoverSettings } from '../../shards/moves/mover.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { TopologyStore, newestTopology, decideOn, isUndecided } from '../../cluster/control/store.pg.ts';
+import { TopologyStore, newestTopology, decideOn } from '../../cluster/control/store.pg.ts';
 import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
 import { decideOrRegroup } from '../founding/found.pg.ts';
 import {
@@ -151,7 +152,7 @@ class Removal implements AsyncDisposable {
     try {
       await this.#run(step);
     } catch (cause) {
-      if (hasLeft(cause))
+      if (hasCondition(cause, 'undefined_table', 'invalid_schema_name'))
         throw new PgquorumError('not_ready', 'another node has just left the cluster', { cause });
       throw cause;
     }
@@ -251,7 +252,7 @@ class Removal implements AsyncDisposable {
         await on(one, async (client) => proposeOwnState(store, client, await store.read()));
       await store.decide(command, this.#given.by);
     } catch (cause) {
-      if (!lost || !isUndecided(cause)) throw cause;
+      if (!lost || !hasCode(cause, 'replicas_unavailable')) throw cause;
       await decideOrRegroup(addressesOf(survivors), command, {
         by: this.#given.by,
         onRegroup: (err) =>
@@ -430,13 +431,11 @@ async function askPeer(node: ClusterNode): Promise<PeerAnswer> {
       return { kind: 'seen', node, topology, joins, removals: rows };
     });
   } catch (cause) {
-    if (isUnreachable(cause) || hasLeft(cause)) return { kind: 'unreachable', node, cause };
+    if (isUnreachable(cause) || hasCondition(cause, 'undefined_table', 'invalid_schema_name'))
+      return { kind: 'unreachable', node, cause };
     throw cause;
   }
 }
-
-/** A database without the schema is not a node any more. */
-const hasLeft = (cause: unknown): boolean => hasCondition(cause, 'undefined_table', 'invalid_schema_name');
 
 /** Returns null after the cleanup. */
 async function urlOf(name: string, survivors: readonly ClusterNode[]): Promise<string | null> {

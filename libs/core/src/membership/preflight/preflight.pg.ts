@@ -7,6 +7,7 @@ import { groupText, neededGroupsSetting, sharedTransactions } from '../../collec
 import { statfs } from 'node:fs/promises';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
+import { isConnectionError } from '../../postgres/classify.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, toWallClockMs } from '../../platform/runtime.ts';
@@ -28,7 +29,7 @@ import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { standbysSql } from '../../postgres/standbys.pg.ts';
 import { foreignMarksSql } from '../../changelog/wal/marks.pg.ts';
 import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
-import { isCondition, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { poolerBetween } from '../../postgres/pooler.pg.ts';
 import { reachesSuperuserSql } from '../../postgres/superuser.ts';

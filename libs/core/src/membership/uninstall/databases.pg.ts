@@ -1,7 +1,7 @@
 /** Finds the databases of a cluster for an uninstall, and how far an earlier one has come. Changes nothing. */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { describeOther, withConnection } from '../../postgres/connect.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasUninstallMark } from '../../postgres/uninstalled.pg.ts';
@@ -92,7 +92,7 @@ async function readIfUp(address: NodeAddress, { cluster }: FindOptions): Promise
   try {
     return await withConnection(address, connection, (client) => read(client, address, cluster));
   } catch (cause) {
-    if (isPgquorumError(cause) && cause.code === 'node_unreachable') return cause.detail;
+    if (hasCode(cause, 'node_unreachable')) return cause.detail;
     throw cause;
   }
 }

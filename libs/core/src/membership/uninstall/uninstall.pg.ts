@@ -11,15 +11,15 @@
  * detach closes its table by locks. These would end with a killed process, while some nodes no longer replicate.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { until } from '../../platform/loops.ts';
+import { isKind } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { inLockOrder, locks } from '../../postgres/locks.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { isTransient } from '../../postgres/sqlstate.ts';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { clearUninstallMark, setUninstallMark } from '../../postgres/uninstalled.pg.ts';
 import { withWatchdog } from '../../postgres/watchdog.pg.ts';
@@ -138,7 +138,7 @@ async function patiently<T>(options: UninstallOptions, work: () => Promise<T>): 
       result = await work();
       return true;
     } catch (cause) {
-      if (isPgquorumError(cause) ? cause.code !== 'table_busy' : !isTransient(cause)) throw cause;
+      if (!hasCode(cause, 'table_busy') && !isKind(cause, 'deadlock')) throw cause;
       failure = cause;
       return false;
     }

@@ -5,18 +5,18 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { randomId } from '../../platform/runtime.ts';
+import { isDatabaseError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { migrate } from '../../postgres/migrate.pg.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
-import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { decideOrRegroup } from '../founding/found.pg.ts';
 import { leaveTables } from '../leaving/left.pg.ts';
 import { sealAddress } from '../../cluster/control/seal-address.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
-import { decideOn, isUndecided, newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
+import { decideOn, newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
 import { beginTopology, hasTopologyTables, readMemberStatus } from '../../cluster/control/tables.pg.ts';
 import {
   nodeNamed,
@@ -74,11 +74,10 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
     return topology;
   } catch (cause) {
     // With `node_exists`, another request has added it meanwhile.
-    if (there !== undefined || !isPrepared || (isPgquorumError(cause) && cause.code === 'node_exists'))
-      throw cause;
+    if (there !== undefined || !isPrepared || hasCode(cause, 'node_exists')) throw cause;
     await store.release();
     await rollBack(witness, attempt, options).catch((undoing: unknown) => {
-      if (!isUndecided(undoing)) throw undoing;
+      if (!hasCode(undoing, 'replicas_unavailable')) throw undoing;
       throw new PgquorumError(
         'replicas_unavailable',
         `witness ${name} could not be added, and the cluster cannot decide now to take it back: repeat the ` +
@@ -176,8 +175,7 @@ async function dropSchema(
     });
   } catch (cause) {
     // The schema does no harm, and is replaced if the database becomes a witness again.
-    const isBusy = isPgquorumError(cause) && cause.code === 'table_busy';
-    if (!isBusy && !isUnreachable(cause) && sqlStateOf(cause) === null) throw cause;
+    if (!hasCode(cause, 'table_busy') && !isDatabaseError(cause)) throw cause;
   }
 }
 
@@ -208,7 +206,7 @@ async function retire(name: string, { nodes, by }: WitnessOptions): Promise<Topo
     if (mayRegroup) await store.resume(by);
     await store.propose(begin, by);
   } catch (cause) {
-    if (!mayRegroup || !isUndecided(cause)) throw cause;
+    if (!mayRegroup || !hasCode(cause, 'replicas_unavailable')) throw cause;
     await store.release();
     const remaining = reached.filter(({ member }) => holders.some((node) => node.member === member));
     await decideOrRegroup(

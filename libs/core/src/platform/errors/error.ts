@@ -26,6 +26,19 @@ export class PgquorumError extends Error {
 
 export const isPgquorumError = (value: unknown): value is PgquorumError => value instanceof PgquorumError;
 
+/** Whether this is an error of pgquorum with one of these codes. */
+export const hasCode = <Code extends ErrorCode>(
+  error: unknown,
+  ...codes: readonly Code[]
+): error is PgquorumError & { readonly code: Code } =>
+  isPgquorumError(error) && (codes as readonly ErrorCode[]).includes(error.code);
+
+/** Whether this is an error of pgquorum after which, by the registry, the same request may succeed. */
+export const hasRetryCode = (
+  error: unknown,
+): error is PgquorumError & { readonly entry: { readonly retry: true } } =>
+  isPgquorumError(error) && error.entry.retry;
+
 /**
  * For the default branch of a switch over a union. The code does not compile if a case is missing. If an unexpected
  * value still gets here at run time, this throws.

@@ -86,12 +86,12 @@ export class NodeSink implements StateSink {
         () => undefined,
       );
     // Retry every row once, because another row may have freed its unique value. Then retry only rows that are locked.
-    for (let again = left.length > 0; again; again = left.some(isTransient)) {
-      if (left.some(isTransient)) await sleep(jittered(pauseMs), signal);
+    for (let again = left.length > 0; again; again = left.some(isLocked)) {
+      if (left.some(isLocked)) await sleep(jittered(pauseMs), signal);
       const changesLeft = changesOf(left);
       left = [];
       for (const change of changesLeft) left.push(...(await this.#applyAll([change], counts, signal)));
-      if (left.some(isTransient) && monotonicMs() > deadline)
+      if (left.some(isLocked) && monotonicMs() > deadline)
         throw new PgquorumError(
           'timeout',
           `another transaction has locked a key of ${collection} on ${this.#options.target.name} for too long`,
@@ -189,8 +189,7 @@ export class NodeSink implements StateSink {
 
 const changesOf = (left: readonly Left[]): DataChange[] => left.map(({ change }) => change);
 
-const isTransient = ({ obstacle }: Left): boolean =>
-  obstacle.kind === 'retry' || obstacle.kind === 'too-slow';
+const isLocked = ({ obstacle }: Left): boolean => obstacle.kind === 'retry' || obstacle.kind === 'too-slow';
 
 const refusedState = ({ change: { key }, obstacle }: Left): RefusedState => ({
   key,

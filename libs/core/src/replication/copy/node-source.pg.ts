@@ -179,10 +179,10 @@ export class NodeSource implements StateSource {
       return await list(Math.min(rows * batchesAhead, Math.ceil(this.#bytesMax / listedBytes)), true);
     } catch (cause) {
       // One of the rows may be too long to be sent. Without sizes each row is a batch of its own, which finds it.
-      if (!isTooLong(cause)) throw cause;
+      if (!hasCondition(cause, 'program_limit_exceeded')) throw cause;
     }
     return list(rows, true).catch((cause: unknown) => {
-      if (!isTooLong(cause)) throw cause;
+      if (!hasCondition(cause, 'program_limit_exceeded')) throw cause;
       return list(rows, false);
     });
   }
@@ -217,7 +217,7 @@ export class NodeSource implements StateSource {
       return { ...(await this.#counted(this.#read(keys))), skipped, next };
     } catch (cause) {
       // A row that is too long is alone in its batch, unless it has grown since it was listed.
-      if (!isTooLong(cause) || keys.length > 1) throw cause;
+      if (!hasCondition(cause, 'program_limit_exceeded') || keys.length > 1) throw cause;
       return { ...this.#empty, unsendable: keys, skipped, next };
     }
   }
@@ -275,9 +275,6 @@ const placeOf = ({ shard, key }: ListedKey): StatePlace => ({ shard, after: key 
 
 const notHere = (collection: string): PgquorumError =>
   new PgquorumError('schema_drift', `this node has no collection ${collection}`);
-
-/** The text would be longer than 1 GB, for example because JSON escapes many characters of a value. */
-const isTooLong = (cause: unknown): boolean => hasCondition(cause, 'program_limit_exceeded');
 
 function awaitedLater<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => undefined); // it fails when it is awaited, unless the consumer has stopped before

@@ -17,6 +17,7 @@
  * than the deleted state. So a state with a time in the future (from a wrong clock) stays until that time has passed.
  */
 import type pg from 'pg';
+import { isLockConflict } from '../../postgres/classify.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { causedRows } from '../apply/transaction/caused-changes.ts';
 import { RowsStillReferenced } from '../apply/target/outcomes.ts';
@@ -24,11 +25,11 @@ import { touchedSql, watchSql } from '../apply/transaction/statements.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { keyPartTextsSql, versionTable } from '../../collections/trigger.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasCode } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { becomeReplica } from '../../postgres/replica-role.pg.ts';
-import { classifySqlState, sqlStateOf, isLockConflict } from '../../postgres/sqlstate.ts';
+import { classifySqlState, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { includes, type Clock } from '../../model/clocks/clock.ts';
 import { holdersOf, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
@@ -198,12 +199,6 @@ async function unlessLocked<T>(client: pg.Client, otherwise: T, work: () => Prom
   }
 }
 
-/** These errors occur only if the role may not switch off users' triggers. */
-const isDeleteRefused = (cause: unknown): boolean =>
-  cause instanceof RowsStillReferenced ||
-  (isPgquorumError(cause) && cause.code === 'schema_drift') ||
-  ['wait-for-other', 'poison'].includes(classifySqlState(sqlStateOf(cause) ?? ''));
-
 export interface Removal {
   readonly client: pg.Client;
   readonly table: CollectionTable;
@@ -224,7 +219,12 @@ export async function removeStates(
   try {
     return await remove(removal, keys);
   } catch (cause) {
-    if (!isDeleteRefused(cause)) throw cause;
+    // These errors occur only if the role may not switch off users' triggers.
+    const isRefused =
+      cause instanceof RowsStillReferenced ||
+      hasCode(cause, 'schema_drift') ||
+      ['wait-for-other', 'poison'].includes(classifySqlState(sqlStateOf(cause) ?? ''));
+    if (!isRefused) throw cause;
     if (keys.length === 1) {
       kept.rows += 1;
       kept.reason ??= cause;

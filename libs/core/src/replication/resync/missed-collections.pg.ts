@@ -10,8 +10,8 @@ import { classifyFailure } from '../apply/parking/failure.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { StatePlace } from '../../model/changes/change.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import { waitForRunningTransactions, withWaitSql } from './recreate-slot.pg.ts';
 
 interface Missed {

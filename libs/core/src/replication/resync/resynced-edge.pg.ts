@@ -5,7 +5,7 @@
 import type pg from 'pg';
 import { runEdge, type EdgeOptions } from '../apply/lanes/edge.pg.ts';
 import { setProblem } from '../../changelog/progress.pg.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { hasCode } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -34,7 +34,7 @@ export async function runResyncedEdge(options: ResyncedEdgeOptions, signal: Abor
   try {
     await runEdge(options, signal);
   } catch (cause) {
-    if (!signal.aborted && isPgquorumError(cause) && cause.code === 'position_lost')
+    if (!signal.aborted && hasCode(cause, 'position_lost'))
       await begin(options, { ...id, synced, reason: cause.detail });
     throw cause;
   }

@@ -2,10 +2,10 @@
  * A feed that creates a new slot if it loses its own. Changes committed in between never reach the topic. Its readers
  * detect the new slot (copier.pg.ts) and copy.
  */
+import { hasCode } from '../../platform/errors/error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { setProblem } from '../../changelog/progress.pg.ts';
 import { runFeed, type FeedOptions } from '../../changelog/kafka/feed.pg.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { logSlot } from '../../model/names.ts';
@@ -25,7 +25,7 @@ export async function runResyncedFeed(
   try {
     await runFeed(options, signal);
   } catch (cause) {
-    if (!signal.aborted && isPgquorumError(cause) && cause.code === 'position_lost')
+    if (!signal.aborted && hasCode(cause, 'position_lost'))
       await recreateFeed(options, { synced, reason: cause.detail }, signal);
     throw cause;
   }

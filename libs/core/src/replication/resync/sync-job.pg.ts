@@ -7,8 +7,8 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, sleep } from '../../platform/runtime.ts';
 import { defineJob, jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { beginResync } from '../../changelog/resync-state.pg.ts';
 
 export interface SyncJob {

@@ -8,9 +8,8 @@ import { keyText, type TableImage } from '../../model/changes/change.ts';
 import { noteLostPartition } from '../../collections/partitions.pg.ts';
 import { baseTypeNameSql } from '../../collections/type-name.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import { covers, includes } from '../../model/clocks/clock.ts';
@@ -19,6 +18,7 @@ import { CollectionStatements } from '../apply/target/collection-statements.pg.t
 import { removeParked, type Flow, type ParkedChange } from '../apply/parking/parking.pg.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
 import { readVersionsSql } from '../apply/transaction/statements.ts';
+import { hasCode } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import type { LogKind } from '../../model/names.ts';
@@ -30,7 +30,6 @@ const compareEveryMs = 2000;
  * take long, and other collections wait meanwhile.
  */
 const laterMs = 10_000;
-const transientCodes: readonly string[] = ['not_ready', 'schema_drift', 'timeout'];
 const answerWithinMs = 5000;
 
 const shapeSql = `select coalesce(jsonb_object_agg(a.attname, ${baseTypeNameSql('t')} || a.attgenerated::text),
@@ -78,7 +77,7 @@ export class DriftRecovery {
     } catch (cause) {
       signal.throwIfAborted();
       // After any error, continue with the changes of other collections.
-      if (!isUnreachable(cause) && !(isPgquorumError(cause) && transientCodes.includes(cause.code)))
+      if (!isUnreachable(cause) && !hasCode(cause, 'not_ready', 'schema_drift', 'timeout'))
         this.#options.logger.error(
           { err: cause, collection: flow.collection },
           'the rows of parked changes cannot be copied',

@@ -7,7 +7,8 @@ import { backoffMs } from '../../platform/backoff.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';
 import type pg from 'pg';
 import { hasReachedSql } from '../apply/reached.ts';
-import { cannotWrite, isReadOnly } from '../../postgres/unwritable.pg.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { cannotWrite } from '../../postgres/unwritable.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 
@@ -38,7 +39,9 @@ export async function markNow(nodes: readonly Reached[]): Promise<Mark[]> {
           'update pgquorum.heartbeat h set at = clock_timestamp() from pgquorum.node n where h.number = n.number',
         )
         .catch((cause: unknown) => {
-          throw isReadOnly(cause) ? cannotWrite(node.name, 'read_only') : cause;
+          throw hasCondition(cause, 'read_only_sql_transaction')
+            ? cannotWrite(node.name, 'read_only')
+            : cause;
         });
       return { origin: node, ...rows[0]! };
     }),

@@ -10,7 +10,7 @@ import type { KeyTexts } from '../../model/changes/change.ts';
 import { keyText } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { emptyClock, join, sameClock, type Clock } from '../../model/clocks/clock.ts';
 import { heardWithin, waitForCatchUp, markNow } from './catch-up.pg.ts';

@@ -17,10 +17,11 @@ import {
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
+import { isStatementError } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, withConnection } from '../../postgres/connect.pg.ts';
 import { quoteName } from '../../postgres/identifier.ts';
-import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 
 const restFactor = 100;
@@ -98,7 +99,7 @@ export async function checkReferences(client: pg.ClientBase, logger: Logger): Pr
     try {
       workedMs += await check(client, due);
     } catch (cause) {
-      if (isConnectionError(cause) || sqlStateOf(cause) === null) throw cause;
+      if (!isStatementError(cause)) throw cause;
       workedMs += monotonicMs() - beganMs;
       logger.warn(
         { collection: due.collection, foreignKey: due.name, sqlstate: sqlStateOf(cause) },

@@ -6,10 +6,10 @@
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { isDatabaseError, isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { summarySql } from './digest-sql.ts';
 
 export interface SmallOptions {
@@ -81,7 +81,7 @@ async function onAllNodes(
     const names = found.map(({ rows }) => new Set(rows[0]!.names));
     return tables.filter(({ collection }) => names.every((ofNode) => ofNode.has(collection)));
   } catch (cause) {
-    if (sqlStateOf(cause) === null && !isUnreachable(cause)) throw cause;
+    if (!isDatabaseError(cause)) throw cause;
     // The passes go on without that node, or report its error.
     return [];
   }
@@ -99,7 +99,7 @@ async function equalOf(clients: readonly pg.Client[], sql: string, logger: Logge
         digest !== null && found.every((other) => other.get(collection)?.digest === digest),
     );
   } catch (cause) {
-    if (sqlStateOf(cause) === null && !isUnreachable(cause)) throw cause;
+    if (!isDatabaseError(cause)) throw cause;
     // A table is locked, or was dropped just now. The pass of its collection waits for it, or reports it.
     logger.debug({ err: cause }, 'small collections are compared one by one');
     return [];

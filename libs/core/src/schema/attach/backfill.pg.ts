@@ -14,7 +14,7 @@
 import type pg from 'pg';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { sleep } from '../../platform/runtime.ts';
-import { isLockConflict } from '../../postgres/sqlstate.ts';
+import { isLockConflict } from '../../postgres/classify.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import {
   agreeSql,

@@ -16,13 +16,12 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
+import { isConnectionError, isKind } from '../../postgres/classify.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
-import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 import { lockCollectionsSql } from '../../collections/catalog.pg.ts';
 import type { DecidedCollection } from '../../cluster/topology/topology.ts';
 import { finishDetachSql } from '../create/reconcile-collection.pg.ts';
@@ -122,8 +121,7 @@ async function dropTriggers(client: pg.Client, decided: DecidedCollection): Prom
       `set local lock_timeout = ${triggersWithinMs}; ${lockCollectionsSql}; ${finishDetachSql(decided)}`,
     );
   } catch (cause) {
-    const isBusy = hasCondition(cause, 'lock_not_available', 'deadlock_detected');
-    if (!isBusy && !isConnectionError(cause) && !isWriteRefused(cause)) throw cause;
+    if (!isKind(cause, 'lock-timeout', 'deadlock', 'connection-lost', 'unwritable')) throw cause;
   }
 }
 

@@ -4,7 +4,7 @@
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { actions } from '../../platform/errors/actions.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { createLogger } from '../../platform/observability/logger.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
@@ -91,7 +91,7 @@ export class Drain {
     try {
       return await within(deadlineIn(withinMs + moreMs), this.#wait(withinMs, options));
     } catch (cause) {
-      if (!isPgquorumError(cause) || cause.code !== 'timeout') throw cause;
+      if (!hasCode(cause, 'timeout')) throw cause;
       throw new PgquorumError(
         this.#code,
         'a node has not answered or committed in time: pgquorum status says which; repair it, and repeat ' +
@@ -117,7 +117,7 @@ export class Drain {
   /** For a caller that does not refuse. A transaction that stays prepared still keeps it from locking the table. */
   async trySettling(withinMs: number): Promise<void> {
     await this.requireSettled(withinMs).catch((cause: unknown) => {
-      if (!isPgquorumError(cause) || cause.code !== this.#code) throw cause;
+      if (!hasCode(cause, this.#code)) throw cause;
     });
   }
 
@@ -126,7 +126,7 @@ export class Drain {
     try {
       await settleIfInDoubt(this.#nodes, { collection: this.#table.collection, withinMs });
     } catch (cause) {
-      if (!isPgquorumError(cause) || cause.code !== 'timeout') throw cause;
+      if (!hasCode(cause, 'timeout')) throw cause;
       throw this.#refused('behind', `${cause.detail}: pgquorum status says why; repeat the request`);
     }
   }
@@ -193,7 +193,7 @@ export class Drain {
       if (!pass.complete) throw new PgquorumError('not_ready', 'a node is joining or was lost: try again');
       await pass.compare();
     } catch (cause) {
-      if (!isPgquorumError(cause) || cause.code !== 'schema_drift') throw cause;
+      if (!hasCode(cause, 'schema_drift')) throw cause;
       throw this.#refused('rows', `${cause.detail}: make the tables alike`);
     }
     const { differences, byKind, behind, listed } = report;

@@ -18,10 +18,10 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import { isLockConflict } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { hasCondition } from '../../postgres/sqlstate.ts';
 import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
 import { shareSigningKeys } from '../../replication/apply/schema/signature.pg.ts';
 import { hasScript, lacksScript, placeSchemaChanges, whyNoSchemaChanges } from './place.pg.ts';
@@ -82,7 +82,7 @@ export class SchemaCluster implements AsyncDisposable {
           placeSchemaChanges(client, this.topology, name).then(
             () => true,
             (cause: unknown) => {
-              if (!hasCondition(cause, 'lock_not_available', 'deadlock_detected')) throw cause;
+              if (!isLockConflict(cause)) throw cause;
               return false;
             },
           );

@@ -9,13 +9,13 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
+import { isConnectionError, isKind, isLockConflict } from '../../postgres/classify.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import { type CollectionDefinition, sameDefinition, ownTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions, type Lender, type Session } from '../../postgres/sessions.pg.ts';
 import type { TableName } from '../../postgres/identifier.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
-import { isConnectionError, hasCondition, isTransient } from '../../postgres/sqlstate.ts';
 import { lockCollections, tryLockCollections } from '../../collections/catalog.pg.ts';
 import { refuseLeasedPartitions } from '../../collections/partitions.pg.ts';
 import { closeClient } from '../../postgres/connect.pg.ts';
@@ -48,7 +48,7 @@ import {
   type CollectionState,
 } from './reconcile-collection.pg.ts';
 import { runAll } from '../tables/own-tables.pg.ts';
-import { cannotWrite, isWriteRefused, readUnwritable } from '../../postgres/unwritable.pg.ts';
+import { cannotWrite, readUnwritable } from '../../postgres/unwritable.pg.ts';
 import { answerTimeoutMs, spreadTimeoutMs } from '../../postgres/timeouts.ts';
 
 export interface CollectionRequest {
@@ -160,7 +160,7 @@ export async function changing<T>(
           needsAll ?? 'the connections to the nodes were lost',
           { cause },
         );
-      if (!isTransient(cause) || tries === transientTries) throw cause;
+      if (!isKind(cause, 'deadlock') || tries === transientTries) throw cause;
     } finally {
       const closed = Promise.all([sessions.close(), store.release()]);
       // After a commit the sessions hold nothing, so the caller does not wait another round trip for their end.
@@ -302,7 +302,7 @@ export class OpenChange {
   async onEach(
     work: (one: Open) => Promise<unknown>,
     nodes = this.open,
-    mayLag = isLostOrBusy,
+    mayLag = (cause: unknown) => isKind(cause, 'connection-lost', 'unwritable', 'lock-timeout'),
   ): Promise<void> {
     const results = await Promise.allSettled(nodes.map(work));
     for (const [at, result] of results.entries()) {
@@ -436,7 +436,7 @@ export class OpenChange {
         (cause: unknown) => void failures.push(cause),
       ),
     );
-    const unexpected = failures.find((cause) => !isConnectionError(cause) && !isWriteRefused(cause));
+    const unexpected = failures.find((cause) => !isKind(cause, 'connection-lost', 'unwritable'));
     const isEnough = this.#options.needsAll === undefined && failures.length < this.open.length;
     if (unexpected !== undefined || (failures.length > 0 && !isEnough)) throw unexpected ?? failures[0];
     return committed;
@@ -453,12 +453,9 @@ export class OpenChange {
       return true;
     } catch (cause) {
       // A user has locked the table since the trial. The change is decided, so the node makes it later.
-      if (last.length === 0 || !hasCondition(cause, 'lock_not_available', 'deadlock_detected')) throw cause;
+      if (last.length === 0 || !isLockConflict(cause)) throw cause;
       await closeClient(client);
       return false;
     }
   }
 }
-
-const isLostOrBusy = (cause: unknown): boolean =>
-  isConnectionError(cause) || isWriteRefused(cause) || hasCondition(cause, 'lock_not_available');

@@ -13,6 +13,7 @@
  */
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
+import { isConnectionError, isLockConflict } from '../../postgres/classify.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -20,7 +21,7 @@ import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { clearTimer, jittered, monotonicMs, setRepeatingTimer, sleep } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import type { DdlJob } from './ddl-job.ts';
-import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { waitForCatchUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
@@ -90,7 +91,7 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
       if (!(await alterOnce(place, options))) return;
       break;
     } catch (cause) {
-      if (!mustWait(cause)) throw cause;
+      if (!isLockConflict(cause)) throw cause;
       if (monotonicMs() > deadline)
         throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
       await sleep(jittered(backoffMs(lockBackoff, tries)), job.signal);
@@ -143,8 +144,6 @@ async function alterOnce(place: Place, options: AlterOptions): Promise<boolean> 
 
 export const hasStatement = ({ live }: DecidedCollection, job: string): boolean =>
   live?.statements.some((statement) => statement.job === job) ?? false;
-
-const mustWait = (cause: unknown): boolean => hasCondition(cause, 'lock_not_available', 'deadlock_detected');
 
 /**
  * The server ends a session that is idle in a transaction, which is right if this process has frozen. These queries
@@ -225,7 +224,7 @@ async function runDecided(open: readonly OpenNode[], options: Running): Promise<
   const deadline = monotonicMs() + decidedLockWithinMs;
   for (let tries = 0; ; tries++) {
     const ran = await Promise.allSettled(open.map((node) => send(node, options, statements)));
-    const isBusy = ran.some((one) => one.status === 'rejected' && mustWait(one.reason));
+    const isBusy = ran.some((one) => one.status === 'rejected' && isLockConflict(one.reason));
     if (!isBusy || monotonicMs() > deadline) return open.filter((_, at) => ran[at]!.status === 'fulfilled');
     await Promise.allSettled(open.map(({ client }) => client.query('rollback to savepoint run')));
     await sleep(jittered(backoffMs(lockBackoff, tries)));
@@ -239,8 +238,8 @@ async function onEach<T>(todo: readonly OpenNode[], work: (node: OpenNode) => Pr
     one.status === 'rejected' ? [{ node: todo[at]!.name, cause: one.reason as unknown }] : [],
   );
   if (failures.length === 0) return ran.map((one) => (one as PromiseFulfilledResult<T>).value);
-  if (failures.every(({ cause }) => mustWait(cause))) throw failures[0]!.cause;
-  const passing = failures.find(({ cause }) => isConnectionError(cause) || mustWait(cause));
+  if (failures.every(({ cause }) => isLockConflict(cause))) throw failures[0]!.cause;
+  const passing = failures.find(({ cause }) => isConnectionError(cause) || isLockConflict(cause));
   const detail = failures.map(({ node, cause }) => failedOn(node, cause)).join('; ');
   throw new PgquorumError(passing ? 'replicas_unavailable' : 'ddl_failed', detail, {
     cause: failures[0]!.cause,

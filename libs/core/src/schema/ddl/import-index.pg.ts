@@ -18,7 +18,7 @@ import { readCollection } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { indexName } from '../../collections/indexes.ts';
 import { defineJob, jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { locks } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -191,7 +191,7 @@ class ImportIndex {
       });
     };
     await changeIndexes(open, this.#collection, '', build).catch((cause: unknown) => {
-      if (!isPgquorumError(cause) || cause.code !== 'ddl_failed') throw cause;
+      if (!hasCode(cause, 'ddl_failed')) throw cause;
       // Nobody else would build the index. So the job tries again also after errors like a full disk.
       throw new PgquorumError('replicas_unavailable', cause.detail, { cause });
     });

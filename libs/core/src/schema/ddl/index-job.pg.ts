@@ -9,9 +9,9 @@ import { tableNameOf } from '../../collections/definition.ts';
 import type { IndexPart } from '../../collections/indexes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { defineJob, jobWaits, type JobWork } from '../../jobs/job.ts';
+import { isStatementError, isTemporary } from '../../postgres/classify.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
-import { classifySqlState, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { collectionNamed } from '../../cluster/topology/topology.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { countVectors, reconcileIndexes } from '../indexes/reconcile.pg.ts';
@@ -97,7 +97,7 @@ export async function changeIndexes(
       return;
     }
   } catch (cause) {
-    const code = isTemporary(cause) ? 'replicas_unavailable' : 'ddl_failed';
+    const code = isStatementError(cause) && !isTemporary(cause) ? 'ddl_failed' : 'replicas_unavailable';
     throw new PgquorumError(code, `${failedOn(node, cause)}${standing}`, { cause });
   }
   throw jobWaits(`${node}: another job builds indexes of the collection`);
@@ -113,9 +113,4 @@ export async function tryLockIndexes(client: pg.Client, collection: string): Pro
     [collection],
   );
   return rows[0]!.locked;
-}
-
-function isTemporary(cause: unknown): boolean {
-  const sqlstate = sqlStateOf(cause);
-  return isConnectionError(cause) || sqlstate === null || classifySqlState(sqlstate) === 'retry';
 }

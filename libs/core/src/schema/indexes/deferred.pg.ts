@@ -63,7 +63,7 @@ export async function buildDeferredIndexes(
         monitor: monitor && { ...monitor, onProgress: async (share) => monitor.onProgress?.(done + share) },
       });
     const failure = inTransaction ? await attempt(client, build) : await failureOf(build);
-    if (failure !== null && !isColumnGone(failure)) throw failure;
+    if (failure !== null && !hasCondition(failure, 'undefined_column', 'undefined_object')) throw failure;
     await client.query(
       'delete from pgquorum.deferred_index d where d.relation = to_regclass($1) and d.name = $2',
       [quoteTable(table), index.name],
@@ -76,9 +76,6 @@ const failureOf = (work: () => Promise<unknown>): Promise<unknown> =>
     () => null,
     (cause: unknown) => cause,
   );
-
-/** Somebody has dropped or renamed the column in the meantime, so the index can never be built. */
-const isColumnGone = (cause: unknown): boolean => hasCondition(cause, 'undefined_column', 'undefined_object');
 
 /**
  * Builds the deferred indexes if the table is still empty, because then they cost nothing. So a detached table is the

@@ -9,10 +9,10 @@ import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
+import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
-import { hasCondition, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { attachWork, type AttachJobOptions } from '../attach/attach-job.pg.ts';
 import type { AttachJob, Progress } from '../attach/attach-progress.ts';
@@ -126,11 +126,9 @@ async function prepare(
 
 function explained(node: string, cause: unknown): unknown {
   const reason = `a table cannot be prepared: ${(cause as Error).message}`;
-  if (hasCondition(cause, 'lock_not_available', 'deadlock_detected'))
-    return new PgquorumError('table_busy', `${reason} (node ${node})`, { cause });
-  return sqlStateOf(cause) === null || isConnectionError(cause)
-    ? cause
-    : refuse([{ node, reason, wayOut: 'run the statement yourself, or exclude the table' }]);
+  if (isLockConflict(cause)) return new PgquorumError('table_busy', `${reason} (node ${node})`, { cause });
+  if (!isStatementError(cause)) return cause;
+  return refuse([{ node, reason, wayOut: 'run the statement yourself, or exclude the table' }]);
 }
 
 /** Leaves out the tables that are empty everywhere and lack no index. What is written to them now has versions. */

@@ -6,13 +6,13 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { readToc } from '../../postgres/dump-toc.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import { findProgram, runProgram } from '../../postgres/programs.ts';
 import { mayRunEach } from '../../postgres/rights.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { hasCondition, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { reachesSuperuserSql } from '../../postgres/superuser.ts';
 import { dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
 import { recordsMigrations, type Refusal } from '../attach/attach-refusals.ts';
@@ -157,8 +157,8 @@ async function create(
     );
     return [];
   } catch (cause) {
-    if (sqlStateOf(cause) === null || isConnectionError(cause)) throw cause;
-    if (hasCondition(cause, 'lock_not_available', 'deadlock_detected'))
+    if (!isStatementError(cause)) throw cause;
+    if (isLockConflict(cause))
       throw new PgquorumError('table_busy', `on node ${node.name}: ${(cause as Error).message}`, { cause });
     const reason = `an object cannot be created: ${(cause as Error).message}`;
     return [{ node: node.name, reason, wayOut: 'remove the cause, or create the object there yourself' }];

@@ -5,7 +5,8 @@
 import { decideOn, newestTopology } from '../../cluster/control/store.pg.ts';
 import { shardMaps, type Topology } from '../../cluster/topology/topology.ts';
 import { defineJob, jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { sum, type Measure } from '../plan/plan.ts';
 import {
@@ -17,13 +18,13 @@ import {
 } from '../plan/planner.ts';
 import { modeOf, revisionOf, stored, storing, type RebalanceSettings } from '../plan/state.ts';
 import { awaitCleaning } from './move.pg.ts';
-import { copyKey, isNodeDown, Mover, type CopyPlaces, type MoverSettings } from './mover.pg.ts';
+import { copyKey, Mover, type CopyPlaces, type MoverSettings } from './mover.pg.ts';
 
 export type ShardJobSettings = MoverSettings & RebalanceSettings;
 
 /** Makes a job wait however long a node is down. No other job would continue the shards that have moved halfway. */
 function waitIfNodeDown(cause: unknown): never {
-  if (!isNodeDown(cause)) throw cause;
+  if (!isUnreachable(cause) && !hasCode(cause, 'replicas_unavailable')) throw cause;
   throw jobWaits('a node is away: the job continues when that node is back', cause);
 }
 
@@ -209,8 +210,7 @@ async function beginRebalance(
   if (last?.ended === false) await mover.update(movingEntries(topology).map(rollbackOf));
   await decideOn(nodes, storing(topology, 'rebalance-job', { job: job.id, ended: false })).catch(
     (cause: unknown) => {
-      if (isPgquorumError(cause) && cause.code === 'version_mismatch')
-        return beginRebalance(job, mover, nodes);
+      if (hasCode(cause, 'version_mismatch')) return beginRebalance(job, mover, nodes);
       throw cause;
     },
   );

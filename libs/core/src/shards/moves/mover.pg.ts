@@ -15,12 +15,12 @@ import type { PlacementSettings } from '../../cluster/topology/shard-placement.t
 import { shardMaps, type Topology } from '../../cluster/topology/topology.ts';
 import { jobWaits } from '../../jobs/job.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, hasRetryCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
+import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { settled } from '../../postgres/settled.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
 import {
   planRollback,
   planRound,
@@ -120,8 +120,7 @@ export class Mover implements AsyncDisposable {
       const outcome = await this.#leases
         .tryAcquire(moverLease, { signal: this.#options.signal })
         .catch((cause: unknown) => {
-          if (!isPgquorumError(cause) || !['lease_lost', 'lease_ttl_too_short'].includes(cause.code))
-            throw cause;
+          if (!hasCode(cause, 'lease_lost', 'lease_ttl_too_short')) throw cause;
           throw jobWaits('the nodes answer too slowly for the lease that is needed to move shards', cause);
         });
       if (outcome.kind === 'granted') {
@@ -215,13 +214,15 @@ export class Mover implements AsyncDisposable {
           if (failure === null) continue;
           failures.push(failure);
           // A problem with one shard does not stop the others. If a node is down, the remaining moves are not tried.
-          if (failures.length > failuresMax || isNodeDown(failure)) waiting.length = 0;
+          const isNodeDown = isUnreachable(failure) || hasCode(failure, 'replicas_unavailable');
+          if (failures.length > failuresMax || isNodeDown) waiting.length = 0;
         }
       }
     };
     await settled(Array.from({ length: atOnceMax }, worker));
     // Prefer a temporary error. Then the job runs again and does all that is left.
-    if (failures.length > 0) throw failures.find((one) => isNodeDown(one) || isTemporary(one)) ?? failures[0];
+    if (failures.length > 0)
+      throw failures.find((one) => isUnreachable(one) || hasRetryCode(one)) ?? failures[0];
   }
 
   /**
@@ -230,7 +231,7 @@ export class Mover implements AsyncDisposable {
    */
   async #failureOf(goal: Goal, move: ShardChange, cause: unknown): Promise<unknown> {
     const { nodes } = this.#options;
-    if (!isPgquorumError(cause) || isTemporary(cause)) return cause;
+    if (!isPgquorumError(cause) || cause.entry.retry) return cause;
     if (cause.code === 'membership_busy' && goal.kind !== 'move')
       return new PgquorumError('not_ready', `${cause.message}: another node will be chosen`, { cause });
     if (cause.code === 'collection_not_found')
@@ -246,8 +247,3 @@ export class Mover implements AsyncDisposable {
 
 const leaseLost = (): PgquorumError =>
   jobWaits('the lease that is needed to move shards was lost, or taken for a more urgent task');
-
-export const isTemporary = (cause: unknown): boolean => isPgquorumError(cause) && cause.entry.retry;
-
-export const isNodeDown = (cause: unknown): boolean =>
-  isUnreachable(cause) || (isPgquorumError(cause) && cause.code === 'replicas_unavailable');

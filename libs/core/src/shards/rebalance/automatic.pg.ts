@@ -9,6 +9,7 @@ import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
+import { isJobWaiting } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
@@ -18,7 +19,7 @@ import { noTopology } from '../../cluster/topology/topology.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
 import type { ShardJobSettings } from '../moves/jobs.pg.ts';
-import { isTemporary, Mover, type CopyPlaces } from '../moves/mover.pg.ts';
+import { Mover, type CopyPlaces } from '../moves/mover.pg.ts';
 import { underReplicated, type ShardChange } from '../plan/planner.ts';
 import { occasionOf, situationOf, stored, storing, type Occasion } from '../plan/state.ts';
 import { RebalanceSurvey } from './survey.pg.ts';
@@ -58,12 +59,10 @@ export async function runAutomaticRebalance(options: AutomaticOptions, schedule:
       null
     )
       await react(options, signal).catch((cause: unknown) => {
-        if (!waitsForLease(cause)) throw cause;
+        if (!isJobWaiting(cause)) throw cause;
       });
   });
 }
-
-const waitsForLease = (cause: unknown): boolean => isPgquorumError(cause) && cause.extra['waits'] === true;
 
 /** Returns the pause before the next attempt, in ms. */
 async function repair(options: AutomaticOptions, copies: CopyPlaces, signal: AbortSignal): Promise<number> {
@@ -74,9 +73,9 @@ async function repair(options: AutomaticOptions, copies: CopyPlaces, signal: Abo
     await using mover = new Mover({ ...options, task: 'repair', owner: node.name, signal });
     await mover.run({ kind: 'repair' }, { copies, onSwitched });
   } catch (cause) {
-    if (signal.aborted || waitsForLease(cause)) return repairPauseMs.usual;
+    if (signal.aborted || isJobWaiting(cause)) return repairPauseMs.usual;
     logger.warn({ err: cause }, 'could not add a replica to a shard, and will retry');
-    if (isPgquorumError(cause) && !isTemporary(cause)) return repairPauseMs.afterRefusal;
+    if (isPgquorumError(cause) && !cause.entry.retry) return repairPauseMs.afterRefusal;
   }
   return repairPauseMs.usual;
 }

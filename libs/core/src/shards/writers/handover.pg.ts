@@ -15,7 +15,7 @@
 import type pg from 'pg';
 import { versionEpoch } from '../../collections/epoch.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -176,7 +176,7 @@ export async function handOver(
     held.map(({ own }) =>
       own.transfer(target.name).catch((cause: unknown) => {
         // The transfer may still be decided. So this node must not write the shard again under this lease.
-        if (!isPgquorumError(cause) || cause.code !== 'lease_holder_unknown') void own.release();
+        if (!hasCode(cause, 'lease_holder_unknown')) void own.release();
         throw cause;
       }),
     ),

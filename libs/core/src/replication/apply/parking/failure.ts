@@ -1,12 +1,7 @@
 /** Classifies errors of an apply transaction, both those of the driver (sqlstate.ts) and our own. Pure. */
 import { PgquorumError } from '../../../platform/errors/error.ts';
-import {
-  classifySqlState,
-  isConnectionError,
-  sqlStateOf,
-  type ErrorClass,
-  isCondition,
-} from '../../../postgres/sqlstate.ts';
+import { isConnectionError } from '../../../postgres/classify.ts';
+import { classifySqlState, sqlStateOf, type ErrorClass, isCondition } from '../../../postgres/sqlstate.ts';
 import {
   ConcurrentLocalWrite,
   RowsNeeded,

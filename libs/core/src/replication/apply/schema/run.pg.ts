@@ -6,7 +6,8 @@ import type pg from 'pg';
 import { lockCollections } from '../../../collections/catalog.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../../platform/errors/error.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
-import { hasCondition, isConnectionError, problemText } from '../../../postgres/sqlstate.ts';
+import { isConnectionError, isLockConflict } from '../../../postgres/classify.ts';
+import { hasCondition, problemText } from '../../../postgres/sqlstate.ts';
 import { attempt, begin } from '../../../postgres/transaction.pg.ts';
 import { ApplySession, type SessionOptions } from '../target/session.pg.ts';
 import { findStatement, type StatementPlace } from './statement.ts';
@@ -85,8 +86,7 @@ export async function runSchemaChange(session: ApplySession, change: SchemaChang
     await client.query(plansSql('off'));
   } catch (cause) {
     if (isConnectionError(cause)) throw cause;
-    if (hasCondition(cause, 'lock_not_available', 'deadlock_detected'))
-      throw awaited(change, 'a lock that another session holds');
+    if (isLockConflict(cause)) throw awaited(change, 'a lock that another session holds');
     throw failed(change, isPgquorumError(cause) ? cause.detail : problemText(cause), cause);
   }
   session.catalog.forgetAll();

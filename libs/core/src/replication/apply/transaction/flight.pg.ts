@@ -13,14 +13,15 @@ import {
   type WriteChange,
 } from '../../../model/changes/change.ts';
 import type { ShardRole } from '../../../model/shards/entry.ts';
-import { isPgquorumError } from '../../../platform/errors/error.ts';
+import { hasCode } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { monotonicMs } from '../../../platform/runtime.ts';
 import { hold } from '../../../postgres/driver/pipeline.pg.ts';
+import { isConnectionError, isLockConflict } from '../../../postgres/classify.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
 import { commitRefused, isRefusedSql } from '../../../postgres/refusal.ts';
 import { settled } from '../../../postgres/settled.ts';
-import { hasCondition, isConnectionError, isLockConflict, sqlStateOf } from '../../../postgres/sqlstate.ts';
+import { hasCondition, sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { beginRefusable, commitUnlessRefused, rollBack } from '../../../postgres/transaction.pg.ts';
 import { binaryRows, type CopyData } from '../target/copy-format.ts';
 import { CopyRefused, type ApplyCounts } from '../target/outcomes.ts';
@@ -152,7 +153,7 @@ async function legsOf(session: ApplySession, request: FlightRequest): Promise<Le
       legs.push(leg);
     } catch (cause) {
       // The changes may belong to a dropped collection. The long way finds that out.
-      if (isPgquorumError(cause) && cause.code === 'schema_drift') return null;
+      if (hasCode(cause, 'schema_drift')) return null;
       throw cause;
     }
   }

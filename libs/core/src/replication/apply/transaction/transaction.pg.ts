@@ -13,7 +13,8 @@
  */
 import type pg from 'pg';
 import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/change.ts';
-import { PgquorumError } from '../../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../../platform/errors/error.ts';
+import { isConnectionError } from '../../../postgres/classify.ts';
 import { flushSql } from '../../../postgres/flush.pg.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { rollBack, beginRefusable, commitUnlessRefused } from '../../../postgres/transaction.pg.ts';
@@ -34,7 +35,7 @@ import { findNamed } from '../target/target.pg.ts';
 import { withAddedColumns, type TargetTable } from '../target/target-table.ts';
 import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { quoteText } from '../../../postgres/identifier.ts';
-import { isConnectionError, hasCondition } from '../../../postgres/sqlstate.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { hold } from '../../../postgres/driver/pipeline.pg.ts';
 import { progressAloneSql, progressIfSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
@@ -117,7 +118,12 @@ async function applyAfterReading(session: ApplySession, request: ApplyRequest): 
       return await applyOnce(session, request, writing);
     } catch (cause) {
       if (cause instanceof CopyRefused && writing === 'copy') writing = 'upsert';
-      else if (isUniqueValueTaken(cause) && writing !== 'replace' && writing !== 'together' && hasSeveral)
+      else if (
+        hasCondition(cause, ...valueTaken) &&
+        writing !== 'replace' &&
+        writing !== 'together' &&
+        hasSeveral
+      )
         [writing, refusal] = ['replace', cause];
       else if (hasCondition(cause, 'foreign_key_violation') && writing !== 'together' && hasSeveral)
         [writing, refusal] = ['together', cause];
@@ -159,9 +165,8 @@ export async function tryProgress(lock: NodeLock, { origin, log, marks }: Progre
   }
 }
 
-/** Whether another row has the unique value that this one needs. A later write of the batch may change that row. */
-const isUniqueValueTaken = (cause: unknown): boolean =>
-  hasCondition(cause, 'unique_violation', 'exclusion_violation');
+/** Another row has the unique value that this one needs. A later write of the batch may change that row. */
+const valueTaken = ['unique_violation', 'exclusion_violation'] as const;
 
 async function applyOnce(
   session: ApplySession,
@@ -326,7 +331,7 @@ async function findTable(
   try {
     return await session.catalog.table(collection);
   } catch (cause) {
-    if (!(cause instanceof PgquorumError) || cause.code !== 'schema_drift') throw cause;
+    if (!hasCode(cause, 'schema_drift')) throw cause;
     const epoch = await readEpoch(session, collection);
     if (changes.every((change) => epochOf(change) < epoch)) return null;
     throw cause;
