@@ -5,7 +5,7 @@
  */
 import { linkSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { randomUUID } from 'node:crypto';
-import { setTimeout as delay } from 'node:timers/promises';
+import { until } from '#core/platform/loops.ts';
 import { identify, isRunning, type ProcessIdentity } from './process.ts';
 
 export interface HeldLock {
@@ -40,13 +40,14 @@ export const isHeld = (answer: HeldLock | ProcessIdentity): answer is HeldLock =
 /** Waits for the lock. Throws after `timeoutMs`. */
 export async function waitForLock(path: string, timeoutMs: number): Promise<HeldLock> {
   const deadline = performance.now() + timeoutMs;
-  for (;;) {
+  const take = (): HeldLock | null => {
     const answer = tryLock(path);
     if (isHeld(answer)) return answer;
     if (performance.now() >= deadline)
       throw new Error(`process ${answer.pid} has held ${path} for longer than ${timeoutMs} ms`);
-    await delay(20);
-  }
+    return null;
+  };
+  return (await until(take, { everyMs: 20 }))!;
 }
 
 /** The process that is named in a lock file. Undefined if the file does not exist or cannot be read. */

@@ -6,7 +6,8 @@
 import { randomBytes } from 'node:crypto';
 import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { retry } from '#core/platform/loops.ts';
 import { makeTraversableFolder, type ServerAccount } from './account.ts';
 import {
   allowSchemaChanges,
@@ -156,18 +157,16 @@ export class EmbeddedNode {
   async #startOnSomePort(): Promise<void> {
     const last = this.#lastPort;
     await this.server.endLeftover();
-    for (let tries = 1; ; tries++) {
+    const start = async (failures: number): Promise<void> => {
       const [other = 0] = await freePorts(1);
-      const port = tries === 1 && last > 0 && (await isPortFree(last)) ? last : other;
-      try {
-        await this.server.start(port);
-        if (port !== last) writeFileSync(join(this.#folder, 'port'), String(port));
-        return;
-      } catch (cause) {
-        if (!(cause instanceof PgquorumError) || cause.extra['portTaken'] !== true || tries === 10)
-          throw cause;
-      }
-    }
+      const port = failures === 0 && last > 0 && (await isPortFree(last)) ? last : other;
+      await this.server.start(port);
+      if (port !== last) writeFileSync(join(this.#folder, 'port'), String(port));
+    };
+    await retry(start, {
+      on: (cause) => isPgquorumError(cause) && cause.extra['portTaken'] === true,
+      attempts: 10,
+    });
   }
 
   #readSecrets(): Secrets {

@@ -22,7 +22,6 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
-import { setTimeout as delay } from 'node:timers/promises';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
 import { chownTo, type ServerAccount } from './account.ts';
@@ -258,7 +257,7 @@ export class PostgresServer {
     const { port, timeoutMs, stale, log } = from;
     const deadline = performance.now() + timeoutMs;
     const lock = join(this.dataDir, 'postmaster.pid');
-    for (;;) {
+    const isReady = async (): Promise<boolean> => {
       if (this.#child !== child) {
         const said = log();
         const portTaken =
@@ -272,7 +271,7 @@ export class PostgresServer {
       const lines = text.split('\n');
       const isNew =
         this.#options.installation.folder === undefined ? text !== stale : lines[0] === String(child.pid);
-      if (isNew && lines[3]?.trim() === String(port) && lines[7]?.trim() === 'ready') return;
+      if (isNew && lines[3]?.trim() === String(port) && lines[7]?.trim() === 'ready') return true;
       if (performance.now() >= deadline) {
         await this.stop('fast');
         throw new PgquorumError(
@@ -280,8 +279,9 @@ export class PostgresServer {
           `Postgres in ${this.dataDir} was not ready after ${timeoutMs} ms; see ${this.#options.logFile}`,
         );
       }
-      await delay(5);
-    }
+      return false;
+    };
+    await until(isReady, { everyMs: 5 });
   }
 }
 

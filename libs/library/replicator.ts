@@ -8,7 +8,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import type { ClusterEvent, EventType } from '#core/jobs/events/event.ts';
 import { anonymous, Rights } from '#core/platform/access/rights.ts';
-import { pause } from '#core/platform/runtime.ts';
+import { until } from '#core/platform/loops.ts';
 import type { ReplicaView } from '#core/health/status/replica-status.ts';
 import type { ItemResult } from '#core/data/writes/writer.pg.ts';
 import type { Operations } from '../../apps/gateway/src/embedded.ts';
@@ -250,9 +250,8 @@ export class Replicator {
   protected async finished(started: Promise<{ readonly job: JobView }>): Promise<void> {
     const { id } = (await started).job;
     const { operations, ended } = await this.running();
-    for (;;) {
+    const isDone = async (): Promise<boolean> => {
       const { state, error } = await operations.jobs.get({ id }, ownCall);
-      if (state === 'done') return;
       if (state === 'failed' && error !== undefined)
         throw new PgquorumError(
           error.code in errorCodes ? (error.code as ErrorCode) : 'internal',
@@ -260,10 +259,10 @@ export class Replicator {
         );
       if (state === 'failed' || state === 'cancelled')
         throw new PgquorumError('job_cancelled', `job ${id} is ${state}`);
-      if (ended.signal.aborted)
-        throw new PgquorumError('shutting_down', `job ${id} goes on without this process`);
-      await pause(jobPollMs, ended.signal);
-    }
+      return state === 'done';
+    };
+    if (!(await until(isDone, { everyMs: jobPollMs, stop: ended.signal })))
+      throw new PgquorumError('shutting_down', `job ${id} goes on without this process`);
   }
 
   protected running(): Promise<Running> {

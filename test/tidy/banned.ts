@@ -13,6 +13,8 @@ interface Banned {
 }
 
 const product = /^(libs|apps)\/.*(?<!\.test)\.tsx?$/;
+/** The product, without the console and the packages that run in the programs of users. */
+const server = /^(libs\/(core|embedded|library)|apps\/(?!console)).*(?<!\.test|\.testing)\.ts$/;
 const anyScript = /\.(tsx?|mjs)$/;
 const inProduct = (text: string): ProjectFile => ({ path: 'libs/core/src/replication/apply/x.pg.ts', text });
 
@@ -90,6 +92,26 @@ const banned: readonly Banned[] = [
     // The pipeline imitates an error of the server, and its folder imports nothing from outside.
     except: /postgres\/(sqlstate|driver\/pipeline\.pg)\.ts$/,
     broken: inProduct(`if (sqlStateOf(cause) === '55P03') return;`),
+  },
+  {
+    what: 'a further predicate on errors',
+    pattern:
+      /\b(const \w+ = |function \w+)\((cause|error|failure|reason|thrown): (unknown|\w*Error)\)(: (boolean|\w+ is )| =>.*\b(is|has)[A-Z]\w*\()/,
+    instead: 'classify and isKind of postgres/classify.ts, hasCode, or hasCondition',
+    where: server,
+    // The others know errors that the classification cannot: classes of their own room, of files, and of the client.
+    except:
+      /\/(postgres\/(classify|sqlstate)|errors\/error|parking\/failure|wal\/catalog\.pg|targets\/folder|cli\/src\/failure)\.ts$/,
+    broken: inProduct('const isTransient = (cause: unknown): boolean => true;'),
+  },
+  {
+    what: 'a test for a code of pgquorum that is written by hand',
+    pattern:
+      /(?<!!)(isPgquorumError\(\w+\)|instanceof PgquorumError) && \w+\.(code ===|entry\.retry)|!(isPgquorumError\(\w+\)|\(\w+ instanceof PgquorumError\)) \|\| (\w+\.code !==|!\w+\.entry\.retry)/,
+    instead: 'hasCode and hasRetryCode of platform/errors/error.ts',
+    where: server,
+    except: /errors\/error\.ts$/,
+    broken: inProduct(`if (isPgquorumError(cause) && cause.code === 'timeout') return;`),
   },
   {
     what: 'a timeout for a connection that is a constant',

@@ -4,6 +4,7 @@
  */
 import { dirname } from 'node:path';
 import { bannedRules } from './banned.ts';
+import { loopRules } from './loops.ts';
 import { roomRule } from './rooms.ts';
 import { importsOf, linesOf, matchingLines, target, type ProjectFile } from './tree.ts';
 
@@ -274,5 +275,6 @@ export const rules: readonly Rule[] = [
   asides,
   elsewhere,
   width,
+  ...loopRules,
   ...bannedRules,
 ];

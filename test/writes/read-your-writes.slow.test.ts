@@ -96,13 +96,27 @@ test('an older version of the key is not what the token names, and neither is th
   }
 });
 
-test('where nobody has it the read says so when its time is over, and nothing else', async () => {
-  const token = await write(['c'], 1);
-  // A version that no node has: a later counter of the same origin.
-  const [, text] = /^(.*)$/.exec(Buffer.from(token, 'base64url').toString())!;
-  const later = JSON.parse(text!) as { w: [string, number, number][] };
+/** The token of a version that no node has: a later counter of the same origin. */
+function neverReached(token: string): string {
+  const later = JSON.parse(Buffer.from(token, 'base64url').toString()) as { w: [string, number, number][] };
   later.w[0]![2] += 1_000_000;
-  const never = Buffer.from(JSON.stringify(later)).toString('base64url');
+  return Buffer.from(JSON.stringify(later)).toString('base64url');
+}
+
+test('a client that leaves while its read waits for a token does not stop the gateway', async () => {
+  const timeoutMs = 30_000;
+  const query = `timeoutMs=${timeoutMs}&token=${neverReached(await write(['left'], 1))}`;
+  const url = `http://127.0.0.1:${gateways[0]!.gateway.httpPort}/v1/collections/docs/vectors/left?${query}`;
+  const beganMs = performance.now();
+  await expect(fetch(url, { signal: AbortSignal.timeout(1000) })).rejects.toMatchObject({
+    name: 'TimeoutError',
+  });
+  for (let reads = 0; reads < 20; reads++) expect((await get(gateways[0]!, 'left', '')).status).toBe(200);
+  expect(performance.now() - beganMs).toBeLessThan(timeoutMs - 1000);
+});
+
+test('where nobody has it the read says so when its time is over, and nothing else', async () => {
+  const never = neverReached(await write(['c'], 1));
   // If not even the first try ends in time, the answer is `timeout`.
   const waiting = [
     get(gateways[0]!, 'c', `?timeoutMs=5000&token=${never}`),

@@ -13,7 +13,8 @@ import type { DataFolder } from '#embedded/data-folder.ts';
 import type { Regions } from '#embedded/regions.ts';
 import { portOr } from '#embedded/ports.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { monotonicMs, pause, timeoutSignal } from '#core/platform/runtime.ts';
+import { until } from '#core/platform/loops.ts';
+import { monotonicMs, timeoutSignal } from '#core/platform/runtime.ts';
 import { settingsAsEnvironment } from '../settings.ts';
 import { SupervisedChild } from './child.ts';
 
@@ -99,13 +100,10 @@ export class Applications {
    */
   async waitUntilReady(board: StatusBoard, signal: AbortSignal, onStuck: () => void): Promise<void> {
     let printedAt = monotonicMs();
-    while (!signal.aborted) {
+    const isReady = async (): Promise<boolean> => {
       const ofGateway = await this.#probe();
       const reason = ofGateway ?? (await whyNotReplicating(board));
-      if (reason === undefined) {
-        this.#wasReady = true;
-        return;
-      }
+      if (reason === undefined) return true;
       const failing = this.#children.find((child) => child.failures >= failuresMax);
       if (failing !== undefined)
         throw new PgquorumError(
@@ -117,8 +115,10 @@ export class Applications {
         this.#options.print(`not ready yet: ${reason}`);
         printedAt = monotonicMs();
       }
-      await pause(probeEveryMs, signal);
-    }
+      return false;
+    };
+    if (!signal.aborted && (await until(isReady, { everyMs: probeEveryMs, stop: signal })))
+      this.#wasReady = true;
   }
 
   /**

@@ -19,7 +19,8 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
-import { monotonicMs, pause } from '#core/platform/runtime.ts';
+import { until } from '#core/platform/loops.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
 import { provide, settingsToken } from '../core.module.ts';
 import { waitMsOf, type Call, type Caller } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
@@ -174,11 +175,13 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   ): Promise<ControlReading> {
     const calledMs = monotonicMs();
     return this.#waiting.during(caller, async (signal) => {
-      for (; !signal.aborted; await pause(pollEveryMs, signal)) {
+      const read = async (): Promise<ControlReading | null> => {
         const reading = await this.board.read();
         const isOver = monotonicMs() >= calledMs + withinMs;
-        if (reading.beganMs >= calledMs && (isOver || isDone(reading))) return reading;
-      }
+        return reading.beganMs >= calledMs && (isOver || isDone(reading)) ? reading : null;
+      };
+      const last = signal.aborted ? null : await until(read, { everyMs: pollEveryMs, stop: signal });
+      if (last !== null) return last;
       throw endOf(signal);
     });
   }

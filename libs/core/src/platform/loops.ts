@@ -1,4 +1,7 @@
-/** Loops that repeat their work until a signal aborts, and waiting until a condition holds. */
+/**
+ * The three ways to repeat work: `every` runs rounds until a signal aborts, `until` polls, and `retry` repeats work
+ * that has failed. A house rule keeps other code from writing such loops by hand (test/tidy/loops.ts).
+ */
 import { monotonicMs, pause, sleep, wallClockMs } from './runtime.ts';
 import { toCommonMoment } from './common-moment.ts';
 
@@ -31,25 +34,81 @@ export async function every(
   }
 }
 
+/** How long to pause between attempts, and when to give up. The first attempt is always made. */
 export interface Patience {
-  readonly everyMs: number;
-  /** Without it, there is no time limit. */
+  /** The pause. A function gets the number of earlier pauses, for `backoffMs`, and may add jitter with `jittered`. */
+  readonly everyMs: number | ((pauses: number) => number);
+  /** The most attempts, including the first. */
+  readonly attempts?: number;
+  /** Gives up when an attempt fails after this time. */
   readonly withinMs?: number;
+  /** The deadline of a request. No attempt begins after it, and no pause lasts beyond it. Its signal acts as `stop`. */
+  readonly deadline?: { readonly atMs: number; readonly signal?: AbortSignal };
+  /** Gives up at once, without a pause, unless more than this time would be left until `deadline` after the pause. */
+  readonly reserveMs?: number;
+  /** Gives up when this aborts. */
+  readonly stop?: AbortSignal | undefined;
+  /** If this aborts, the pause rejects with an AbortError. */
   readonly signal?: AbortSignal | undefined;
 }
 
+type Limits = Partial<Patience>;
+
+/** Call this after a failed attempt. Returns the length of the pause, or null to give up. */
+function nextPauseMs(limits: Limits, pauses: number, beganMs: number): number | null {
+  const { everyMs = 0, attempts = Infinity, withinMs = Infinity, deadline, reserveMs } = limits;
+  if (pauses + 1 >= attempts || monotonicMs() - beganMs > withinMs || isOver(limits)) return null;
+  const pauseMs = typeof everyMs === 'number' ? everyMs : everyMs(pauses);
+  const leftMs = (deadline?.atMs ?? Infinity) - monotonicMs();
+  return reserveMs !== undefined && leftMs <= pauseMs + reserveMs ? null : Math.min(pauseMs, leftMs);
+}
+
+const isOver = ({ deadline, stop = deadline?.signal }: Limits): boolean =>
+  stop?.aborted === true || monotonicMs() >= (deadline?.atMs ?? Infinity);
+
+/** Returns false if no attempt may follow. */
+async function pauseWithin(limits: Limits, ms: number): Promise<boolean> {
+  const { signal, deadline, stop = deadline?.signal } = limits;
+  await (signal === undefined ? pause(ms, stop) : sleep(ms, signal));
+  return !isOver(limits);
+}
+
 /**
- * Checks the condition again and again until it holds, and returns true. Returns false after `withinMs`. Rejects if the
- * signal aborts.
+ * Polls until `check` returns something other than false or null, and returns that. If it gives up, it returns the last
+ * false or null. An error of `check` ends it.
  */
-export async function until(
-  condition: () => boolean | Promise<boolean>,
-  { everyMs, withinMs = Infinity, signal }: Patience,
-): Promise<boolean> {
-  const deadline = monotonicMs() + withinMs;
-  while (!(await condition())) {
-    if (monotonicMs() > deadline) return false;
-    await sleep(everyMs, signal);
+export async function until<T extends {} | null>(
+  check: (pauses: number) => T | Promise<T>,
+  patience: Patience,
+): Promise<T> {
+  const beganMs = monotonicMs();
+  for (let pauses = 0; ; pauses++) {
+    const found = await check(pauses);
+    if ((found as unknown) !== false && found !== null) return found;
+    const pauseMs = nextPauseMs(patience, pauses, beganMs);
+    if (pauseMs === null || !(await pauseWithin(patience, pauseMs))) return found;
   }
-  return true;
+}
+
+/** Without `everyMs`, the next attempt begins at once. */
+export interface RetryPolicy extends Limits {
+  /** Whether the work is repeated after this error. See postgres/classify.ts. */
+  readonly on: (error: unknown) => boolean;
+  /** Called before each pause. If it throws, the work is not repeated. */
+  readonly onRetry?: ((error: unknown) => unknown) | undefined;
+}
+
+/** Repeats the work after the errors that the policy names. If it gives up, it throws the last error. */
+export async function retry<T>(work: (failures: number) => Promise<T>, policy: RetryPolicy): Promise<T> {
+  const beganMs = monotonicMs();
+  for (let failures = 0; ; failures++) {
+    try {
+      return await work(failures);
+    } catch (error) {
+      const pauseMs = policy.on(error) ? nextPauseMs(policy, failures, beganMs) : null;
+      if (pauseMs === null) throw error;
+      await policy.onRetry?.(error);
+      if (policy.everyMs !== undefined && !(await pauseWithin(policy, pauseMs))) throw error;
+    }
+  }
 }

@@ -1,6 +1,6 @@
 /** Waits until the WAL of a server is on disk. */
-import { monotonicMs, sleep } from '../platform/runtime.ts';
 import type pg from 'pg';
+import { until } from '../platform/loops.ts';
 
 /**
  * Gives a transaction something to commit, so that its commit waits for the disk. The message is not sent to any node.
@@ -30,19 +30,18 @@ export async function waitFlushed(
     everyMs: 1,
   },
 ): Promise<void> {
-  const began = monotonicMs();
-  for (let lsn: string | null = null; ;) {
-    const { rows }: pg.QueryResult<{ lsn: string; done: boolean }> = await client.query(
+  let lsn: string | null = null;
+  const isFlushed = async (): Promise<boolean> => {
+    const { rows } = await client.query<{ lsn: string; done: boolean }>(
       `select coalesce($1::pg_lsn, pg_current_wal_insert_lsn())::text as lsn,
         pg_current_wal_flush_lsn() >= coalesce($1::pg_lsn, pg_current_wal_insert_lsn()) as done`,
       [lsn],
     );
-    if (rows[0]!.done) return;
-    // Measures time instead of counting queries: on a busy machine, a single query may take longer than `patienceMs`.
-    if (monotonicMs() - began >= patienceMs) break;
     lsn = rows[0]!.lsn;
-    await sleep(everyMs);
-  }
+    return rows[0]!.done;
+  };
+  // Measures time instead of counting queries: on a busy machine, a single query may take longer than `patienceMs`.
+  if (await until(isFlushed, { everyMs, withinMs: patienceMs })) return;
   // `local`: standbys do not matter here, and a standby that is down must not delay this.
   // Without `begin`, a failure leaves no transaction open on a session that is shared.
   await client.query(`set local synchronous_commit = local; ${flushSql}`);

@@ -10,7 +10,8 @@ import { join } from 'node:path';
 import type { ClientBase } from 'pg';
 import { projectRoot } from '../platform/config/project-root.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
-import { jittered, monotonicMs, sleep } from '../platform/runtime.ts';
+import { retry } from '../platform/loops.ts';
+import { jittered } from '../platform/runtime.ts';
 import { programVersions } from '../platform/config/versions.ts';
 import { isConnectionError, isLockConflict } from './classify.ts';
 import { locks } from './locks.ts';
@@ -45,15 +46,11 @@ export async function migrate(
   withinMs = 60_000,
 ): Promise<number[]> {
   const migrations = known ?? (await loadMigrations());
-  const untilMs = monotonicMs() + withinMs;
-  for (;;) {
-    try {
-      return await transaction(client, () => runPending(client, migrations));
-    } catch (cause) {
-      if (!isPgquorumError(cause) || !isLockConflict(cause.cause) || monotonicMs() > untilMs) throw cause;
-      await sleep(jittered(retryAfterMs));
-    }
-  }
+  return retry(() => transaction(client, () => runPending(client, migrations)), {
+    on: (error) => isPgquorumError(error) && isLockConflict(error.cause),
+    everyMs: () => jittered(retryAfterMs),
+    withinMs,
+  });
 }
 
 async function runPending(client: ClientBase, known: readonly Migration[]): Promise<number[]> {

@@ -4,7 +4,8 @@
  */
 import type pg from 'pg';
 import { hasRetryCode, PgquorumError } from '../platform/errors/error.ts';
-import { clearTimer, monotonicMs, setTimer, sleep } from '../platform/runtime.ts';
+import type { RetryPolicy } from '../platform/loops.ts';
+import { clearTimer, monotonicMs, setTimer } from '../platform/runtime.ts';
 import { isConnectionError, isPoolExhausted, isStalePlan } from './classify.ts';
 import { timeOver, type Deadline } from './deadline.ts';
 import { hasCondition } from './sqlstate.ts';
@@ -41,18 +42,13 @@ export async function within<T>(deadline: Deadline, work: Promise<T>): Promise<T
   }
 }
 
-/** Repeats the work after errors that may be temporary, until the deadline. */
-export async function patiently<T>(deadline: Deadline, work: () => Promise<T>): Promise<T> {
-  for (;;) {
-    try {
-      return await work();
-    } catch (cause) {
-      const isLast = remainingMs(deadline) <= retryMs || isOver(deadline);
-      if (isLast || !hasRetryCode(cause)) throw cause;
-    }
-    await sleep(retryMs);
-  }
-}
+/** For `retry`: repeats a request as its client would, until the deadline. */
+export const patiently = (deadline: Deadline): RetryPolicy => ({
+  on: hasRetryCode,
+  everyMs: retryMs,
+  deadline,
+  reserveMs: 0,
+});
 
 /** The error that the caller gets if there was no free connection. */
 export const noConnection = (cause: unknown): unknown =>

@@ -7,6 +7,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
+import { until } from '../platform/loops.ts';
 import { pause } from '../platform/runtime.ts';
 import { closeClient, withConnection } from './connect.pg.ts';
 import { hasCondition } from './sqlstate.ts';
@@ -59,12 +60,14 @@ export async function withWatchdog<T>(
 
 /** Returns true if no server works for the connections any more. */
 async function watch(polls: readonly (() => Promise<boolean>)[], done: AbortSignal): Promise<boolean> {
-  for (let idle = 0; idle < idlePollsMax;) {
-    await pause(pollEveryMs, done);
-    if (done.aborted) return false;
+  let idle = 0;
+  const isIdle = async (): Promise<boolean> => {
     const working = await Promise.all(polls.map((poll) => poll()));
     idle = working.includes(true) ? 0 : idle + 1;
-  }
+    return idle >= idlePollsMax;
+  };
+  await pause(pollEveryMs, done);
+  if (!done.aborted) await until(isIdle, { everyMs: pollEveryMs, stop: done });
   return !done.aborted;
 }
 

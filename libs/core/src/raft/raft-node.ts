@@ -5,10 +5,10 @@
  * write together. If the storage or the state machine fails, the node stops: nobody knows what is written then.
  */
 import { PgquorumError } from '../platform/errors/error.ts';
+import { until } from '../platform/loops.ts';
 import {
   clearTimer,
   monotonicMs,
-  pause,
   random,
   randomHex,
   randomId,
@@ -286,16 +286,14 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   async #change(step: MembershipStep): Promise<void> {
-    const deadline = monotonicMs() + this.#settings.requestTimeoutMs;
-    for (;;) {
+    const isAccepted = async (): Promise<boolean> => {
       const context = Buffer.from(randomHex(keyBytes), 'hex');
       const change = { way: 'single', steps: [step], context } as const;
-      const result = await this.#proposed(context, (raft) => raft.proposeMembership(change));
-      if (result !== refused) return;
-      if (monotonicMs() > deadline)
-        throw new PgquorumError('membership_busy', 'another change of the Raft group is not finished');
-      await pause(this.#settings.heartbeatIntervalMs, this.#stopping.signal);
-    }
+      return (await this.#proposed(context, (raft) => raft.proposeMembership(change))) !== refused;
+    };
+    const { heartbeatIntervalMs: everyMs, requestTimeoutMs: withinMs } = this.#settings;
+    if (!(await until(isAccepted, { everyMs, withinMs })))
+      throw new PgquorumError('membership_busy', 'another change of the Raft group is not finished');
   }
 
   /** Proposes again only when it is certain that the previous attempt had no effect. */

@@ -19,9 +19,10 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
+import { retry, until } from '#core/platform/loops.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
-import { monotonicMs, pause, randomId, setTimer } from '#core/platform/runtime.ts';
-import { deadlineIn, patiently, remainingMs, within } from '#core/postgres/session.pg.ts';
+import { monotonicMs, randomId, setTimer } from '#core/platform/runtime.ts';
+import { deadlineIn, patiently, within } from '#core/postgres/session.pg.ts';
 import { type GatewayMetrics } from '../../metrics.ts';
 import type { WriteCall } from '../../serving/caller.ts';
 import { endOf, OpenStreams } from '../../serving/open-streams.ts';
@@ -151,13 +152,14 @@ export class ImportOperations implements OnModuleDestroy {
   async #tokenOfAll(collection: string, signal: AbortSignal): Promise<string | null> {
     const { nodes } = this.#parts;
     const deadline = deadlineIn(defaultTimeoutMs, signal);
-    for (;;) {
-      if (nodes.all.some(({ isAside, breaker }) => isAside || breaker.endsWith('open'))) return null;
-      const positions = await positionsOf(nodes.all, deadline);
-      if (positions !== null) return tokenText({ collection, writes: [], positions });
-      if (remainingMs(deadline) <= positionsPauseMs || signal.aborted) return null;
-      await pause(positionsPauseMs, signal);
-    }
+    const ask = async () =>
+      nodes.all.some(({ isAside, breaker }) => isAside || breaker.endsWith('open'))
+        ? 'away'
+        : positionsOf(nodes.all, deadline);
+    const positions = await until(ask, { everyMs: positionsPauseMs, deadline, reserveMs: 0 });
+    return positions === null || positions === 'away'
+      ? null
+      : tokenText({ collection, writes: [], positions });
   }
 
   async #prepare(
@@ -168,8 +170,9 @@ export class ImportOperations implements OnModuleDestroy {
     await this.#loads.waitForRebuild(name);
     const digest = call.idempotencyKey === null ? '' : blockDigest(block);
     const context = (): Promise<WriteContext> =>
-      patiently(deadlineIn(blockTimeoutMs, call.caller.signal), () =>
-        writeContextOf(this.#parts, name, 'upsert', call),
+      retry(
+        () => writeContextOf(this.#parts, name, 'upsert', call),
+        patiently(deadlineIn(blockTimeoutMs, call.caller.signal)),
       );
     const contextOf = async (round: number): Promise<WriteContext> => {
       const { keyed, ...rest } = await context();

@@ -34,9 +34,8 @@ export async function holdBackup(target: BackupTarget, id: string, holder: strin
     if (!hasCode(cause, 'backup_target_refused', 'backup_target_full')) throw cause;
   });
   const renewing = (async () => {
-    for (;;) {
-      await pause(renewEveryMs, ended.signal);
-      if (ended.signal.aborted) return;
+    const { signal } = ended;
+    for (await pause(renewEveryMs, signal); !signal.aborted; await pause(renewEveryMs, signal)) {
       // The next renewal may succeed. If the target stays away, the work of the holder fails with that error.
       await renew().catch(() => undefined);
     }

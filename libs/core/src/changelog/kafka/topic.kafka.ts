@@ -7,7 +7,7 @@
  */
 import type { Admin } from '@platformatic/kafka';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs, sleep } from '../../platform/runtime.ts';
+import { retry } from '../../platform/loops.ts';
 import { kafkaProblem } from './address.ts';
 import {
   isUnknownTopic,
@@ -54,19 +54,12 @@ const exists = async (connection: TopicConnection): Promise<boolean> =>
  * Waits until the topic is usable. Right after its creation, some brokers do not know it yet, and a new leader may not
  * know that it is one.
  */
-async function extentOnceVisible(connection: TopicConnection): Promise<TopicExtent> {
-  const deadline = monotonicMs() + visibleWithinMs;
-  for (;;) {
-    try {
-      return await inspectTopic(connection);
-    } catch (error) {
-      const cause = rootCause(error);
-      const passes = isUnknownTopic(cause) || cause.hasStaleMetadata === true;
-      if (!passes || monotonicMs() > deadline) throw error;
-    }
-    await sleep(50);
-  }
-}
+const extentOnceVisible = (connection: TopicConnection): Promise<TopicExtent> =>
+  retry(() => inspectTopic(connection), {
+    on: (error) => isUnknownTopic(rootCause(error)) || rootCause(error).hasStaleMetadata === true,
+    everyMs: 50,
+    withinMs: visibleWithinMs,
+  });
 
 /** Does nothing if another process has already created the topic. */
 async function createTopic(connection: TopicConnection, settings: TopicSettings): Promise<void> {

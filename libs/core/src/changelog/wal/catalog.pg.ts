@@ -8,7 +8,7 @@ import { columnsMarkSql } from '../../collections/columns-mark.ts';
 import { widestType } from '../../collections/key-types.ts';
 import { baseTypeNameSql, namesObjectsSql } from '../../collections/type-name.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/loops.ts';
+import { retry, until } from '../../platform/loops.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -197,16 +197,11 @@ export class OriginCatalog {
     collection: string,
     read: (source: PublishedCollection) => Promise<T>,
   ): Promise<T | undefined> {
-    for (let tries = 1; ; tries += 1) {
+    const attempt = async (): Promise<T | undefined> => {
       const source = this.require(collection);
-      if (source === undefined) return undefined;
-      try {
-        return await read(source);
-      } catch (cause) {
-        if (tries === readTries || !isReadOutdated(cause)) throw cause;
-        await this.reload();
-      }
-    }
+      return source === undefined ? undefined : read(source);
+    };
+    return retry(attempt, { on: isReadOutdated, attempts: readTries, onRetry: () => this.reload() });
   }
 
   private async typeNames(): Promise<Map<number, string>> {

@@ -8,7 +8,7 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs, pause } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 
@@ -37,14 +37,14 @@ export async function requireConfirmedOn(
   node: Named,
   signal?: AbortSignal,
 ): Promise<void> {
-  const deadline = monotonicMs() + confirmedWithinMs;
-  for (;;) {
+  const notReady = (why: string) => new PgquorumError('not_ready', `node ${node.name}: ${why}`);
+  const isConfirmed = async (): Promise<boolean> => {
     const { confirmed, problem } = await confirmationOf(client, node);
-    if (confirmed) return;
-    if (problem !== null || monotonicMs() > deadline || signal?.aborted === true)
-      throw new PgquorumError('not_ready', `node ${node.name}: ${problem ?? unconfirmed}`);
-    await pause(confirmedPollMs, signal);
-  }
+    if (!confirmed && problem !== null) throw notReady(problem);
+    return confirmed;
+  };
+  if (!(await until(isConfirmed, { everyMs: confirmedPollMs, withinMs: confirmedWithinMs, stop: signal })))
+    throw notReady(unconfirmed);
 }
 
 const unconfirmed =

@@ -9,7 +9,8 @@ import type pg from 'pg';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs, sleep } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { OriginCatalog } from './catalog.pg.ts';
@@ -49,8 +50,9 @@ export class ReplicaFallback {
   ): Promise<Map<Reread, WriteChange>> {
     const { onMissed } = this.#options;
     const found = new Map<Reread, WriteChange>();
-    const until = monotonicMs() + (onMissed === undefined ? visibleWithinMs : missedAfterMs);
-    for (let missing = wanted; missing.length > 0;) {
+    const untilMs = monotonicMs() + (onMissed === undefined ? visibleWithinMs : missedAfterMs);
+    let missing = wanted;
+    const isDone = async (): Promise<boolean> => {
       signal.throwIfAborted();
       // The shard may have moved since the last attempt.
       const places = await findReplicas(origin, collection, missing);
@@ -66,24 +68,23 @@ export class ReplicaFallback {
           if (answer.known.size > 0) this.#unresponsive.delete(node.name);
         }
       }
-      if (missing.length === 0) break;
+      if (missing.length === 0) return true;
       const replicas = missing.flatMap((one) => places.get(keyText(one.key))!);
-      if (monotonicMs() > until || replicas.every((name) => this.#unresponsive.has(name))) {
-        if (onMissed === undefined)
-          throw new PgquorumError(
-            'replicas_unavailable',
-            `${missing.length} changes of ${collection} are no longer on their origin, because it no longer ` +
-              'holds the shard, and no replica of the shard can be reached',
-          );
-        onMissed(
-          collection,
-          missing.map((one) => keyText(one.key)),
+      if (monotonicMs() <= untilMs && !replicas.every((name) => this.#unresponsive.has(name))) return false;
+      if (onMissed === undefined)
+        throw new PgquorumError(
+          'replicas_unavailable',
+          `${missing.length} changes of ${collection} are no longer on their origin, because it no longer ` +
+            'holds the shard, and no replica of the shard can be reached',
         );
-        for (const name of replicas) this.#unresponsive.add(name);
-        break;
-      }
-      await sleep(everyMs, signal);
-    }
+      onMissed(
+        collection,
+        missing.map((one) => keyText(one.key)),
+      );
+      for (const name of replicas) this.#unresponsive.add(name);
+      return true;
+    };
+    if (missing.length > 0) await until(isDone, { everyMs, signal });
     return found;
   }
 }

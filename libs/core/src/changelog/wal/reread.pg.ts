@@ -39,7 +39,8 @@ import {
   type VersionFields,
 } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs, sleep } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { selectBinary } from '../../postgres/driver/copy-out.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
@@ -51,6 +52,7 @@ type Queryable = Pick<pg.ClientBase, 'query'>;
 
 /** How long a commit may stay invisible before the stream fails and starts again. */
 export const visibleWithinMs = 60_000;
+const visibility = { everyMs: 5, withinMs: visibleWithinMs };
 /** A conflict record that stays absent for this long was deleted. */
 const deletedAfterMs = 5000;
 
@@ -75,9 +77,8 @@ export async function rereadWrites(
   const rowless: KeyTexts[] = [];
   const cleaned: Reread[] = [];
   let missing = wanted;
-  const deadline = monotonicMs() + visibleWithinMs;
   const visible = new EarlierCommits(client);
-  for (;;) {
+  const isDone = async (): Promise<boolean> => {
     const states = await readStates(
       client,
       source,
@@ -92,23 +93,23 @@ export async function rereadWrites(
       else found.set(one, withRequest(state, one));
     }
     missing = invisible;
-    if (missing.length === 0) break;
+    if (missing.length === 0) return true;
     signal.throwIfAborted(); // part of a chunk must not be taken for the whole chunk
-    if (missing.some((one) => !states.has(keyText(one.key))) && !(await isSameTable(client, source))) break;
+    if (missing.some((one) => !states.has(keyText(one.key))) && !(await isSameTable(client, source)))
+      return true;
     missing = await withoutPurged(client, source, missing);
     if (await visible.isReached(missing.some((one) => !states.has(keyText(one.key))))) {
       const gone = await findCleaned(client, source, { missing, states });
       missing = missing.filter((one) => !gone.includes(one));
       cleaned.push(...gone);
     }
-    if (missing.length === 0) break;
-    if (monotonicMs() > deadline)
-      throw new PgquorumError(
-        'timeout',
-        `${missing.length} changes of ${source.collection} did not become visible on their origin`,
-      );
-    await sleep(5);
-  }
+    return missing.length === 0;
+  };
+  if (!(await until(isDone, visibility)))
+    throw new PgquorumError(
+      'timeout',
+      `${missing.length} changes of ${source.collection} did not become visible on their origin`,
+    );
   await waitFlushed(client);
   return { states: found, rowless, cleaned };
 }
@@ -129,7 +130,8 @@ export async function rereadConflicts(
 ): Promise<ConflictChange[]> {
   const started = monotonicMs();
   const found = new Map<string, ConflictRecord>();
-  for (;;) {
+  let waiting = wanted;
+  const isDone = async (): Promise<boolean> => {
     const rows = await client.query<{ record: ConflictJson }>(
       `select ${conflictJsonSql('c')} as record from pgquorum.conflict c where c.id = any($1::uuid[])`,
       [wanted.filter((mark) => !found.has(mark.id)).map((mark) => mark.id)],
@@ -145,19 +147,18 @@ export async function rereadConflicts(
         found.set(record.id, record);
     const behind = wanted.filter((mark) => !found.has(mark.id));
     // A record that is absent may have been deleted with its collection.
-    const waiting =
+    waiting =
       monotonicMs() - started < deletedAfterMs
         ? behind
         : behind.filter((mark) => records.some((record) => record.id === mark.id));
-    if (waiting.length === 0) break;
-    signal.throwIfAborted();
-    if (monotonicMs() - started > visibleWithinMs)
-      throw new PgquorumError(
-        'timeout',
-        `${waiting.length} conflict records did not become visible on their origin`,
-      );
-    await sleep(5);
-  }
+    if (waiting.length > 0) signal.throwIfAborted();
+    return waiting.length === 0;
+  };
+  if (!(await until(isDone, visibility)))
+    throw new PgquorumError(
+      'timeout',
+      `${waiting.length} conflict records did not become visible on their origin`,
+    );
   await waitFlushed(client);
   return [...found.values()].map(conflictChange);
 }

@@ -11,14 +11,8 @@ import { publicationName } from '../../model/names.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import {
-  clearTimer,
-  monotonicMs,
-  setRepeatingTimer,
-  setTimer,
-  sleep,
-  type Timer,
-} from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { clearTimer, monotonicMs, setRepeatingTimer, setTimer, type Timer } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection, clientConfig, closeClient, openCounted } from '../../postgres/connect.pg.ts';
 import { destroySocket, socketOf } from '../../postgres/driver/fields.pg.ts';
@@ -233,23 +227,24 @@ export class SlotStream {
     const { slot, sole } = this.options;
     const key = locks.slot(quoteText(slot));
     const deadline = monotonicMs() + leftReaderWithinMs;
-    for (let strangers = 0; ;) {
+    let strangers = 0;
+    const mayRead = async (): Promise<boolean> => {
       const { rows } = await client.query<{ locked: boolean; pid: number }>(
         `select pg_try_advisory_lock(${key}) as locked, pg_backend_pid() as pid`,
       );
       this.pid = rows[0]!.pid;
-      if (rows[0]!.locked) return;
+      if (rows[0]!.locked) return true;
       const isReadSql = `select from pg_locks l join pg_stat_activity a on a.pid = l.pid and a.usename = current_user
         where ${holdsLockSql(key)}`;
       const isRead = (await client.query(isReadSql)).rowCount !== 0;
       // Check twice, because a reader may have left between the two queries.
-      if (!isRead && ++strangers > 1) return;
-      if (!isRead) continue;
+      if (!isRead) return ++strangers > 1 || mayRead();
       if (sole !== true || monotonicMs() > deadline)
         throw new PgquorumError('slot_in_use', `another process reads slot ${slot}`);
       await client.query(isReadSql.replace('select', 'select pg_terminate_backend(l.pid)'));
-      await sleep(20);
-    }
+      return false;
+    };
+    await until(mayRead, { everyMs: 20 });
   }
 
   /**

@@ -17,7 +17,8 @@ import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs, randomId, sleep, wallClockText } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { monotonicMs, randomId, wallClockText } from '../../platform/runtime.ts';
 import { isDatabaseError, isOutOfService, isUnreachable } from '../../postgres/classify.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -199,7 +200,7 @@ export class TopologyStore implements AsyncDisposable {
     valueFor: (before: Topology) => T,
     by: string,
   ): Promise<{ value: T; revision: number; topology: Topology }> {
-    for (;;) {
+    const attempt = async () => {
       const before = await this.read();
       const revision = before.settings.get(name)?.revision ?? 0;
       const value = valueFor(before);
@@ -208,8 +209,10 @@ export class TopologyStore implements AsyncDisposable {
         return { value, revision: revision + 1, topology };
       } catch (cause) {
         if (!hasCode(cause, 'version_mismatch')) throw cause;
+        return null;
       }
-    }
+    };
+    return (await until(attempt, { everyMs: 0 }))!;
   }
 
   /** Brings the newest topology to all reachable nodes. A node that is busy or down reconciles itself later. */
@@ -346,7 +349,9 @@ export class TopologyStore implements AsyncDisposable {
     ask?: (running: readonly ReachedMember[]) => Promise<void>,
   ): Promise<void> {
     const deadline = monotonicMs() + this.#timeoutMs(decidedWithinMs);
-    for (let askAt = 0, pauses = 0; !(await isDone()); pauses++) {
+    let askAt = 0;
+    const poll = async (): Promise<boolean> => {
+      if (await isDone()) return true;
       if (monotonicMs() > deadline)
         throw new PgquorumError(
           'replicas_unavailable',
@@ -359,8 +364,9 @@ export class TopologyStore implements AsyncDisposable {
         askAt = monotonicMs() + this.#timeoutMs(askNextMs);
       }
       this.#standIns.elect();
-      await sleep(backoffMs(pollBackoff, pauses));
-    }
+      return false;
+    };
+    await until(poll, { everyMs: (pauses) => backoffMs(pollBackoff, pauses) });
   }
 
   /** Throws at once if too few voters can be reached. */

@@ -6,6 +6,7 @@
  */
 import type pg from 'pg';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
+import { until } from '../../platform/loops.ts';
 import { clearTimer, pause, setTimer } from '../../platform/runtime.ts';
 import { flushSql } from '../../postgres/flush.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
@@ -60,16 +61,16 @@ export class StalledCommits {
 
   /** Times only the commits. The one that waited until the problem was over proves nothing; the next one does. */
   async #untilQuick(client: pg.Client): Promise<void> {
-    for (;;) {
+    const commitsQuickly = async (): Promise<boolean> => {
       let isQuick = true;
       const answered = this.#whenSlow(() => {
         isQuick = false;
         this.#isStalled = true;
       });
       await client.query(flushSql).finally(answered);
-      if (isQuick) return;
-      await pause(tryEveryMs, this.#end.signal);
-    }
+      return isQuick;
+    };
+    await until(commitsQuickly, { everyMs: tryEveryMs, signal: this.#end.signal });
   }
 
   close(): void {

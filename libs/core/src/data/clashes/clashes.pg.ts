@@ -19,7 +19,7 @@ import {
   type VersionFields,
 } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/loops.ts';
+import { retry } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -260,18 +260,16 @@ async function replaceOn(node: ClusterNode, replacement: Replacement): Promise<L
   });
   // With row-level security, a statement fails instead of missing rows.
   const settings = { lock_timeout: lockTimeoutMs, row_security: 'off', 'pgquorum.keeps_model': 'on' };
-  let counts: LossCounts | null = null;
-  const attempt = async (): Promise<boolean> => {
-    try {
-      counts = await transactionWith(session.client, { settings }, () => replace(session, replacement));
-      return true;
-    } catch (cause) {
-      if (isLockConflict(cause)) return false;
-      throw refusalOf(cause, session);
-    }
-  };
+  const attempt = () => transactionWith(session.client, { settings }, () => replace(session, replacement));
   try {
-    if (await until(attempt, { everyMs: 100, withinMs: waitMs, signal: replacement.held })) return counts;
+    return await retry(attempt, {
+      on: isLockConflict,
+      everyMs: 100,
+      withinMs: waitMs,
+      signal: replacement.held,
+    });
+  } catch (cause) {
+    if (!isLockConflict(cause)) throw refusalOf(cause, session);
     throw new PgquorumError('timeout', `other transactions keep the rows locked on node ${node.name}`);
   } finally {
     await session.close();

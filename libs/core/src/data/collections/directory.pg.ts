@@ -26,6 +26,7 @@ import { deadlineIn, isOver, within } from '../../postgres/session.pg.ts';
 import { coverShards } from '../../model/shards/cover.ts';
 import { newest } from '../../model/shards/entry.ts';
 import { checkCollectionName } from '../../platform/requests/fields.ts';
+import { until } from '../../platform/loops.ts';
 import { jittered, monotonicMs, sleep } from '../../platform/runtime.ts';
 import { firstAnswer } from '../../cluster/nodes/first-answer.ts';
 import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
@@ -133,8 +134,7 @@ export class CollectionDirectory {
     checkCollectionName(name);
     // All nodes answered a moment ago. If all of them fail at once, they are probably overloaded, so try again for a
     // while.
-    const until = monotonicMs() + allGoneMs;
-    for (;;) {
+    const read = async () => {
       const asked = await Promise.allSettled(
         this.#nodes
           .anyOrder(name)
@@ -143,10 +143,12 @@ export class CollectionDirectory {
       const rows = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
       if (rows.length > 0) return this.#keep(name, rows);
       if (isOver(deadline)) throw timeOver(deadline);
-      if (monotonicMs() > until)
-        throw new PgquorumError('replicas_unavailable', 'no node could be asked for the shard map');
-      await sleep(allGonePauseMs);
-    }
+      return null;
+    };
+    const found = await until(read, { everyMs: allGonePauseMs, withinMs: allGoneMs });
+    if (found === null)
+      throw new PgquorumError('replicas_unavailable', 'no node could be asked for the shard map');
+    return found;
   }
 
   /**

@@ -21,7 +21,8 @@ import {
 } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
-import { randomId, sleep } from '../../platform/runtime.ts';
+import { retry } from '../../platform/loops.ts';
+import { randomId } from '../../platform/runtime.ts';
 import { lineOf } from '../../collections/writers.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
@@ -235,20 +236,20 @@ interface Attempt {
 }
 
 /** Repeats the transaction until it gets its locks. Returns null if the record is not on this node. */
-export async function retryOnLock<T>(
+export function retryOnLock<T>(
   client: pg.ClientBase,
   attempt: Attempt,
   work: Work<T>,
 ): Promise<{ done: T } | null> {
-  for (;;) {
-    try {
-      return await once(client, attempt, work);
-    } catch (cause) {
-      if (!isLockConflict(cause) || remainingMs(attempt.deadline) <= pauseMs) throw cause;
-      await attempt.onLock?.();
-      await sleep(pauseMs);
-    }
-  }
+  // Without the signal: a job that is stopped must not take the last lock conflict for the fault of the record.
+  const deadline = { atMs: attempt.deadline.atMs };
+  return retry(() => once(client, attempt, work), {
+    on: isLockConflict,
+    onRetry: attempt.onLock,
+    everyMs: pauseMs,
+    deadline,
+    reserveMs: 0,
+  });
 }
 
 const once = <T>(

@@ -21,6 +21,7 @@ import { readWhole } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { deadlineIn, patiently } from '../../postgres/session.pg.ts';
+import { retry } from '../../platform/loops.ts';
 import type { Claimant } from '../../platform/requests/shares.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { Page, PageRow } from '../rows/page.pg.ts';
@@ -112,10 +113,10 @@ export class Exporter {
       limit: pageRows,
       byVersions: true,
     } as const;
-    return patiently(deadline, async () => {
+    return retry(async () => {
       const collection = await this.#router.directory.get(name, deadline);
       return this.#scanner.page({ ...wanted, collection, deadline, filter, token, shards: [shard], after });
-    });
+    }, patiently(deadline));
   }
 
   async #checkVersioned(collection: CollectionRow, { signal, filter, caller }: ExportRequest): Promise<void> {

@@ -4,6 +4,7 @@
  */
 import type { PgquorumError } from '../../platform/errors/error.ts';
 import { Turn } from '../../platform/event-loop/turns.ts';
+import { retry } from '../../platform/loops.ts';
 import { patiently } from '../../postgres/session.pg.ts';
 import { shapeOf } from '../writes/attached.ts';
 import type { ParsedItem, WriteItem } from '../writes/item.ts';
@@ -95,10 +96,9 @@ async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Pr
   const refused: FailedLine[] = [];
   const together: Numbered[][] = [];
   let left = items;
-  let tries = 0;
-  const ended = await patiently(context.deadline, async () => {
+  const write = async (failures: number): Promise<PgquorumError | undefined> => {
     const { results, token } = await writer.upsert(
-      tries++ === 0 ? context : asRetry(context),
+      failures === 0 ? context : asRetry(context),
       left.map(({ item }) => item),
     );
     onNamed(token);
@@ -119,7 +119,8 @@ async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Pr
     // The import stays with this collection, so it cannot wait for the switch of an alias. Its client can.
     if (first === undefined || first.error.code === 'collection_read_only') return first?.error;
     throw first.error;
-  }).catch(throwPlain(tenant));
+  };
+  const ended = await retry(write, patiently(context.deadline)).catch(throwPlain(tenant));
   if (ended !== undefined) throw plainError(tenant, ended);
   // Finds the lines at fault by bisection: writes each half separately until single lines remain.
   for (const group of together) {

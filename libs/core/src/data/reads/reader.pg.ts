@@ -16,13 +16,13 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { usualReplica, type ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { KeyItem, ParsedItem } from '../writes/item.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
-import { pause } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
 import type { LevelReader } from './level-reader.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { readRows } from './read-rows.pg.ts';
 import { isReached } from './token-reached.pg.ts';
 import { checkTokenOf, notYetVisible, writesOf, type Token } from '../writes/token.ts';
-import { forUsers, remainingMs } from '../../postgres/session.pg.ts';
+import { forUsers } from '../../postgres/session.pg.ts';
 import { notThere, resultOf, type ReadResult, type StoredRow, type StoredVector } from './stored-vector.ts';
 
 const tokenPollMs = 20;
@@ -83,7 +83,8 @@ export class Reader {
     const { token, level, deadline } = options;
     if (token !== null) checkTokenOf(token, collection.name);
     const all = new Map<string, ReadResult>();
-    for (let waiting = items; ;) {
+    let waiting = items;
+    const areSeen = async (): Promise<boolean> => {
       const reading =
         level === 'one'
           ? this.#atOne(collection, waiting, options)
@@ -96,10 +97,10 @@ export class Reader {
       for (const [id, result] of found)
         if (!(all.has(id) && 'error' in result && hasCode(result.error, 'timeout'))) all.set(id, result);
       waiting = waiting.filter(({ id }) => isNotYetVisible(all.get(id)!));
-      if (waiting.length === 0 || remainingMs(deadline) <= tokenPollMs) return all;
-      // The next read reports the abort.
-      await pause(tokenPollMs, deadline.signal);
-    }
+      return waiting.length === 0;
+    };
+    await until(areSeen, { everyMs: tokenPollMs, deadline, reserveMs: 0 });
+    return all;
   }
 
   /** Reads each key from the first node of its shard that knows it. */

@@ -14,7 +14,7 @@ import { shardOf } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { forUsers, remainingMs } from '../../postgres/session.pg.ts';
@@ -106,7 +106,8 @@ export class RowScanner {
     const { nodes } = this.#router;
     const answers: Answer<T>[] = [];
     const answered = new Map(shards.map((shard) => [shard, new Set<string>()]));
-    for (let left: Routed[] = shards.map((shard) => ({ shard })); ;) {
+    let left: Routed[] = shards.map((shard) => ({ shard }));
+    const areAnswered = async (): Promise<boolean> => {
       const behind = new Set<Routed>();
       const again: Routed[] = [];
       await this.#router.run(left, {
@@ -136,11 +137,12 @@ export class RowScanner {
           else throw cause === null ? tooFew(level) : requestError(cause, collection.name);
         },
       });
-      if (again.length === 0) return answers;
-      if (remainingMs(deadline) <= 2 * tokenPollMs) throw notYetVisible();
-      await pause(tokenPollMs, deadline.signal);
       left = again;
-    }
+      return left.length === 0;
+    };
+    if (!(await until(areAnswered, { everyMs: tokenPollMs, deadline, reserveMs: tokenPollMs })))
+      throw notYetVisible();
+    return answers;
   }
 
   /**

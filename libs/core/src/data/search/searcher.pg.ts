@@ -14,12 +14,11 @@ import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/e
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import { remainingMs } from '../../postgres/session.pg.ts';
 import type { Reader } from '../reads/reader.pg.ts';
 import type { ReadResult } from '../reads/stored-vector.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
+import { retry } from '../../platform/loops.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
-import { pause } from '../../platform/runtime.ts';
 import type { OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { pauseForLock } from '../../cluster/nodes/table-locks.pg.ts';
@@ -191,26 +190,34 @@ export class Searcher {
     }
   }
 
-  async #untilSeen(
+  #untilSeen(
     collection: CollectionRow,
     part: readonly Search[],
     deadline: Deadline,
   ): Promise<SearchResult[]> {
-    for (let behind: unknown = null; ;) {
-      try {
-        return collection.map === undefined
-          ? await this.#searchOne(collection, part, deadline)
-          : await this.#searchShards(collection, part, deadline);
-      } catch (cause) {
-        // If the time runs out in a later try, `not_yet_visible` remains the answer.
-        if (behind !== null && hasCode(cause, 'timeout')) throw behind;
-        if (hasCode(cause, 'table_busy') && (await pauseForLock(deadline))) continue;
-        if (!hasCode(cause, 'not_yet_visible') || remainingMs(deadline) <= tokenPollMs) throw cause;
-        behind = cause;
-        // The writes that the token names have not arrived yet. If the pause is aborted, the next search reports it.
-        await pause(tokenPollMs, deadline.signal);
-      }
-    }
+    let behind: unknown = null;
+    const search = () =>
+      collection.map === undefined
+        ? this.#searchOne(collection, part, deadline)
+        : this.#searchShards(collection, part, deadline);
+    const searchUnlocked = () =>
+      retry(search, {
+        on: (cause) => hasCode(cause, 'table_busy'),
+        onRetry: async (cause) => {
+          if (!(await pauseForLock(deadline))) throw cause;
+        },
+      });
+    return retry(searchUnlocked, {
+      // The writes that the token names have not arrived yet.
+      on: (cause) => hasCode(cause, 'not_yet_visible'),
+      onRetry: (cause) => (behind = cause),
+      everyMs: tokenPollMs,
+      deadline,
+      reserveMs: 0,
+    }).catch((cause: unknown) => {
+      // If the time runs out in a later try, `not_yet_visible` remains the answer.
+      throw behind !== null && hasCode(cause, 'timeout') ? behind : cause;
+    });
   }
 
   /** Searches on the first node that can do it and has the writes that the token names. */
@@ -278,9 +285,7 @@ export class Searcher {
       const isForOthers = causes.map(
         (cause) => isNodeFailure(cause) || hasCode(cause, 'not_yet_visible', 'table_busy'),
       );
-      const other = causes.find(
-        (cause, at) => cause !== null && !isForOthers[at] && !isKind(cause, 'stale-map'),
-      );
+      const other = causes.find((one, at) => one !== null && !isForOthers[at] && !isKind(one, 'stale-map'));
       if (other !== undefined) throw this.#failure(collection, other);
       causes.forEach((cause, at) => {
         if (hasCode(cause, 'not_yet_visible')) behind = true;

@@ -14,7 +14,7 @@ import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/loops.ts';
+import { retry, until, type RetryPolicy } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { claimantOf, largeShare, Shares } from '../../platform/requests/shares.ts';
 import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
@@ -22,7 +22,6 @@ import {
   clearTimer,
   jittered,
   monotonicMs,
-  pause,
   randomHex,
   setTimer,
   wallClockMs,
@@ -269,7 +268,8 @@ export class Coordinator {
       try {
         // The caller has seen nothing yet, so the first operation can simply run again.
         return (
-          await (open.transaction?.execute([operation], deadline, call.shard) ?? retrying(deadline, first))
+          await (open.transaction?.execute([operation], deadline, call.shard) ??
+            retry(first, afterAborts(deadline)))
         )[0]!;
       } catch (cause) {
         const failure = open.ending.signal.aborted ? (open.ending.signal.reason as unknown) : cause;
@@ -317,7 +317,7 @@ export class Coordinator {
           );
     await this.#checkFence(options);
     const leave = await this.#runs.enter(call.signal, claimantOf(call.principal, tenant));
-    const committed = await retrying(deadline, () => {
+    const committed = await retry(() => {
       if (this.#isClosed) throw shuttingDown();
       const id = this.#newId(call.principal);
       const plan = { ...options, id, uuid: parseTransactionId(id).uuid, key };
@@ -329,7 +329,7 @@ export class Coordinator {
       };
       const earlier = (of: KeyAtLevel) => findByKey(this.#parts.router.nodes, of, options.deadline);
       return this.#onceByKey(plan, earlier, () => this.#counted(attempt));
-    }).finally(leave);
+    }, afterAborts(deadline)).finally(leave);
     return { ...(await this.#acknowledge(committed, options)), results: committed.results ?? [] };
   }
 
@@ -611,17 +611,9 @@ function endOf(failure: unknown): TransactionEnd {
 }
 
 /** A wait for a lock is not repeated: the caller should learn that it has taken too long. */
-async function retrying<T>(deadline: Deadline, attempt: () => Promise<T>): Promise<T> {
-  for (let pauses = 0; ; pauses++) {
-    try {
-      return await attempt();
-    } catch (cause) {
-      const reason = abortReasonOf(cause);
-      const pauseMs = jittered(backoffMs(retryBackoff, pauses));
-      const isLast =
-        remainingMs(deadline) < pauseMs + retryBackoff.maxMs || deadline.signal?.aborted === true;
-      if (isLast || reason === undefined || reason === 'lock_timeout' || reason === 'timeout') throw cause;
-      await pause(pauseMs, deadline.signal);
-    }
-  }
-}
+const afterAborts = (deadline: Deadline): RetryPolicy => ({
+  on: (cause) => ![undefined, 'lock_timeout', 'timeout'].includes(abortReasonOf(cause)),
+  everyMs: (pauses) => jittered(backoffMs(retryBackoff, pauses)),
+  deadline,
+  reserveMs: retryBackoff.maxMs,
+});

@@ -17,7 +17,8 @@ import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { hasRetryCode, PgquorumError } from '../../platform/errors/error.ts';
-import { pause, wallClockMs } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
@@ -165,7 +166,8 @@ export async function settleOutcome(
   { id, uuid, beganMs }: { readonly id: string; readonly uuid: string; readonly beganMs: number },
   deadline: Deadline,
 ): Promise<Committed | null> {
-  for (;;) {
+  let notKnown: unknown;
+  const settle = async (): Promise<Committed | 'never' | null> => {
     const asked = nodes.all.map(({ name }) => name);
     const findings = await askAll(nodes, deadline, (client, node) =>
       blockOn(client, node, { uuid, asked, ageMs: wallClockMs() - beganMs + aheadMs }),
@@ -174,24 +176,23 @@ export async function settleOutcome(
     const found = isCommitted ? await findCommitted(nodes, uuid, deadline) : null;
     if (found !== null) return { ...found, id };
     if (!isCommitted && (findings.includes('aborted') || findings.every((one) => one === 'never')))
-      return null;
+      return 'never';
     if (findings.every((one) => one === 'never' || one === 'lost'))
       throw new PgquorumError(
         'transaction_not_found',
         `transaction ${id} may have committed on a database that has since been removed or replaced; read its rows ` +
           'to learn its outcome',
       );
-    if (remainingMs(deadline) > 2 * pollMs && deadline.signal?.aborted !== true) {
-      await pause(pollMs, deadline.signal);
-      continue;
-    }
-    if (isCommitted) throw notYetReached(id, 'none of its nodes has made it visible yet');
     const silent = asked.filter((_, at) => findings[at] === null);
-    throw outcomeUnknown(
-      id,
-      findings.includes('open') ? 'it is not decided yet' : `${silent.join(', ')} cannot be asked`,
-    );
-  }
+    const why = findings.includes('open') ? 'it is not decided yet' : `${silent.join(', ')} cannot be asked`;
+    notKnown = isCommitted
+      ? notYetReached(id, 'none of its nodes has made it visible yet')
+      : outcomeUnknown(id, why);
+    return null;
+  };
+  const outcome = await until(settle, { everyMs: pollMs, deadline, reserveMs: pollMs });
+  if (outcome === null) throw notKnown;
+  return outcome === 'never' ? null : outcome;
 }
 
 export const notYetReached = (id: string, why: string): PgquorumError =>

@@ -2,7 +2,8 @@
  * Waits until the change log has brought writes to enough replicas, however long that takes within the deadline. The
  * caller must know that the identity of the nodes that committed them was confirmed.
  */
-import { clearTimer, pause, setTimer } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { clearTimer, setTimer } from '../../platform/runtime.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
 import { isOver, remainingMs } from '../../postgres/session.pg.ts';
@@ -37,15 +38,19 @@ export async function awaitLog(
     const holders = new Set(fresh ? [coordinator] : []);
     return { id, shard, dots, coordinator, holders, sets: replicaSets(collection, shard, nodes) };
   });
-  while (!isOver(deadline)) {
-    await round(parts, { ...context, collection }, keys);
-    if (keys.every(({ sets, holders }) => isMet(level, sets, holders))) break;
-    await pause(Math.min(refusedPauseMs, remainingMs(deadline)), deadline.signal);
-    // The replicas refuse to answer if they have another shard map. If no node can be asked, the old one must do.
+  // The replicas refuse to answer if they have another shard map. If no node can be asked, the old one must do.
+  const readMap = async (): Promise<void> => {
     const older = collection;
     collection = await directory.newerThan(older, deadline).catch(() => older);
     for (const key of keys) key.sets = replicaSets(collection, key.shard, nodes);
-  }
+  };
+  const isDone = async (pauses: number): Promise<boolean> => {
+    if (pauses > 0) await readMap();
+    if (isOver(deadline)) return true;
+    await round(parts, { ...context, collection }, keys);
+    return keys.every(({ sets, holders }) => isMet(level, sets, holders));
+  };
+  if (!(await until(isDone, { everyMs: refusedPauseMs, deadline }))) await readMap();
   return new Map(keys.map((key) => [key.id, key]));
 }
 

@@ -21,8 +21,7 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { until } from '../../platform/loops.ts';
-import { pause } from '../../platform/runtime.ts';
+import { retry, until } from '../../platform/loops.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';
@@ -359,15 +358,15 @@ export class QuorumReplicator {
     const isConfirmed = writes.every((write) => write.isConfirmed === true);
     if (source !== undefined && fresh && known === undefined)
       await this.#waitForLog(source, spreading, { ...context, isConfirmed });
-    for (;;) {
+    const isDone = async (): Promise<boolean> => {
       const left = spreading.filter(({ sets, holders }) => !isMet(level, sets, holders));
-      if (left.length === 0 || isOver(deadline)) return;
+      if (left.length === 0 || isOver(deadline)) return true;
       for (const key of left) key.isLost = false;
       await this.#fromAnySource(context, left, { coordinator, fresh, known, unchanged });
       known = undefined;
-      if (!left.some(({ isLost, sets, holders }) => isLost === true && !isMet(level, sets, holders))) return;
-      await pause(Math.min(lostPauseMs, remainingMs(deadline)), deadline.signal);
-    }
+      return !left.some(({ isLost, sets, holders }) => isLost === true && !isMet(level, sets, holders));
+    };
+    await until(isDone, { everyMs: lostPauseMs, deadline });
   }
 
   /** Reads the states from the coordinator. If that node is gone, reads them from another replica that has them. */
@@ -475,34 +474,30 @@ export class QuorumReplicator {
     keys: readonly PendingKey[],
     { collection, deadline, committedHere, unchanged }: Parameters<QuorumReplicator['replicateFrom']>[2],
   ): Promise<ReadonlyMap<string, WriteChange>> {
-    for (let current = collection, refusals = 0; ; refusals += 1) {
-      try {
-        return await this.#states.read(source, {
-          table: current.table,
-          keys: keys.map(({ id }) => keyOf(current, id)),
-          // Only the node that committed the writes is known to have them on disk. Another node may have applied them
-          // without having flushed yet.
-          durable: new Set(committedHere ? keys.flatMap(({ dots }) => dots.map(dotText)) : []),
-          deadline,
-          expected: committedHere ? null : expectHolders(current, keys, this.#router.nodes),
-          unchanged,
-          request: keys[0]?.request,
-        });
-      } catch (cause) {
-        const newer =
-          isKind(cause, 'stale-map') && refusals < sourceRefusalsMax && !isOver(deadline)
-            ? await this.#newerThan(current, deadline)
-            : null;
-        if (newer === null) {
-          for (const key of keys) recordFailure(key, source, cause);
-          this.#logger.debug(
-            { err: cause, node: source.name },
-            'a write could not be read for its replication',
-          );
-          return new Map();
-        }
-        current = newer;
-      }
+    let current = collection;
+    const read = () =>
+      this.#states.read(source, {
+        table: current.table,
+        keys: keys.map(({ id }) => keyOf(current, id)),
+        // Only the node that committed the writes is known to have them on disk. Another node may have applied them
+        // without having flushed yet.
+        durable: new Set(committedHere ? keys.flatMap(({ dots }) => dots.map(dotText)) : []),
+        deadline,
+        expected: committedHere ? null : expectHolders(current, keys, this.#router.nodes),
+        unchanged,
+        request: keys[0]?.request,
+      });
+    try {
+      return await retry(read, {
+        on: (cause) => isKind(cause, 'stale-map'),
+        onRetry: async () => (current = await this.#newerThan(current, deadline)),
+        attempts: sourceRefusalsMax + 1,
+        deadline,
+      });
+    } catch (cause) {
+      for (const key of keys) recordFailure(key, source, cause);
+      this.#logger.debug({ err: cause, node: source.name }, 'a write could not be read for its replication');
+      return new Map();
     }
   }
 

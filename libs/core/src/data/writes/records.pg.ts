@@ -16,9 +16,9 @@ import type { RequestRecord } from '../../model/changes/change.ts';
 import { everyReplica, isMet, reachedBy, type ReplicaSets } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { isOver, remainingMs } from '../../postgres/session.pg.ts';
+import { isOver } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { askAboutRequest } from './idempotency.pg.ts';
 import { enough } from './quorum-replicator.pg.ts';
@@ -121,17 +121,24 @@ export async function replicateRecord(
   const isBeaten = (): boolean =>
     rivals.size > 0 &&
     !isMet('quorum', sets(), new Set(everyReplica(sets()).filter((one) => !rivals.has(one))));
-  while (!isReached()) {
+  const isDone = (): boolean => {
+    if (isReached()) return true;
     if (isBeaten())
       throw new PgquorumError(
         'consistency_not_met',
         'another try with this idempotency key ran at the same time, and this one has changed nothing; repeat the ' +
           'request, and use a new key if the error stays',
       );
-    if (isOver(deadline)) return reachedBy(sets(), holders) ?? 'one';
+    return false;
+  };
+  const sendOnce = async (): Promise<boolean> => {
+    if (isDone()) return true;
+    if (isOver(deadline)) return false;
     await enough(lacking().map(send), isReached);
-    if (!isReached()) await pause(Math.min(resendPauseMs, remainingMs(deadline)), deadline.signal);
-  }
+    return isReached();
+  };
+  if (!(await until(sendOnce, { everyMs: resendPauseMs, deadline })) && !isDone())
+    return reachedBy(sets(), holders) ?? 'one';
   return level;
 }
 

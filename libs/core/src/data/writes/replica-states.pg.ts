@@ -14,14 +14,14 @@ import type { KeyTexts, WriteChange } from '../../model/changes/change.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
-import { remainingMs } from '../../postgres/session.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { monotonicMs, pause } from '../../platform/runtime.ts';
+import { retry, until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { dotText, type NodeNumber } from '../../model/clocks/dot.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { expectHolders, readExpecting, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
@@ -205,14 +205,14 @@ export class ReplicaStates {
   async read(node: Node, wanted: StatesWanted): Promise<Map<string, WriteChange>> {
     const { deadline, table } = wanted;
     const use = { collection: table.collection, access: 'read' } as const;
-    for (let pauses = 0; ; pauses++) {
-      const read = await node.read(use, deadline, (client) => this.#readOn(client, node, wanted));
-      if (read !== null) return read;
-      const pauseMs = backoffMs(confirmedBackoff, pauses);
-      // Releases the connection during the pause, for other requests.
-      if (remainingMs(deadline) < pauseMs) throw timeOver(deadline);
-      await pause(pauseMs, deadline.signal);
-    }
+    // Releases the connection during a pause, for other requests.
+    const read = await until(() => node.read(use, deadline, (client) => this.#readOn(client, node, wanted)), {
+      everyMs: (pauses) => backoffMs(confirmedBackoff, pauses),
+      deadline,
+      reserveMs: 0,
+    });
+    if (read === null) throw timeOver(deadline);
+    return read;
   }
 
   /**
@@ -267,7 +267,7 @@ export class ReplicaStates {
     wanted: StatesWanted,
   ): Promise<Map<string, WriteChange> | null> {
     const { table, keys, durable, expected, unchanged, request } = wanted;
-    for (let tries = 1; ; tries += 1) {
+    const attempt = async (): Promise<Map<string, WriteChange> | null> => {
       const source = await this.#sourceOf(client, node, table.collection);
       const read = unchanged === undefined ? source : withoutUnchanged(source, unchanged);
       try {
@@ -291,11 +291,11 @@ export class ReplicaStates {
           await waitFlushed(client);
         return states;
       } catch (cause) {
-        if (!isReadOutdated(cause)) throw cause;
-        this.#known.get(node)?.delete(table.collection);
-        if (tries === definitionTries) throw cause;
+        if (isReadOutdated(cause)) this.#known.get(node)?.delete(table.collection);
+        throw cause;
       }
-    }
+    };
+    return retry(attempt, { on: isReadOutdated, attempts: definitionTries });
   }
 
   async #sourceOf(client: pg.PoolClient, node: Node, collection: string): Promise<PublishedCollection> {

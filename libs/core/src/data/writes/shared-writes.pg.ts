@@ -12,6 +12,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { sentAs } from '../../collections/definition.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
+import { retry, type RetryPolicy } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
@@ -132,7 +133,7 @@ function queueFor(node: Node, { definition }: CollectionRow): Queue {
     mayShare: (one, other) => one.verb === other.verb && one.collection === other.collection,
     runGroup: (group, lockTimeoutMs) => runGroup(node, group, lockTimeoutMs),
     runAlone: (one, lockTimeoutMs) =>
-      retryTransient(() => runOn(node, [one], { ...one, lockTimeoutMs, isGroup: false })),
+      retry(() => runOn(node, [one], { ...one, lockTimeoutMs, isGroup: false }), afterRaces),
     classify: classifyGroupFailure,
     allBusy: () => node.allBusy(),
   });
@@ -213,12 +214,7 @@ const beginsSoon = ({ clock }: Node): { readonly beginsBeforeMs?: number } =>
  * Repeats a transaction after a deadlock with another writer, or after another transaction wrote a later model. The
  * failed try was rolled back.
  */
-export async function retryTransient<T>(work: () => Promise<T>): Promise<T> {
-  for (let tries = 1; ; tries++) {
-    try {
-      return await work();
-    } catch (cause) {
-      if (!isKind(cause, 'deadlock', 'later-model') || tries === transientTries) throw cause;
-    }
-  }
-}
+const afterRaces: RetryPolicy = {
+  on: (cause) => isKind(cause, 'deadlock', 'later-model'),
+  attempts: transientTries,
+};

@@ -60,6 +60,7 @@ import { flushSql } from '../../postgres/flush.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { withVersion } from '../../cluster/topology/cluster-version.ts';
 import { programVersions } from '../../platform/config/versions.ts';
+import { until } from '../../platform/loops.ts';
 
 export interface FoundOptions extends SurveyOptions {
   readonly signal?: AbortSignal;
@@ -79,10 +80,11 @@ const listsMax = 10;
 
 /** Returns all nodes of the cluster. Throws if one of them cannot take part. */
 export async function foundCluster(options: FoundOptions): Promise<ClusterNode[]> {
-  for (let tries = 0; tries < listsMax; tries += 1) {
-    const nodes = await setUp(options, await survey(options));
-    if (nodes !== null) return nodes;
-  }
+  const nodes = await until(async () => setUp(options, await survey(options)), {
+    everyMs: 0,
+    attempts: listsMax,
+  });
+  if (nodes !== null) return nodes;
   throw new PgquorumError('not_ready', 'the members of the cluster changed during every attempt: try again');
 }
 

@@ -9,7 +9,8 @@
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs, pause, sleep } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
 import { isOutOfService, isUnreachable } from '../../postgres/classify.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import type { ClusterNode, UnreachableNode, WaitingNode } from '../../postgres/cluster-node.ts';
@@ -33,14 +34,15 @@ const flappingMaxMs = 30_000;
 const flappingPauseMs = 100;
 
 export async function openCluster(options: FoundOptions): Promise<OpenedCluster> {
-  const until = monotonicMs() + flappingMaxMs;
-  for (let failure: unknown = null; ;) {
+  const untilMs = monotonicMs() + flappingMaxMs;
+  let failure: unknown = null;
+  const open = async (): Promise<OpenedCluster | null> => {
     const found = await survey(options);
     const problem = found.entries.find((entry) => entry.problem !== null)?.problem ?? failure;
     if (problem !== null) return openWithout(found, problem, options);
     try {
       const nodes = await setUp(options, found);
-      if (nodes === null) continue;
+      if (nodes === null) return open();
       return {
         topology: found.topology,
         nodes,
@@ -51,10 +53,11 @@ export async function openCluster(options: FoundOptions): Promise<OpenedCluster>
     } catch (cause) {
       if (options.signal?.aborted === true) throw cause;
       // A node that was lost meanwhile may be back. The next survey shows that.
-      if (!isUnreachable(cause) || monotonicMs() > until) failure = cause;
-      await sleep(flappingPauseMs);
+      if (!isUnreachable(cause) || monotonicMs() > untilMs) failure = cause;
+      return null;
     }
-  }
+  };
+  return (await until(open, { everyMs: flappingPauseMs }))!;
 }
 
 const removedOf = ({ entries, topology }: Survey, { nodes }: FoundOptions): NodeAddress[] =>
@@ -132,16 +135,16 @@ export async function admitWaiting(
   { opening, onWaiting }: WaitingOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  for (;;) {
-    await pause(admitEveryMs, signal);
-    if (signal.aborted) return;
+  const areAdmitted = async (): Promise<boolean> => {
     try {
       const { waiting } = await openCluster({ ...opening, signal });
       onWaiting(waiting);
-      if (waiting.length === 0) return;
+      return waiting.length === 0;
     } catch (cause) {
-      if (signal.aborted) return;
-      if (!isUnreachable(cause)) throw cause; // otherwise no node answers now, so try again
+      if (!signal.aborted && !isUnreachable(cause)) throw cause;
+      return false;
     }
-  }
+  };
+  await pause(admitEveryMs, signal);
+  if (!signal.aborted) await until(areAdmitted, { everyMs: admitEveryMs, stop: signal });
 }

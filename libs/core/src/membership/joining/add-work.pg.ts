@@ -10,7 +10,8 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs, sleep } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { readJob } from '../../jobs/job-store.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -78,9 +79,10 @@ async function joined(
   node: { readonly name: string; readonly number: number },
   job: JobHandle<AddReplicaJob>,
 ): Promise<void> {
-  const until = monotonicMs() + servedWithinMs;
+  const untilMs = monotonicMs() + servedWithinMs;
   const most = { done: 0, total: 0 };
-  for (let served = false; ;) {
+  let served = false;
+  const hasJoined = async (): Promise<boolean> => {
     const { rows } = await client.query<{ joining: boolean; done: number; total: number; beat: boolean }>(
       `select n.joining_since is not null as joining, coalesce(r.done, 0)::float8 as done,
         coalesce(r.total, 0)::float8 as total,
@@ -93,9 +95,9 @@ async function joined(
     if (rows[0] === undefined)
       throw new PgquorumError('node_removed', `node ${node.name} was removed while it was joining`);
     const { joining, done, total, beat } = rows[0];
-    if (!joining) return;
+    if (!joining) return true;
     served ||= beat;
-    if (!served && monotonicMs() > until)
+    if (!served && monotonicMs() > untilMs)
       throw new PgquorumError(
         'not_ready',
         `no replicator serves node ${node.name}: start one with PGQUORUM_REPLICATOR_NODES=${node.name}, or one ` +
@@ -105,6 +107,7 @@ async function joined(
     most.done = Math.max(most.done, done);
     most.total = Math.max(most.total, total, most.done);
     await job.report({ ...most, unit: 'keys' });
-    await sleep(pollEveryMs, job.signal);
-  }
+    return false;
+  };
+  await until(hasJoined, { everyMs: pollEveryMs, signal: job.signal });
 }

@@ -13,7 +13,7 @@
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { until } from '../../platform/loops.ts';
+import { retry } from '../../platform/loops.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
@@ -130,23 +130,15 @@ const nodesAmong = (open: readonly Open[], { all }: Databases): Open[] =>
   open.filter((_, at) => all[at]!.kind === 'node');
 
 /** Repeats `work` while it fails because of the locks of other sessions. */
-async function patiently<T>(options: UninstallOptions, work: () => Promise<T>): Promise<T> {
-  let failure: unknown;
-  let result: T | undefined;
-  const succeeds = async (): Promise<boolean> => {
-    try {
-      result = await work();
-      return true;
-    } catch (cause) {
-      if (!hasCode(cause, 'table_busy') && !isKind(cause, 'deadlock')) throw cause;
-      failure = cause;
-      return false;
-    }
-  };
-  if (await until(succeeds, { everyMs: 200, withinMs: options.waitMs ?? detachWaitMsDefault }))
-    return result!;
-  throw failure;
-}
+const whileLocked = <T>(
+  { waitMs = detachWaitMsDefault }: UninstallOptions,
+  work: () => Promise<T>,
+): Promise<T> =>
+  retry(work, {
+    on: (cause) => hasCode(cause, 'table_busy') || isKind(cause, 'deadlock'),
+    everyMs: 200,
+    withinMs: waitMs,
+  });
 
 /** Each node is opened on a new connection, so that one that hangs or fails does not keep the others closed. */
 async function reopen(nodes: readonly Open[], options: UninstallOptions): Promise<string[]> {
@@ -155,7 +147,7 @@ async function reopen(nodes: readonly Open[], options: UninstallOptions): Promis
       withConnection(node, { application: 'pgquorum uninstall', answerWithinMs: 30_000 }, async (client) => {
         await clearUninstallMark(client);
         if (!(await isClosedBecause(client, closedBecause))) return [];
-        await patiently(options, () => openNode(client, name, () => Promise.resolve(true)));
+        await whileLocked(options, () => openNode(client, name, () => Promise.resolve(true)));
         return [name];
       }),
     ),
@@ -256,7 +248,7 @@ class Uninstall {
     for (const [at, one] of open.entries()) {
       const wasInstalled = this.#found.all[at]!.kind !== 'plain';
       if (wasInstalled) await onStep?.(`removing pgquorum from ${one.name}`);
-      const kept = wasInstalled ? await patiently(this.#options, () => strip(one)) : [];
+      const kept = wasInstalled ? await whileLocked(this.#options, () => strip(one)) : [];
       await sweep(one.client, cluster, one.name);
       databases.push({ name: one.name, wasInstalled, kept, originsLeft: [] });
     }
@@ -291,7 +283,7 @@ class Uninstall {
   async #closeAndMark(nodes: readonly Open[]): Promise<string[]> {
     await settled(
       nodes.map(async ({ name, client }) => {
-        await patiently(this.#options, () => closeNode(client, name, closedBecause));
+        await whileLocked(this.#options, () => closeNode(client, name, closedBecause));
         failpoint('uninstall-closed');
       }),
     );
@@ -314,7 +306,7 @@ class Uninstall {
            or r.relnamespace = 'pgquorum'::regnamespace and r.relname like 'version%')`,
       );
       for (const { target } of rows)
-        await patiently(this.#options, () =>
+        await whileLocked(this.#options, () =>
           dryRun(client, () => lockOutWriters(client, target, name, 'access exclusive')),
         );
     }

@@ -11,6 +11,7 @@ import { originPrefix } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
+import { until } from '../../platform/loops.ts';
 import { jittered, monotonicMs, sleep, wallClockMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { RefusedState, StateBatch, StateSink, SinkResult } from './port.ts';
@@ -86,8 +87,7 @@ export class NodeSink implements StateSink {
         () => undefined,
       );
     // Retry every row once, because another row may have freed its unique value. Then retry only rows that are locked.
-    for (let again = left.length > 0; again; again = left.some(isLocked)) {
-      if (left.some(isLocked)) await sleep(jittered(pauseMs), signal);
+    const isNoneLocked = async (): Promise<boolean> => {
       const changesLeft = changesOf(left);
       left = [];
       for (const change of changesLeft) left.push(...(await this.#applyAll([change], counts, signal)));
@@ -96,7 +96,10 @@ export class NodeSink implements StateSink {
           'timeout',
           `another transaction has locked a key of ${collection} on ${this.#options.target.name} for too long`,
         );
-    }
+      return !left.some(isLocked);
+    };
+    if (left.some(isLocked)) await sleep(jittered(pauseMs), signal);
+    await until(isNoneLocked, { everyMs: () => jittered(pauseMs), signal });
     return left;
   }
 

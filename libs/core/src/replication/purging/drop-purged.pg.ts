@@ -14,8 +14,8 @@ import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
+import { until } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { sleep } from '../../platform/runtime.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { epochSql } from '../../collections/epoch.ts';
 import {
@@ -92,7 +92,7 @@ async function dropShard(
   const under = `pgquorum.clock_includes(${quoteText(JSON.stringify(clock))}::jsonb, coalesce(v.seen, v.clock))`;
   const removal = { client, table, mayDelete: () => Promise.resolve(true) };
   let keys = 0;
-  for (;;) {
+  const drop = async () => {
     const kept: KeptRows = { rows: 0, reason: null };
     let purged = 0;
     let gone = 0;
@@ -106,10 +106,10 @@ async function dropShard(
       after = page.at(-1)!.key;
     }
     keys += gone;
-    if (gone + kept.rows === purged) return { keys, kept };
-    // Some of them were locked, and may have been written meanwhile.
-    await sleep(againMs, signal);
-  }
+    // Otherwise some of them were locked, and may have been written meanwhile.
+    return gone + kept.rows === purged ? { keys, kept } : null;
+  };
+  return (await until(drop, { everyMs: againMs, signal }))!;
 }
 
 /** Returns the keys that count as absent on the peer. */

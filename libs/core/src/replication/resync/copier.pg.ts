@@ -36,8 +36,8 @@ import { versionTable } from '../../collections/trigger.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { pauseTogether } from '../../platform/loops.ts';
-import { monotonicMs, sleep } from '../../platform/runtime.ts';
+import { pauseTogether, until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
@@ -205,13 +205,13 @@ class Copier {
     } finally {
       await turn?.release();
     }
-    for (;;) {
+    const copyMissed = async () => {
       await this.#copyMissed(copy, signal);
       const state = await readSourceState(this.#control, this.#id);
-      if (state?.resync?.startedAt !== startedAt) return false;
-      if (!state.missed) return true;
-      await sleep(pollEveryMs, signal);
-    }
+      if (state?.resync?.startedAt !== startedAt) return 'replaced';
+      return state.missed ? null : 'done';
+    };
+    return (await until(copyMissed, { everyMs: pollEveryMs, signal })) === 'done';
   }
 
   async #copyEach(

@@ -5,7 +5,8 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs, sleep } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { defineJob, jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -71,7 +72,7 @@ async function finished(
 ): Promise<void> {
   const most = { done: 0, total: 0 };
   let askAtMs = 0;
-  for (;;) {
+  const areCopied = async (): Promise<boolean> => {
     const { rows } = await client.query<{ left: number[]; done: number; total: number }>(
       `select coalesce(array_agg(s.origin::int), '{}') as left, coalesce(sum(r.copied), 0)::float8 as done,
         coalesce(sum(r.total), 0)::float8 as total
@@ -80,7 +81,7 @@ async function finished(
       [origins.map(({ number }) => number)],
     );
     const { left, done, total } = rows[0]!;
-    if (left.length === 0) return;
+    if (left.length === 0) return true;
     // The sums shrink when an edge finishes, so report their maximum.
     most.done = Math.max(most.done, done);
     most.total = Math.max(most.total, total, most.done);
@@ -89,8 +90,9 @@ async function finished(
       await refuseUnreachable(origins.filter(({ number }) => left.includes(number)));
       askAtMs = monotonicMs() + askEveryMs;
     }
-    await sleep(pollEveryMs, job.signal);
-  }
+    return false;
+  };
+  await until(areCopied, { everyMs: pollEveryMs, signal: job.signal });
 }
 
 /**

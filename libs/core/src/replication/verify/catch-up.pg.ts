@@ -4,7 +4,7 @@
  * as applied is on disk.
  */
 import { backoffMs } from '../../platform/backoff.ts';
-import { monotonicMs, pause } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
 import type pg from 'pg';
 import { hasReachedSql } from '../apply/reached.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -100,21 +100,21 @@ export async function waitForCatchUp(
   },
 ): Promise<[string, string][]> {
   const parked = [[options.collection].flat(), options.keys ?? null, options.away ?? []];
-  const deadline = monotonicMs() + options.withinMs;
-  for (let pauses = 0; ; pauses++) {
-    options.signal.throwIfAborted();
-    const missing = await behind(marks, targets);
+  const { withinMs, signal } = options;
+  let missing: [string, string][] = [];
+  const isCaughtUp = async (): Promise<boolean> => {
+    missing = await behind(marks, targets);
     if (missing.length === 0)
       for (const { node, client } of targets)
         if ((await client.query(parkedSql, parked)).rows.length > 0) missing.push([parkedPair, node.name]);
-    if (missing.length === 0) {
-      // An edge does not wait for the disk when it commits (replication/apply/lanes/early-commits.ts). Callers rely on
-      // the result to delete data elsewhere, so wait for the disk here.
-      await Promise.all(targets.map(({ client }) => waitFlushed(client)));
-      return [];
-    }
-    if (monotonicMs() > deadline) return missing;
-    // The loop checks the signal.
-    await pause(backoffMs(pollBackoff, pauses), options.signal);
-  }
+    return missing.length === 0;
+  };
+  signal.throwIfAborted();
+  const everyMs = (pauses: number): number => backoffMs(pollBackoff, pauses);
+  if (await until(isCaughtUp, { everyMs, withinMs, stop: signal }))
+    // An edge does not wait for the disk when it commits (replication/apply/lanes/early-commits.ts). Callers rely on
+    // the result to delete data elsewhere, so wait for the disk here.
+    await Promise.all(targets.map(({ client }) => waitFlushed(client)));
+  else signal.throwIfAborted();
+  return missing;
 }

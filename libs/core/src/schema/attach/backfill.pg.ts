@@ -13,7 +13,7 @@
  */
 import type pg from 'pg';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { sleep } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import {
@@ -69,11 +69,9 @@ const roundPauseMs = 500;
 
 /** Repeats until a round skips no row. Rows that are written in the meantime get their versions from the triggers. */
 export async function backfill(options: BackfillOptions): Promise<void> {
-  let from = options.from;
-  while ((await round(options, from)) > 0) {
-    await sleep(roundPauseMs, options.signal);
-    from = { after: null, left: 0 };
-  }
+  const skipsNone = async (pauses: number): Promise<boolean> =>
+    (await round(options, pauses === 0 ? options.from : { after: null, left: 0 })) === 0;
+  await until(skipsNone, { everyMs: roundPauseMs, signal: options.signal });
 }
 
 /** Runs from one position to the last key. Returns how many rows were left for the next round. */

@@ -6,7 +6,8 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { monotonicMs, sleep } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import type { KeyPlace } from './backfill.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -88,7 +89,7 @@ async function arrived(
 ): Promise<void> {
   let wanted = marks;
   let deadline = monotonicMs() + stallMs;
-  for (;;) {
+  const haveArrived = async (): Promise<boolean> => {
     const unlike = await other.client.query<{ version: VersionMark; arrived: boolean }>(
       unlikeSql(table, columns),
       [JSON.stringify(wanted)],
@@ -107,7 +108,7 @@ async function arrived(
           },
         },
       );
-    if (unlike.rows.length === 0) return;
+    if (unlike.rows.length === 0) return true;
     if (unlike.rows.length < wanted.length) deadline = monotonicMs() + stallMs;
     wanted = unlike.rows.map(({ version }) => version);
     if (monotonicMs() > deadline)
@@ -117,6 +118,7 @@ async function arrived(
           `has arrived for ${Math.round(stallMs / 1000)} s`,
         { extra: { from: from.name, to: other.name, keys: wanted.slice(0, 5).map(({ key }) => key) } },
       );
-    await sleep(pollMs, signal);
-  }
+    return false;
+  };
+  await until(haveArrived, { everyMs: pollMs, signal });
 }

@@ -16,7 +16,7 @@ import {
 import { nodeAddresses, nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/loops.ts';
+import { retry, until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
@@ -77,18 +77,16 @@ export class SchemaCluster implements AsyncDisposable {
   /** The replicators do the same, but the caller wants it done when the call returns. */
   async place(sessions: readonly Session[]): Promise<void> {
     await settled(
-      sessions.map(async ({ name, client }) => {
-        const isPlaced = (): Promise<boolean> =>
-          placeSchemaChanges(client, this.topology, name).then(
-            () => true,
-            (cause: unknown) => {
-              if (!isLockConflict(cause)) throw cause;
-              return false;
-            },
-          );
-        if (!(await until(isPlaced, { everyMs: 200, withinMs: waitMs })))
+      sessions.map(({ name, client }) =>
+        retry(() => placeSchemaChanges(client, this.topology, name), {
+          on: isLockConflict,
+          everyMs: 200,
+          withinMs: waitMs,
+        }).catch((cause: unknown) => {
+          if (!isLockConflict(cause)) throw cause;
           throw refused(`a long transaction on node ${name} is in the way: repeat this when it has ended`);
-      }),
+        }),
+      ),
     );
   }
 

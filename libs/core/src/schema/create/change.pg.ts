@@ -20,6 +20,7 @@ import { lockCollections, tryLockCollections } from '../../collections/catalog.p
 import { refuseLeasedPartitions } from '../../collections/partitions.pg.ts';
 import { closeClient } from '../../postgres/connect.pg.ts';
 import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
+import { retry } from '../../platform/loops.ts';
 import { settled } from '../../postgres/settled.ts';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import {
@@ -139,7 +140,7 @@ export async function changing<T>(
   const { nodes, name, needsAll } = options;
   const { lend, onCommitted }: Partial<CollectionRequest> = needsAll === undefined ? options : {};
   const connection = { application: `pgquorum change ${name}`, patience: 'brief', pipeline: true } as const;
-  for (let tries = 1; ; tries += 1) {
+  const attempt = async (): Promise<T> => {
     // When these connections close, the servers roll back all transactions that were not committed.
     const sessions = new Sessions(inLockOrder(nodes), connection, lend);
     const store = new TopologyStore(nodes);
@@ -160,13 +161,14 @@ export async function changing<T>(
           needsAll ?? 'the connections to the nodes were lost',
           { cause },
         );
-      if (!isKind(cause, 'deadlock') || tries === transientTries) throw cause;
+      throw cause;
     } finally {
       const closed = Promise.all([sessions.close(), store.release()]);
       // After a commit the sessions hold nothing, so the caller does not wait another round trip for their end.
       if (!isCommitted) await closed;
     }
-  }
+  };
+  return retry(attempt, { on: (cause) => isKind(cause, 'deadlock'), attempts: transientTries });
 }
 
 type Open = Session<NodeAddress>;

@@ -18,7 +18,8 @@ import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
-import { clearTimer, jittered, monotonicMs, setRepeatingTimer, sleep } from '../../platform/runtime.ts';
+import { retry, until } from '../../platform/loops.ts';
+import { clearTimer, jittered, monotonicMs, setRepeatingTimer } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -42,7 +43,7 @@ import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
 const lockTimeoutMs = 1000;
-const lockBackoff = { firstMs: 200, maxMs: 3000 };
+const lockPauseMs = (pauses: number): number => jittered(backoffMs({ firstMs: 200, maxMs: 3000 }, pauses));
 /** How long one run of the job tries to get the locks. After that, the job pauses for a longer time. */
 const lockWithinMs = 120_000;
 /** The same after the decision. A node whose table is still busy then runs the statement later. */
@@ -85,18 +86,16 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
     await waitForCatchUp(await markNow(open), open, { collection: name, keys: [], ...patience });
   }
   using _awake = stayAwake(open, options);
-  const deadline = monotonicMs() + lockWithinMs;
-  for (let tries = 0; ; tries++) {
-    try {
-      if (!(await alterOnce(place, options))) return;
-      break;
-    } catch (cause) {
-      if (!isLockConflict(cause)) throw cause;
-      if (monotonicMs() > deadline)
-        throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
-      await sleep(jittered(backoffMs(lockBackoff, tries)), job.signal);
-    }
-  }
+  const isAltered = await retry(() => alterOnce(place, options), {
+    on: isLockConflict,
+    everyMs: lockPauseMs,
+    withinMs: lockWithinMs,
+    signal: job.signal,
+  }).catch((cause: unknown) => {
+    if (!isLockConflict(cause)) throw cause;
+    throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
+  });
+  if (!isAltered) return;
   await job.report({ done: open.length, total: open.length, unit: 'nodes' }, { altered: true });
 }
 
@@ -221,14 +220,15 @@ async function runLocked(
  */
 async function runDecided(open: readonly OpenNode[], options: Running): Promise<OpenNode[]> {
   const statements = ['savepoint run', lockSql(options), options.statement, markReconciledSql(options.next)];
-  const deadline = monotonicMs() + decidedLockWithinMs;
-  for (let tries = 0; ; tries++) {
+  const untilMs = monotonicMs() + decidedLockWithinMs;
+  const run = async (): Promise<OpenNode[] | null> => {
     const ran = await Promise.allSettled(open.map((node) => send(node, options, statements)));
     const isBusy = ran.some((one) => one.status === 'rejected' && isLockConflict(one.reason));
-    if (!isBusy || monotonicMs() > deadline) return open.filter((_, at) => ran[at]!.status === 'fulfilled');
+    if (!isBusy || monotonicMs() > untilMs) return open.filter((_, at) => ran[at]!.status === 'fulfilled');
     await Promise.allSettled(open.map(({ client }) => client.query('rollback to savepoint run')));
-    await sleep(jittered(backoffMs(lockBackoff, tries)));
-  }
+    return null;
+  };
+  return (await until(run, { everyMs: lockPauseMs }))!;
 }
 
 /** Runs `work` on all nodes at once. The error names all nodes on which it has failed, unless they were only busy. */

@@ -11,7 +11,7 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { type ShardEntry, holdersOf, type ShardMap } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { sleep } from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { peerConnection, lockEntry, readMap } from '../../collections/shard-map.pg.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
@@ -53,11 +53,11 @@ const triesMax = 8;
  */
 export async function changeEntry(options: ChangeEntryOptions): Promise<ShardEntry> {
   const { collection, shard } = options.from;
-  for (let tries = 1; tries <= triesMax; tries += 1) {
-    const entry = await tryChange(options);
-    if (entry !== null) return entry;
-    if (tries < triesMax) await sleep(tries * 200);
-  }
+  const entry = await until(() => tryChange(options), {
+    everyMs: (pauses) => (pauses + 1) * 200,
+    attempts: triesMax,
+  });
+  if (entry !== null) return entry;
   throw new PgquorumError(
     'overloaded',
     `other transactions have written to or changed shard ${shard} of ${collection} for too long`,
