@@ -215,6 +215,11 @@ export class Node implements StatusSession {
     return this.#clock;
   }
 
+  /** The time that the clock of the node shows now, as far as `clock` tells. */
+  get nowMs(): number | null {
+    return this.#clock === null ? null : toWallClockMs(monotonicMs()) + this.#clock.offsetMs;
+  }
+
   /** Collections whose table was dropped, renamed or replaced on this node, from the last successful probe. */
   get changedTables(): readonly ChangedTable[] {
     return this.#changed;

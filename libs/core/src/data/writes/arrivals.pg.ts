@@ -231,10 +231,10 @@ export class ArrivalWatcher {
 
   /** Questions wait one after the other. The time on the node's clock keeps their waits from adding up. */
   #limitsOf(asked: readonly Waiting[]): WaitLimits {
-    const { clock } = this.#node;
+    const { nowMs } = this.#node;
     const withinMs = Math.max(...asked.map(({ patienceMs }) => patienceMs));
     const aheadMs = roundTripTo(this.#node) / 2 + withinMs + lateMs / 2;
-    return { withinMs, untilMs: clock === null ? null : monotonicMs() + clock.offsetMs + aheadMs };
+    return { withinMs, untilMs: nowMs === null ? null : nowMs + aheadMs };
   }
 
   /** Handles an answer, which may also have the keys of other requests. */

@@ -2,7 +2,7 @@
  * Keeps the tries of one request beyond ONE from undoing the writes that came after its acknowledgement. A partition
  * can hide one try from another. Then the request is written twice, and either write may have the later time.
  */
-import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { ReplicaSets } from '../../model/consistency.ts';
 import { replicaSets } from '../routing/expected-topology.pg.ts';
@@ -47,6 +47,6 @@ export function afterEarlierTries(
   mayBeCommitted: boolean,
 ): RequestIdentity {
   if ((context.keyed?.isRetry !== true && !mayBeCommitted) || !isAtRisk(context)) return request;
-  const times = nodes.all.map(({ clock }) => (clock === null ? 0 : monotonicMs() + clock.offsetMs));
+  const times = nodes.all.map(({ nowMs }) => nowMs ?? 0);
   return { ...request, notBeforeMs: Math.min(Math.max(...times), wallClockMs() + aheadMsMax) };
 }

@@ -13,7 +13,6 @@ import { sentAs } from '../../collections/definition.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { retry, type RetryPolicy } from '../../platform/loops.ts';
-import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
@@ -207,8 +206,8 @@ async function runOn(
   }
 }
 
-const beginsSoon = ({ clock }: Node): { readonly beginsBeforeMs?: number } =>
-  clock === null ? {} : { beginsBeforeMs: monotonicMs() + clock.offsetMs + groupBeginsWithinMs };
+const beginsSoon = ({ nowMs }: Node): { readonly beginsBeforeMs?: number } =>
+  nowMs === null ? {} : { beginsBeforeMs: nowMs + groupBeginsWithinMs };
 
 /**
  * Repeats a transaction after a deadlock with another writer, or after another transaction wrote a later model. The
