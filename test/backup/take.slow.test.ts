@@ -17,7 +17,7 @@ import { PgquorumClient } from '../../libs/client/index.ts';
 import { attachAll } from '../attach/attaching.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { definition, Scene } from '../guarantees/failpoints/scene.ts';
-import { shardedCluster } from '../shards/cluster.ts';
+import { shardedCluster, createSharded } from '../shards/sharded.ts';
 import { moveOnce } from '../shards/moving.ts';
 import { Archiving } from './archiving.ts';
 import { pgBin, plainDatabase, Taking } from './taking.ts';
@@ -129,7 +129,7 @@ test('a collection held in parts is backed up whole while its shards move and ev
   const env = { PGQUORUM_BACKUP_TARGET: place.folder, PGQUORUM_PG_BIN: pgBin };
   await using cluster = await shardedCluster({ count: 3, env });
   const client = new PgquorumClient({ url: `http://127.0.0.1:${cluster.gateway.gateway.httpPort}` });
-  await cluster.create('parts', { shards: 3, replicationFactor: 1 });
+  await createSharded(cluster, 'parts', { shards: 3, replicationFactor: 1 });
   await cluster.clients[0]!.query(
     `insert into parts select 'k' || i, '[1,2,3]' from generate_series(1, 300) i`,
   );

@@ -4,14 +4,14 @@ import { ReplicaFallback } from '#core/changelog/wal/replica-fallback.pg.ts';
 import type { Reread } from '#core/changelog/wal/join.ts';
 import type { Version } from '#core/model/versioning/version.ts';
 import { eventually } from '#testing/wait.ts';
-import { shardedCluster } from '../shards/cluster.ts';
+import { shardedCluster, createSharded, untilPlaced } from '../shards/sharded.ts';
 
 test('a log that nodes read too goes on without them, and has them again when a replica is back', async () => {
   await using cluster = await shardedCluster();
   const [client] = cluster.clients;
-  await cluster.create('docs', { shards: 1 });
+  await createSharded(cluster, 'docs', { shards: 1 });
   await client!.query(`insert into docs values ('k', '[1,2,3]')`);
-  await cluster.settled('docs');
+  await untilPlaced(cluster, 'docs');
   const { rows } = await client!.query<{ origin: number; counter: string }>(
     'select origin, counter::text from pgquorum.version_docs',
   );
@@ -19,7 +19,7 @@ test('a log that nodes read too goes on without them, and has them again when a 
   const version = { dot, clock: { [dot.origin]: dot.counter } } as unknown as Version;
   const wanted: Reread[] = [{ collection: 'docs', key: ['k'], version, seen: null }];
   const missed: string[] = [];
-  const addresses = cluster.nodes.map(({ address }) => ({ ...address }));
+  const addresses = cluster.numbered.map(({ address }) => ({ ...address }));
   const urls = addresses.map(({ url }) => url);
   for (const address of addresses) address.url = 'postgres://nobody@127.0.0.1:1/none';
   const elsewhere = new ReplicaFallback({

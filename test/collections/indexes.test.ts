@@ -13,7 +13,7 @@ import type { SearchPlan } from '#core/data/search/plan.ts';
 import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
+import { shardedCluster, type ShardedCluster } from '../shards/sharded.ts';
 
 const rowsTotal = 5000;
 const dimension = 32;

@@ -21,6 +21,7 @@ import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
+import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { hasReachedSql } from '#core/replication/apply/reached.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
@@ -129,6 +130,8 @@ export class Cluster implements AsyncDisposable {
   readonly nodes: readonly TestNode[];
   /** The places of the databases that are nodes. A program has these in its settings from its next start. */
   places: readonly number[];
+  /** The first nodes with their numbers, as functions of the core take them. */
+  numbered: readonly ClusterNode[] = [];
   readonly replicators: Program[] = [];
   readonly gateways: Program[] = [];
   /** Has the logs. Tests may put their own files there. */
@@ -205,7 +208,7 @@ export class Cluster implements AsyncDisposable {
 
   async initialize(): Promise<void> {
     const log = this.brokers.length > 0 ? 'kafka' : 'wal';
-    await foundCluster({ nodes: this.addresses(), cluster: this.name, log });
+    this.numbered = await foundCluster({ nodes: this.addresses(), cluster: this.name, log });
   }
 
   regionOf(place: number): string {

@@ -3,7 +3,7 @@ import { test } from '@jest/globals';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { createIndexed, endlessImport, indexNames } from './large-imports.ts';
-import { shardedCluster } from '../shards/cluster.ts';
+import { shardedCluster } from '../shards/sharded.ts';
 
 test('a node with a long transaction keeps its index, and does not hold up the index of the other', async () => {
   await using cluster = await shardedCluster({ count: 2 });

@@ -5,7 +5,7 @@ import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { createIndexed, endlessImport, indexNames, lines } from './large-imports.ts';
 import { importLines } from './line-client.ts';
-import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
+import { shardedCluster, type ShardedCluster } from '../shards/sharded.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
@@ -66,7 +66,7 @@ test('if the job is cancelled, the import is slowed down until the index is back
   const { job, reports } = running;
   await noNodeHasIndex('more');
   // The build on n1 takes as long as this session holds its lock.
-  await withConnection({ url: cluster.superUrls[0]! }, { application: 'a test' }, async (admin) => {
+  await withConnection({ url: cluster.nodes[0]!.superUrl }, { application: 'a test' }, async (admin) => {
     await admin.query(`select pg_advisory_lock(1);
       create function hold_build() returns event_trigger language plpgsql
         as 'begin perform pg_advisory_xact_lock(1); end';

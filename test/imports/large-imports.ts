@@ -3,7 +3,7 @@ import { expect } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { pause } from '#core/platform/runtime.ts';
 import { linesOf, openImport, type Report } from './line-client.ts';
-import type { ShardedCluster } from '../shards/cluster.ts';
+import type { ShardedCluster } from '../shards/sharded.ts';
 
 export async function createIndexed(
   { gateway }: ShardedCluster,

@@ -3,17 +3,18 @@ import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { FaultyProxy } from '../api/client/faulty-proxy.ts';
-import { leaseScene, type LeaseScene } from './scene.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { leaseCluster } from './stores.ts';
 import { allOf } from '../imports/line-client.ts';
 
-let scene: LeaseScene;
+let cluster: Cluster;
 let proxy: FaultyProxy;
 let direct: PgquorumClient;
 let proxied: PgquorumClient;
 
 beforeAll(async () => {
-  scene = await leaseScene();
-  const url = `http://127.0.0.1:${scene.gateway.gateway.httpPort}`;
+  cluster = await leaseCluster();
+  const url = `http://127.0.0.1:${cluster.gateway.gateway.httpPort}`;
   proxy = await FaultyProxy.open(url);
   direct = new PgquorumClient({ url });
   proxied = new PgquorumClient({ url: proxy.url });
@@ -25,7 +26,7 @@ afterEach(() => {
 });
 afterAll(async () => {
   await proxy[Symbol.asyncDispose]();
-  await scene[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const ttlMs = 600_000;

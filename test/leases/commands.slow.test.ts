@@ -9,21 +9,22 @@ import type { LeaseStore } from '#core/cluster/leases/store.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { identify } from '#embedded/process.ts';
 import { eventually } from '#testing/wait.ts';
-import { granted, leaseScene, type LeaseScene } from './scene.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { granted, leaseCluster, storeOf } from './stores.ts';
 
-let scene: LeaseScene;
+let cluster: Cluster;
 let store: LeaseStore;
 const children: ChildProcess[] = [];
 const npmCache = mkdtempSync(join(tmpdir(), 'pgquorum-npm-'));
 
 beforeAll(async () => {
-  scene = await leaseScene();
-  store = scene.store('test');
+  cluster = await leaseCluster();
+  store = storeOf(cluster, 'test');
 });
 afterAll(async () => {
   for (const child of children) child.kill('SIGKILL');
   rmSync(npmCache, { recursive: true });
-  await scene[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const main = [process.execPath, join(projectRoot, 'dist/apps/cli/src/main.js')];
@@ -32,11 +33,10 @@ const cli = (...args: string[]) => start([...main, ...args]);
 
 /** `ended` resolves when no process has the output open any more, so the processes of the command have ended too. */
 function start([program, ...args]: readonly string[], cwd = tmpdir()) {
-  const { cluster, nodes } = scene.fresh;
-  const listed = JSON.stringify(nodes.map(({ name, url }) => ({ name, url })));
+  const listed = JSON.stringify(cluster.nodes.map(({ name, url }) => ({ name, url })));
   const child = spawn(program!, args, {
     cwd,
-    env: { PATH: process.env['PATH'], PGQUORUM_CLUSTER: cluster, PGQUORUM_NODES: listed },
+    env: { PATH: process.env['PATH'], PGQUORUM_CLUSTER: cluster.name, PGQUORUM_NODES: listed },
   });
   children.push(child);
   const printed = { out: '', err: '' };

@@ -7,19 +7,20 @@ import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { readWriters, wishWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { granted, leaseScene, type LeaseScene } from './scene.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { granted, leaseCluster, storeOf } from './stores.ts';
 
-let scene: LeaseScene;
+let cluster: Cluster;
 let leases: RenewedLeases;
-const addresses = () => scene.fresh.nodes.map((node) => ({ ...node, weight: 1 }));
+const addresses = () => cluster.nodes.map((node) => ({ ...node, weight: 1 }));
 
 beforeAll(async () => {
-  scene = await leaseScene();
-  leases = new RenewedLeases(new PostgresLeaseNetwork(scene.fresh.cluster, addresses()));
+  cluster = await leaseCluster();
+  leases = new RenewedLeases(new PostgresLeaseNetwork(cluster.name, addresses()));
 });
 afterAll(async () => {
   await leases.close();
-  await scene[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const about = (collection: string): WriterRequest => ({
@@ -35,19 +36,21 @@ async function handTo(collection: string, to: string, shards?: number[]): Promis
 }
 async function create(name: string, more: object = {}): Promise<void> {
   const body = { dimension: 2, shards: 8, index: { type: 'none' }, writes: 'leased', ...more };
-  expect(await scene.gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({ status: 201 });
+  expect(await cluster.gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({
+    status: 201,
+  });
 }
 const write = (name: string, id: string, metadata: object = {}, level = 'quorum') =>
-  scene.gateway.send('POST', `/v1/collections/${name}/vectors?consistency=${level}&timeoutMs=60000`, {
+  cluster.gateway.send('POST', `/v1/collections/${name}/vectors?consistency=${level}&timeoutMs=60000`, {
     body: { vectors: [{ id, embedding: [1, 2], metadata }] },
   });
 const insert = (place: number, name: string, id: string) =>
-  scene.gateway.sql(place, `insert into ${name} (id) values ($1)`, [id]);
+  cluster.gateway.sql(place, `insert into ${name} (id) values ($1)`, [id]);
 const conflictsOf = async (name: string) =>
   (
     await Promise.all(
       [0, 1, 2].map((place) =>
-        scene.gateway.sql(place, 'select key from pgquorum.conflict where collection = $1', [name]),
+        cluster.gateway.sql(place, 'select key from pgquorum.conflict where collection = $1', [name]),
       ),
     )
   ).flat();
@@ -68,7 +71,7 @@ const hasCounts = (name: string, counts: readonly number[]) =>
   eventually('all nodes have the last writes', async () => {
     for (const place of [0, 1, 2])
       expect(
-        await scene.gateway.sql(place, `select metadata from ${name} where id like 'k%' order by id`),
+        await cluster.gateway.sql(place, `select metadata from ${name} where id like 'k%' order by id`),
       ).toEqual(counts.map((count) => ({ metadata: { count } })));
     return true;
   });
@@ -86,12 +89,12 @@ test('each shard has one writer, and SQL on another node is told which', async (
   });
   await eventually(
     'n1 has the row',
-    async () => (await scene.gateway.sql(0, `select from named where id = 'a'`)).length,
+    async () => (await cluster.gateway.sql(0, `select from named where id = 'a'`)).length,
   );
   for (const statement of [`update named set metadata = '{}'`, 'delete from named', 'truncate named'])
-    await expect(scene.gateway.sql(0, statement)).rejects.toMatchObject({ code: 'PQ022' });
-  await scene.gateway.sql(0, 'delete from named where false');
-  const nearest = await scene.gateway.send('POST', '/v1/collections/named/vectors?coordinator=nearest', {
+    await expect(cluster.gateway.sql(0, statement)).rejects.toMatchObject({ code: 'PQ022' });
+  await cluster.gateway.sql(0, 'delete from named where false');
+  const nearest = await cluster.gateway.send('POST', '/v1/collections/named/vectors?coordinator=nearest', {
     body: { vectors: ['c', 'd', 'e', 'f'].map((id) => ({ id, embedding: [1, 2] })) },
   });
   expect(nearest.body).toMatchObject({ results: Array.from({ length: 4 }, () => ({ coordinator: 'n2' })) });
@@ -113,7 +116,7 @@ test('a hand-over waits for a transaction that has written', async () => {
   await create('patient');
   await handTo('patient', 'n1');
   const wish = () => wishWriter({ ...about('patient'), to: 'n2', by: 'a test', waitMs: 0 });
-  const node = scene.fresh.nodes[0]!;
+  const node = cluster.nodes[0]!;
   await withConnection(node, { application: 'a test' }, (first) =>
     withConnection(node, { application: 'a test' }, async (second) => {
       const open = new Map<number, pg.Client>();
@@ -125,7 +128,7 @@ test('a hand-over waits for a transaction that has written', async () => {
       expect(await wish()).toMatchObject({ isReached: false });
       while (open.size > 0) {
         const pid = await eventually('the log names a transaction in the way', () =>
-          [...open.keys()].find((one) => scene.log.join().includes(`is still open, in process ${one}`)),
+          [...open.keys()].find((one) => cluster.log.includes(`is still open, in process ${one}`)),
         );
         await open.get(pid)!.query('commit');
         open.delete(pid);
@@ -133,7 +136,7 @@ test('a hand-over waits for a transaction that has written', async () => {
     }),
   );
   await handTo('patient', 'n2');
-  expect(await scene.gateway.sql(1, 'select id from patient order by id')).toEqual([
+  expect(await cluster.gateway.sql(1, 'select id from patient order by id')).toEqual([
     { id: 'first' },
     { id: 'second' },
   ]);
@@ -142,7 +145,7 @@ test('a hand-over waits for a transaction that has written', async () => {
 test('a session that keeps the turn of the writers without writing does not stop a hand-over', async () => {
   await create('kept');
   await handTo('kept', 'n1');
-  await withConnection(scene.fresh.nodes[0]!, { application: 'a test' }, async (client) => {
+  await withConnection(cluster.nodes[0]!, { application: 'a test' }, async (client) => {
     await client.query(`select pg_advisory_lock_shared(pgquorum.writer_turn_key('kept'))`);
     await handTo('kept', 'n2');
   });
@@ -151,7 +154,7 @@ test('a session that keeps the turn of the writers without writing does not stop
 test('a transaction with an old snapshot cannot write a shard that was handed over', async () => {
   await create('snapshot');
   await handTo('snapshot', 'n1');
-  await withConnection(scene.fresh.nodes[0]!, { application: 'a test' }, async (client) => {
+  await withConnection(cluster.nodes[0]!, { application: 'a test' }, async (client) => {
     await client.query('begin isolation level repeatable read; select from snapshot');
     await handTo('snapshot', 'n2');
     await expect(client.query(`insert into snapshot (id) values ('late')`)).rejects.toMatchObject({
@@ -163,11 +166,11 @@ test('a transaction with an old snapshot cannot write a shard that was handed ov
 test('a collection becomes leased and free again while it is written', async () => {
   await create('switched', { writes: 'any' });
   const set = async (writes: string) =>
-    expect(await scene.gateway.send('PATCH', '/v1/collections/switched', { body: { writes } })).toMatchObject(
-      {
-        status: 200,
-      },
-    );
+    expect(
+      await cluster.gateway.send('PATCH', '/v1/collections/switched', { body: { writes } }),
+    ).toMatchObject({
+      status: 200,
+    });
   const counts = await underLoad('switched', async () => {
     await set('leased');
     await handTo('switched', 'n3');
@@ -186,14 +189,14 @@ test('a collection becomes leased and free again while it is written', async () 
 test('a write waits for a locked table on the writer, and is then told who holds the lock', async () => {
   await create('locked');
   await handTo('locked', 'n2');
-  await withConnection(scene.fresh.nodes[1]!, { application: 'a migration' }, async (client) => {
+  await withConnection(cluster.nodes[1]!, { application: 'a migration' }, async (client) => {
     await client.query('begin; lock table locked in share mode');
     const body = { vectors: [{ id: 'a', embedding: [1, 2] }] };
     const detail = expect.stringMatching(
       /^on node n2, session \d+ .*"a migration".* table (public.)?locked in SHARE mode/,
     );
     expect(
-      await scene.gateway.send('POST', '/v1/collections/locked/vectors?timeoutMs=2000', { body }),
+      await cluster.gateway.send('POST', '/v1/collections/locked/vectors?timeoutMs=2000', { body }),
     ).toMatchObject({
       status: 503,
       body: { code: 'table_busy', detail },
@@ -211,7 +214,7 @@ test('a version that only the writer has is no reason for 412 at QUORUM: it may 
     results: { version: { text: string } }[];
   };
   const compare = (timeoutMs: number) =>
-    scene.gateway.send(
+    cluster.gateway.send(
       'PATCH',
       `/v1/collections/refusing/vectors/a?consistency=quorum&timeoutMs=${timeoutMs}`,
       {
@@ -220,7 +223,7 @@ test('a version that only the writer has is no reason for 412 at QUORUM: it may 
       },
     );
   const whileLocked = (place: number, work: () => Promise<void>) =>
-    withConnection(scene.fresh.nodes[place]!, { application: 'a test' }, async (client) => {
+    withConnection(cluster.nodes[place]!, { application: 'a test' }, async (client) => {
       await client.query('begin; select from refusing for update');
       await work();
     });
@@ -238,20 +241,20 @@ test('operations on CRDT fields are writes too', async () => {
   await handTo('counted', 'n1');
   expect(await write('counted', 'a', {}, 'all')).toMatchObject({ status: 200 });
   const body = { crdt: { views: { increment: 1 } } };
-  expect(await scene.gateway.send('PATCH', '/v1/collections/counted/vectors/a', { body })).toMatchObject({
+  expect(await cluster.gateway.send('PATCH', '/v1/collections/counted/vectors/a', { body })).toMatchObject({
     body: { coordinator: 'n1' },
   });
   const increment = `select pgquorum.counter_add('counted', 'a', 'views', 1)`;
-  await scene.gateway.sql(0, increment);
-  await expect(scene.gateway.sql(1, increment)).rejects.toMatchObject({ code: 'PQ022' });
+  await cluster.gateway.sql(0, increment);
+  await expect(cluster.gateway.sql(1, increment)).rejects.toMatchObject({ code: 'PQ022' });
 });
 
 test('a leased collection that is dropped and created again has new writers', async () => {
   for (const id of ['old', 'new']) {
     await create('again', { replicationFactor: 2 });
     expect(await write('again', id)).toMatchObject({ status: 200 });
-    expect((await scene.gateway.send('GET', '/v1/collections/again')).body).toMatchObject({ rows: 1 });
-    expect(await scene.gateway.send('DELETE', '/v1/collections/again')).toMatchObject({ status: 204 });
+    expect((await cluster.gateway.send('GET', '/v1/collections/again')).body).toMatchObject({ rows: 1 });
+    expect(await cluster.gateway.send('DELETE', '/v1/collections/again')).toMatchObject({ status: 204 });
   }
 });
 
@@ -261,10 +264,10 @@ test('a new Raft group ends all leases, and its writers come after those of the 
   const writeAll = async (): Promise<{ low: string; high: string }> => {
     for (const key of keys) expect(await write('regrouped', key, {}, 'all')).toMatchObject({ status: 200 });
     const text = 'select min(epoch) as low, max(epoch) as high from pgquorum.version_regrouped';
-    return (await scene.gateway.sql<{ low: string; high: string }>(0, text))[0]!;
+    return (await cluster.gateway.sql<{ low: string; high: string }>(0, text))[0]!;
   };
   const before = await writeAll();
-  const store = scene.store('a', { ttlMs: 8000 });
+  const store = storeOf(cluster, 'a', { ttlMs: 8000 });
   const lease = await granted(store.acquire('regrouped'));
   await using topology = new TopologyStore(addresses());
   await topology.decideWithoutMajority({ kind: 'set', name: 'regrouped', revision: 0, value: true });

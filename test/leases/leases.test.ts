@@ -9,19 +9,20 @@ import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { granted, leaseScene, type LeaseScene } from './scene.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { granted, leaseCluster, storeOf } from './stores.ts';
 
-let scene: LeaseScene;
+let cluster: Cluster;
 beforeAll(async () => {
-  scene = await leaseScene();
+  cluster = await leaseCluster();
 });
 afterAll(async () => {
-  await scene[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const waitsFor = (resource: string, holders: readonly string[]) =>
   eventually(`${holders.join()} wait for ${resource}`, async () => {
-    const rows = await scene.gateway.sql<{ holders: string[] }>(
+    const rows = await cluster.gateway.sql<{ holders: string[] }>(
       0,
       `select jsonb_path_query_array(details, '$.waiting[*].holder') as holders from pgquorum.lease
        where resource = $1`,
@@ -30,18 +31,18 @@ const waitsFor = (resource: string, holders: readonly string[]) =>
     return rows[0]?.holders.join() === holders.join();
   });
 const onNode = <T>(place: number, work: (client: pg.Client) => Promise<T>): Promise<T> =>
-  withConnection(scene.fresh.nodes[place]!, { application: 'a test' }, work);
+  withConnection(cluster.nodes[place]!, { application: 'a test' }, work);
 const fence = (client: pg.Client, { resource, epoch }: Pick<WriterLease, 'resource' | 'epoch'>) =>
   client.query('select pgquorum.fence($1, $2)', [resource, epoch]);
 const knows = (place: number, { resource, epoch }: WriterLease) =>
   eventually(`n${place + 1} has the lease`, async () => {
     const text = 'select from pgquorum.lease where resource = $1 and epoch = $2';
-    return (await scene.gateway.sql(place, text, [resource, epoch])).length === 1;
+    return (await cluster.gateway.sql(place, text, [resource, epoch])).length === 1;
   });
 const lost = ({ signal }: WriterLease) => eventually('the holder learns of its loss', () => signal.aborted);
 
 test('a lease has one holder at a time, and each holder gets a higher epoch', async () => {
-  const [a, b] = [scene.store('a'), scene.store('b')];
+  const [a, b] = [storeOf(cluster, 'a'), storeOf(cluster, 'b')];
   const first = await granted(a.tryAcquire('one'));
   const by = {
     resource: 'one',
@@ -66,13 +67,13 @@ test('a lease has one holder at a time, and each holder gets a higher epoch', as
 });
 
 test('of many who try at once, one is granted', async () => {
-  const stores = ['a', 'b', 'c'].map((name) => scene.store(name));
+  const stores = ['a', 'b', 'c'].map((name) => storeOf(cluster, name));
   const outcomes = await Promise.all([...stores, ...stores].map((store) => store.tryAcquire('raced')));
   expect(outcomes.filter(({ kind }) => kind === 'granted')).toHaveLength(1);
 });
 
 test('those who wait get the lease in their order, unless it is transferred or they give up', async () => {
-  const [a, b, c, d, e] = ['a', 'b', 'c', 'd', 'e'].map((name) => scene.store(name));
+  const [a, b, c, d, e] = ['a', 'b', 'c', 'd', 'e'].map((name) => storeOf(cluster, name));
   const first = await granted(a!.acquire('line'));
   const giveUp = new AbortController();
   const ofB = b!.acquire('line', { signal: giveUp.signal }).catch((cause: unknown) => cause);
@@ -100,17 +101,17 @@ test('those who wait get the lease in their order, unless it is transferred or t
 });
 
 test('a holder learns that somebody else has released its lease, and keeps its other ones', async () => {
-  const store = scene.store('a', { ttlMs: 8000 });
+  const store = storeOf(cluster, 'a', { ttlMs: 8000 });
   const [taken, kept] = await Promise.all(['taken', 'kept'].map((name) => granted(store.acquire(name))));
-  expect(await scene.store('operator').release('taken', taken!.epoch)).toEqual({ kind: 'released' });
+  expect(await storeOf(cluster, 'operator').release('taken', taken!.epoch)).toEqual({ kind: 'released' });
   await lost(taken!);
   expect(kept!.isHeld).toBe(true);
 });
 
 test('many leases are granted by few commands, and leave the history of decisions alone', async () => {
   const history = () =>
-    scene.gateway.sql(0, `select from pgquorum.topology_history where what like '%many%'`);
-  const store = scene.store('a');
+    cluster.gateway.sql(0, `select from pgquorum.topology_history where what like '%many%'`);
+  const store = storeOf(cluster, 'a');
   const leases = await Promise.all(
     Array.from({ length: 1000 }, (_, at) => granted(store.acquire(`many/${at}`))),
   );
@@ -123,22 +124,22 @@ test('many leases are granted by few commands, and leave the history of decision
   await store.close();
   await eventually(
     'all are free',
-    async () => (await scene.store('b').list({ prefix: 'many/' })).length === 0,
+    async () => (await storeOf(cluster, 'b').list({ prefix: 'many/' })).length === 0,
   );
 });
 
 test('a holder whose connections are closed loses its lease long before the TTL, also if nobody waits', async () => {
-  await using proxy = await FaultProxy.beforeUrl(scene.fresh.nodes[0]!.url);
-  const nodes = scene.fresh.nodes.map((node) => ({ ...node, url: proxy.through(node.url) }));
-  const lease = await granted(scene.store('cut', { nodes, ttlMs: 3_600_000 }).acquire('cut'));
+  await using proxy = await FaultProxy.beforeUrl(cluster.nodes[0]!.url);
+  const nodes = cluster.nodes.map((node) => ({ ...node, url: proxy.through(node.url) }));
+  const lease = await granted(storeOf(cluster, 'cut', { nodes, ttlMs: 3_600_000 }).acquire('cut'));
   await proxy[Symbol.asyncDispose]();
   await lost(lease);
-  const other = scene.store('other');
+  const other = storeOf(cluster, 'other');
   await eventually('the lease is free', async () => (await other.get('cut')) === null);
 });
 
 const terminate = (place: number, resource: string) =>
-  scene.gateway.sql(
+  cluster.gateway.sql(
     place,
     `select pg_terminate_backend(k.pid) from pg_locks k, pgquorum.lease l
      where l.resource = $1 and k.locktype = 'advisory' and k.mode = 'ExclusiveLock' and k.granted
@@ -148,8 +149,8 @@ const terminate = (place: number, resource: string) =>
   );
 
 test('a lease outlasts the loss of its connections to one node after the other', async () => {
-  const lease = await granted(scene.store('a', { ttlMs: 8000 }).acquire('rolling'));
-  const other = scene.store('b');
+  const lease = await granted(storeOf(cluster, 'a', { ttlMs: 8000 }).acquire('rolling'));
+  const other = storeOf(cluster, 'b');
   for (const place of [0, 1, 2]) {
     await eventually(
       'the holder has its lock there',
@@ -157,7 +158,7 @@ test('a lease outlasts the loss of its connections to one node after the other',
     );
     expect(await other.tryAcquire('rolling')).toMatchObject({ kind: 'held' });
     await eventually('the holder has its lock again', async () => {
-      const { length } = await scene.gateway.sql(
+      const { length } = await cluster.gateway.sql(
         place,
         `select from pgquorum.lease l where l.resource = 'rolling'
            and not pg_try_advisory_xact_lock_shared((l.details ->> 'session')::bigint)`,
@@ -170,13 +171,13 @@ test('a lease outlasts the loss of its connections to one node after the other',
 });
 
 test('G6: a fence lets only the present epoch pass, for any role', async () => {
-  const store = scene.store('a');
+  const store = storeOf(cluster, 'a');
   const old = await granted(store.acquire('sql'));
   await old.release();
   const lease = await granted(store.acquire('sql'));
   await knows(1, lease);
-  const role = `${scene.fresh.cluster}_user`;
-  await withConnection({ url: scene.fresh.nodes[1]!.superUrl }, { application: 'a test' }, async (client) => {
+  const role = `${cluster.name}_user`;
+  await withConnection({ url: cluster.nodes[1]!.superUrl }, { application: 'a test' }, async (client) => {
     await client.query(`create role ${role}; set role ${role}`);
     await fence(client, lease);
     await expect(fence(client, old)).rejects.toMatchObject({
@@ -204,25 +205,25 @@ test.each([
   'G6: an open transaction (%s) does not delay the next holder, and cannot commit after it',
   async (level, code) => {
     const resource = level.replace(' ', '-');
-    const old = await granted(scene.store('a').acquire(resource));
+    const old = await granted(storeOf(cluster, 'a').acquire(resource));
     await knows(2, old);
     await onNode(2, async (client) => {
       await client.query(`begin isolation level ${level}`);
       await fence(client, old);
       await old.release();
-      await knows(2, await granted(scene.store('b').acquire(resource)));
+      await knows(2, await granted(storeOf(cluster, 'b').acquire(resource)));
       await expect(client.query('commit')).rejects.toMatchObject({ code });
     });
   },
 );
 
 test('a transaction that keeps the turn delays the next holder on its node, but does not stop it', async () => {
-  const old = await granted(scene.store('a').acquire('turn'));
+  const old = await granted(storeOf(cluster, 'a').acquire('turn'));
   await knows(2, old);
   await onNode(2, async (client) => {
     await client.query('begin; set constraints all immediate');
     await fence(client, old);
-    const next = granted(scene.store('b').acquire('turn'));
+    const next = granted(storeOf(cluster, 'b').acquire('turn'));
     await old.release();
     await knows(2, await next);
     await client.query('rollback');
@@ -230,7 +231,7 @@ test('a transaction that keeps the turn delays the next holder on its node, but 
 });
 
 test('a node that has not caught up since its server started refuses every fence', async () => {
-  const lease = await granted(scene.store('a').acquire('restarted'));
+  const lease = await granted(storeOf(cluster, 'a').acquire('restarted'));
   await knows(0, lease);
   await onNode(0, async (client) => {
     await client.query(
@@ -241,12 +242,11 @@ test('a node that has not caught up since its server started refuses every fence
 });
 
 test('a node shows by the index of its leases that it has applied the last change of the nodes', async () => {
-  const { cluster, nodes } = scene.fresh;
-  const addresses = nodes.map((node) => ({ ...node, weight: 1 }));
+  const addresses = cluster.addresses();
   const { name, zone } = addresses[0]!;
   const topology = await decideOn(addresses, { kind: 'describe-node', name, zone });
   const changed = nodeNamed(topology, name)!.index;
-  const link = await new PostgresLeaseNetwork(cluster, addresses).open(name, () => undefined);
+  const link = await new PostgresLeaseNetwork(cluster.name, addresses).open(name, () => undefined);
   try {
     await eventually('the node has applied the change', async () => {
       const report = await link.read({ resources: [] }, 0);
@@ -258,10 +258,10 @@ test('a node shows by the index of its leases that it has applied the last chang
 });
 
 test('each node has events for the beginning and the end of a lease', async () => {
-  const lease = await granted(scene.store('a').acquire('told'));
+  const lease = await granted(storeOf(cluster, 'a').acquire('told'));
   await lease.release();
   const about = { resource: 'told', holder: 'a', epoch: lease.epoch };
-  for (const node of scene.fresh.nodes)
+  for (const node of cluster.nodes)
     await eventually(`${node.name} has both events`, async () => {
       const text = `select body from pgquorum.event where type = 'lease' and body ->> 'resource' = 'told'
         order by arrival`;

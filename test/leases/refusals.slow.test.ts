@@ -10,7 +10,7 @@ import { Cluster } from '../../libs/library/cluster.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { freshGateway } from '../support/gateway-fixture.ts';
 import { followAdvice } from '../health/health-fixture.ts';
-import { granted, leaseScene } from './scene.ts';
+import { granted, leaseCluster, storeOf } from './stores.ts';
 import { pgbouncerPath, startPgBouncer } from '../membership/preflight/pgbouncer.ts';
 import { PoolingProxy } from '../membership/preflight/pooling-proxy.ts';
 
@@ -24,10 +24,10 @@ const poolers: Record<string, (url: string) => Promise<{ readonly url: string } 
 };
 
 test.each(Object.keys(poolers))('%s in transaction mode is refused', async (kind) => {
-  await using scene = await leaseScene(1);
-  const [node] = scene.fresh.nodes;
+  await using cluster = await leaseCluster(1);
+  const [node] = cluster.nodes;
   await using pooler = await poolers[kind]!(node!.url);
-  const store = scene.store('a', { nodes: [{ ...node!, url: pooler.url }] });
+  const store = storeOf(cluster, 'a', { nodes: [{ ...node!, url: pooler.url }] });
   // On a busy machine, the search for a pooler takes longer than one request waits for a node.
   const outcome = await eventually('the node has answered', async () => {
     const answer: unknown = await store.tryAcquire('job').catch((cause: unknown) => cause);
@@ -36,37 +36,39 @@ test.each(Object.keys(poolers))('%s in transaction mode is refused', async (kind
   expect(outcome).toMatchObject(
     refusal('lease_unsupported', /pooler in transaction mode.*node n1.*address of the server itself/),
   );
-  await granted(scene.store('a').tryAcquire('job'));
+  await granted(storeOf(cluster, 'a').tryAcquire('job'));
 });
 
 test('two nodes are refused until they have a witness, and then one of them is enough', async () => {
   await using third = await freshNodes({ count: 1, bare: true });
-  await using scene = await leaseScene(2);
+  await using cluster = await leaseCluster(2);
   const twoNodes = refusal('lease_unsupported', /two nodes and no witness.*add a witness/);
-  await expect(scene.store('a').tryAcquire('job')).rejects.toMatchObject(twoNodes);
-  expect(await scene.gateway.send('PUT', '/v1/collections/docs', leased)).toMatchObject({
+  await expect(storeOf(cluster, 'a').tryAcquire('job')).rejects.toMatchObject(twoNodes);
+  expect(await cluster.gateway.send('PUT', '/v1/collections/docs', leased)).toMatchObject({
     status: 409,
     body: twoNodes,
   });
 
-  const nodes = scene.fresh.nodes.map((node) => ({ ...node, weight: 1 }));
-  await addWitness({ ...third.nodes[0]!, name: 'w', weight: 1 }, { cluster: scene.fresh.cluster, nodes });
-  expect(await scene.gateway.send('PUT', '/v1/collections/docs', leased)).toMatchObject({ status: 201 });
+  const nodes = cluster.nodes.map((node) => ({ ...node, weight: 1 }));
+  await addWitness({ ...third.nodes[0]!, name: 'w', weight: 1 }, { cluster: cluster.name, nodes });
+  expect(await cluster.gateway.send('PUT', '/v1/collections/docs', leased)).toMatchObject({ status: 201 });
   await using proxy = await FaultProxy.beforeUrl(nodes[1]!.url);
   proxy.refuse = true;
-  const store = scene.store('a', { nodes: [nodes[0]!, { ...nodes[1]!, url: proxy.through(nodes[1]!.url) }] });
+  const store = storeOf(cluster, 'a', {
+    nodes: [nodes[0]!, { ...nodes[1]!, url: proxy.through(nodes[1]!.url) }],
+  });
   await eventually('the witness takes part', () => granted(store.tryAcquire('job')));
 });
 
 test('too few nodes, and a TTL that is too short for the way to them, are refused with their figures', async () => {
-  await using scene = await leaseScene();
+  await using cluster = await leaseCluster();
 
-  await using proxy = await FaultProxy.beforeUrl(scene.fresh.nodes[0]!.url);
-  const nodes = scene.fresh.nodes.map((node, at) =>
+  await using proxy = await FaultProxy.beforeUrl(cluster.nodes[0]!.url);
+  const nodes = cluster.nodes.map((node, at) =>
     at === 0 ? node : { ...node, url: proxy.through(node.url) },
   );
   proxy.refuse = true;
-  await expect(scene.store('a', { nodes }).tryAcquire('job')).rejects.toMatchObject(
+  await expect(storeOf(cluster, 'a', { nodes }).tryAcquire('job')).rejects.toMatchObject(
     refusal(
       'replicas_unavailable',
       /need a majority of the nodes, but only 1 of 3 take part \(node n2: .*; node n3: /,
@@ -74,10 +76,10 @@ test('too few nodes, and a TTL that is too short for the way to them, are refuse
   );
   proxy.refuse = false;
   proxy.toServer.delayMs = 150;
-  await expect(scene.store('a', { nodes, ttlMs: 1000 }).tryAcquire('job')).rejects.toMatchObject(
+  await expect(storeOf(cluster, 'a', { nodes, ttlMs: 1000 }).tryAcquire('job')).rejects.toMatchObject(
     refusal('lease_ttl_too_short', /needs \d{3,} ms to answer.*TTL of 1000 ms.*at least \d{4,} ms/),
   );
-  await granted(scene.store('a', { nodes }).tryAcquire('job'));
+  await granted(storeOf(cluster, 'a', { nodes }).tryAcquire('job'));
 });
 
 test('without replicators, a store and health say what is missing', async () => {

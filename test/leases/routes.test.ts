@@ -7,22 +7,23 @@ import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import type { Cluster } from '../harness/cluster.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { errorInfoOf, failure, GrpcClient } from '../support/grpc-client.ts';
-import { granted, leaseScene, type LeaseScene } from './scene.ts';
+import { granted, leaseCluster, storeOf } from './stores.ts';
 import { allOf } from '../imports/line-client.ts';
 
-let scene: LeaseScene;
+let cluster: Cluster;
 let gateway: TestGateway;
 const plain = { dimension: 2, shards: 2, index: { type: 'none' } };
 
 beforeAll(async () => {
-  scene = await leaseScene();
-  ({ gateway } = scene);
+  cluster = await leaseCluster();
+  ({ gateway } = cluster);
   await gateway.send('PUT', '/v1/collections/docs', { body: plain });
 });
 afterAll(async () => {
-  await scene[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const long = 600_000;
@@ -30,7 +31,7 @@ const pathOf = (resource: string): string => `/v1/leases/${encodeURIComponent(re
 const urlOf = ({ gateway: { httpPort } }: TestGateway, path: string): string =>
   `http://127.0.0.1:${httpPort}${path}`;
 const another = (env: Record<string, string> = {}) =>
-  startGateway({ nodes: scene.fresh.nodes, cluster: scene.fresh.cluster, env });
+  startGateway({ nodes: cluster.nodes, cluster: cluster.name, env });
 const ask = (resource: string, body: object, via = gateway) =>
   via.send('POST', pathOf(resource), { body: { ttlMs: long, ...body } });
 async function acquire(resource: string, body: object = {}, via = gateway): Promise<LeaseInfo> {
@@ -267,9 +268,8 @@ describe.each(['one', 'quorum', 'all'])('writes at %s', (level) => {
 });
 
 test('a caller holds only its share of the leases that a gateway can hold', async () => {
-  const { cluster, nodes } = scene.fresh;
-  const addresses = nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-  const leases = new RenewedLeases(new PostgresLeaseNetwork(cluster, addresses), 4);
+  const addresses = cluster.addresses();
+  const leases = new RenewedLeases(new PostgresLeaseNetwork(cluster.name, addresses), 4);
   const take = (resource: string, principal: string) =>
     leases.acquire(resource, { holder: 'a', ttlMs: long, waitMs: 0, caller: { principal, tenant: null } });
   try {
@@ -304,7 +304,7 @@ test.each(['restore', 'resolve'])(
   'the %s of one conflict is fenced, and that of many refuses a lease',
   async (verb) => {
     const [old, next] = await oldAndNew(verb);
-    await withConnection(scene.fresh.nodes[0]!, { application: 'test' }, async (client) => {
+    await withConnection(cluster.nodes[0]!, { application: 'test' }, async (client) => {
       await client.query('begin');
       await client.query(`insert into docs (id, metadata) values ($1, '{"a": 1}')`, [verb]);
       await gateway.sql(1, `insert into docs (id, metadata) values ($1, '{"a": 2}')`, [verb]);
@@ -363,7 +363,7 @@ describe('a leased collection', () => {
     expect(await transfer({ to: 'n2', timeoutMs: long })).toMatchObject({
       body: { items: [open('n2'), open('n2')] },
     });
-    await withConnection(scene.fresh.nodes[2]!, { application: 'test' }, async (client) => {
+    await withConnection(cluster.nodes[2]!, { application: 'test' }, async (client) => {
       await client.query('begin; lock table pgquorum.shard_writer in share mode');
       const late = await transfer({ to: 'n3', shards: [1], timeoutMs: 0 });
       expect(late).toMatchObject(
@@ -385,7 +385,7 @@ describe('a leased collection', () => {
   });
 
   test('has leases that a list shows only on request', async () => {
-    const store = scene.store('lister');
+    const store = storeOf(cluster, 'lister');
     for (const resource of ['pa', 'pb', 'px', 'py']) await granted(store.acquire(resource));
     const list = async (query: string) =>
       (await gateway.send('GET', `/v1/leases?${query}`)).body as { items: LeaseInfo[]; nextCursor?: string };

@@ -3,20 +3,21 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { granted, leaseScene, type LeaseScene } from './scene.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { granted, leaseCluster, storeOf } from './stores.ts';
 
-let scene: LeaseScene;
+let cluster: Cluster;
 const clients: pg.Client[] = [];
 beforeAll(async () => {
-  scene = await leaseScene();
+  cluster = await leaseCluster();
 });
 afterAll(async () => {
   await Promise.all(clients.map(closeClient));
-  await scene[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 async function session(place: number, as: 'url' | 'superUrl' = 'url'): Promise<pg.Client> {
-  clients.push(await connect({ url: scene.fresh.nodes[place]![as] }, { application: 'a test', plain: true }));
+  clients.push(await connect({ url: cluster.nodes[place]![as] }, { application: 'a test', plain: true }));
   return clients.at(-1)!;
 }
 const acquire = async (client: pg.Client, parameters: string) =>
@@ -25,7 +26,7 @@ const acquire = async (client: pg.Client, parameters: string) =>
       `call pgquorum.acquire_lease(${parameters})`,
     )
   ).rows[0]!;
-const leaseOf = (resource: string) => scene.store('observer').get(resource);
+const leaseOf = (resource: string) => storeOf(cluster, 'observer').get(resource);
 
 test('a session holds a lease against sessions on other nodes until it releases it', async () => {
   const [a, b] = [await session(0), await session(1)];
@@ -50,21 +51,21 @@ test('the lease ends with the session, and the session ends when it is silent fo
   const closed = await session(0);
   await acquire(closed, `'closed', 'a', ttl_ms => 3600000`);
   await closeClient(closed);
-  await granted(scene.store('next').acquire('closed'));
+  await granted(storeOf(cluster, 'next').acquire('closed'));
   const silent = await session(2);
   expect(await acquire(silent, `'silent', 'a', ttl_ms => 1000`)).toMatchObject({ held_by: 'a' });
-  await granted(scene.store('next').acquire('silent'));
+  await granted(storeOf(cluster, 'next').acquire('silent'));
   await expect(silent.query('select')).rejects.toThrow();
 });
 
 test('a call that is cancelled leaves the line', async () => {
-  const lease = await granted(scene.store('a').acquire('cancelled'));
+  const lease = await granted(storeOf(cluster, 'a').acquire('cancelled'));
   const client = await session(1);
   const { rows } = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
   const waiting = acquire(client, `'cancelled', 'b', wait_ms => null`).catch((cause: unknown) => cause);
-  const observer = scene.store('observer');
+  const observer = storeOf(cluster, 'observer');
   await eventually('it waits', async () => (await observer.get('cancelled'))!.waiting.length === 1);
-  await scene.gateway.sql(1, 'select pg_cancel_backend($1)', [rows[0]!.pid]);
+  await cluster.gateway.sql(1, 'select pg_cancel_backend($1)', [rows[0]!.pid]);
   expect(await waiting).toMatchObject({ code: '57014' });
   await eventually('it has left', async () => (await observer.get('cancelled'))!.waiting.length === 0);
   await lease.release();
@@ -88,7 +89,7 @@ test('wrong calls are refused with the reason', async () => {
 
 test('another role needs one grant', async () => {
   const client = await session(0, 'superUrl');
-  const role = `${scene.fresh.cluster}_worker`;
+  const role = `${cluster.name}_worker`;
   await client.query(`create role ${role}; set role ${role}`);
   await expect(acquire(client, `'granted', 'a'`)).rejects.toMatchObject({ code: '42501' });
   await client.query(

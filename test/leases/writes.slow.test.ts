@@ -1,18 +1,19 @@
 /** Rare writes to leased collections, and writes that name odd leases. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { leaseScene, type LeaseScene } from './scene.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { leaseCluster } from './stores.ts';
 
-let scene: LeaseScene;
+let cluster: Cluster;
 beforeAll(async () => {
-  scene = await leaseScene();
+  cluster = await leaseCluster();
 });
 afterAll(async () => {
-  await scene[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const send = (method: string, path: string, body?: object, headers: Record<string, string> = {}) =>
-  scene.gateway.send(method, `/v1${path}`, { body, headers });
+  cluster.gateway.send(method, `/v1${path}`, { body, headers });
 const vectors = [{ id: 'a', embedding: [1, 2] }];
 
 async function create(name: string): Promise<void> {
@@ -49,7 +50,7 @@ test('a request that is repeated after a hand-over gets its first answer', async
 
 test('a write whose foreign key reaches a shard of another writer says so', async () => {
   for (const place of [0, 1, 2])
-    await scene.gateway.sql(
+    await cluster.gateway.sql(
       place,
       `create table parent (id text primary key);
        create table child (id text primary key, parent text references parent on delete cascade)`,
@@ -66,7 +67,7 @@ test('a write whose foreign key reaches a shard of another writer says so', asyn
     expect(await send('PATCH', `/collections/${name}`, { writes: 'leased' })).toMatchObject({ status: 200 });
     await handTo(name, 'n1');
   }
-  await scene.gateway.sql(0, `insert into parent values ('a'); insert into child values ('b', 'a')`);
+  await cluster.gateway.sql(0, `insert into parent values ('a'); insert into child values ('b', 'a')`);
   await handTo('child', 'n2');
   // The time may also be over in the middle of a try. Then the answer is a plain timeout.
   const { body } = await eventually('the delete is refused', async () => {

@@ -22,7 +22,7 @@ import { jsonOfCli, runCli } from '../cli/run.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { Scene } from '../guarantees/failpoints/scene.ts';
 import { allOf } from '../imports/line-client.ts';
-import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
+import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';
 import { moveOnce } from '../shards/moving.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
@@ -58,11 +58,11 @@ async function copies(name: string, where = 'true'): Promise<number> {
 beforeAll(async () => {
   cluster = await shardedCluster({ count: 3 });
   client = clientOf(cluster.gateway);
-  nodes = new Nodes(cluster.nodes, { poolMax: 2 });
+  nodes = new Nodes(cluster.numbered, { poolMax: 2 });
   directory = new CollectionDirectory(nodes);
-  const placement = new ShardPlacement(nodes.all, settingsFor(cluster.gateway.nodes, cluster.cluster));
+  const placement = new ShardPlacement(nodes.all, settingsFor(cluster.gateway.nodes, cluster.name));
   scanner = new RowScanner(new ReplicaRouter({ nodes, placement, directory }));
-  await cluster.create('docs');
+  await createSharded(cluster, 'docs');
   await fill('docs', 3 * batchRows);
 });
 afterAll(async () => {
@@ -87,7 +87,7 @@ test('many rows are patched by a job, which a repeat finds again, and which show
 });
 
 test('a job shows its total, and deletes nothing more after it is cancelled', async () => {
-  await cluster.create('cancel', { shards: 1 });
+  await createSharded(cluster, 'cancel', { shards: 1 });
   await fill('cancel', 2 * batchRows);
   const [holder] = cluster.clients;
   await holder!.query(`begin; select from cancel where id = '${keyOf(batchRows)}' for update`);
@@ -106,7 +106,7 @@ test('a job shows its total, and deletes nothing more after it is cancelled', as
 });
 
 test('jobs that change rows do not keep the other jobs of their node from running', async () => {
-  await cluster.create('held', { shards: 1 });
+  await createSharded(cluster, 'held', { shards: 1 });
   await fill('held', 1);
   const { epoch } = await directory.get('held', deadlineIn(300_000));
   const request = deleteRowsJob.request(
@@ -184,7 +184,7 @@ test('in a leased collection the writers of the shards do the work', async () =>
 });
 
 test('each row counts once while its shard moves, and with a map from before the move', async () => {
-  const [first] = await cluster.create('moving', { shards: 2 });
+  const [first] = await createSharded(cluster, 'moving', { shards: 2 });
   await fill('moving', 40);
   const collection = await directory.get('moving', deadlineIn(300_000));
   const to = cluster.nodes.find(({ name }) => !first!.replicas.includes(name))!.name;
@@ -209,7 +209,7 @@ test('each row counts once while its shard moves, and with a map from before the
 });
 
 test('without one node the answers are whole, and without both replicas of a shard they are errors', async () => {
-  await cluster.create('outage');
+  await createSharded(cluster, 'outage');
   await fill('outage', 40);
   const [first, second, third] = cluster.gateway.nodes;
   await using one = await FaultProxy.beforeUrl(first!.url);
@@ -220,7 +220,7 @@ test('without one node the answers are whole, and without both replicas of a sha
       { ...second!, url: other.through(second!.url) },
       third!,
     ],
-    cluster: cluster.cluster,
+    cluster: cluster.name,
   });
   const codeOf = async (path: string, body: object = {}) =>
     (
@@ -241,8 +241,8 @@ test('without one node the answers are whole, and without both replicas of a sha
 });
 
 test('a large table: a list ends in time, a count stops at its deadline, and an index saves the job', async () => {
-  await cluster.create('large', { shards: 1, replicationFactor: 1 });
-  const sql = (text: string) => query({ url: cluster.superUrls[0]! }, text);
+  await createSharded(cluster, 'large', { shards: 1, replicationFactor: 1 });
+  const sql = (text: string) => query({ url: cluster.nodes[0]!.superUrl }, text);
   // The triggers would only take time.
   await sql(`set local session_replication_role = replica;
     insert into large select 'k' || n, null, jsonb_build_object('n', n)
@@ -289,7 +289,7 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
 });
 
 test('the commands list, count, export, patch and delete, with a key for one collection', async () => {
-  await cluster.create('shell');
+  await createSharded(cluster, 'shell');
   await fill('shell', batchRows + 10);
   const keys = Object.entries({ writer: 'vectors:read+vectors:write@shell', reader: 'vectors:read' });
   const env = {
@@ -297,7 +297,7 @@ test('the commands list, count, export, patch and delete, with a key for one col
       .map(([name, rights]) => `${name}=sha256:${digestOf(name).toString('hex')}:${rights}`)
       .join(),
   };
-  await using gateway = await startGateway({ nodes: cluster.gateway.nodes, cluster: cluster.cluster, env });
+  await using gateway = await startGateway({ nodes: cluster.gateway.nodes, cluster: cluster.name, env });
   const options = { env: { PGQUORUM_URL: urlOf(gateway), PGQUORUM_API_KEY: 'writer' } };
   const few = ['shell', '--filter', '{"n": {"$lt": 2}}'];
   const metadata = '{"node": "n1", "big": 9007199254740993}';

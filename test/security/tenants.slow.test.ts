@@ -17,7 +17,7 @@ import { PgquorumClient, type PgquorumError, type StartedJob } from '../../libs/
 import { listen } from '../changelog/change-listener.ts';
 import { jsonOfCli } from '../cli/run.ts';
 import { allOf } from '../imports/line-client.ts';
-import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
+import { shardedCluster, type ShardedCluster } from '../shards/sharded.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 
 const secret = 'a secret that is long enough for HS256';

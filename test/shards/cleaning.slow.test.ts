@@ -6,7 +6,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { switchShard } from '#core/shards/moves/move.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { listen } from '../changelog/change-listener.ts';
-import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { shardedCluster, createSharded, untilPlaced, type ShardedCluster } from './sharded.ts';
 import { moveOnce, movingOptions } from './moving.ts';
 
 let cluster: ShardedCluster;
@@ -21,7 +21,7 @@ const count = async (at: number, table: string): Promise<number> =>
 
 test("cleaning is no deletion of a user: users' triggers are not fired", async () => {
   const { clients, gateway } = cluster;
-  await cluster.create('parents', { shards: 1 });
+  await createSharded(cluster, 'parents', { shards: 1 });
   const body = { dimension: 3, shards: 1 };
   expect((await gateway.send('PUT', '/v1/collections/notes', { body })).status).toBe(201);
   for (const client of clients)
@@ -35,23 +35,23 @@ test("cleaning is no deletion of a user: users' triggers are not fired", async (
   );
   const notes = () => Promise.all(clients.map((_, at) => count(at, 'notes')));
   await eventually('all have the note', async () => (await notes()).join() === '1,1,1,1');
-  await cluster.settled('parents');
+  await untilPlaced(cluster, 'parents');
   await moveOnce(cluster, given('parents'));
-  await cluster.settled('parents');
+  await untilPlaced(cluster, 'parents');
   expect(await notes()).toEqual([1, 1, 1, 1]);
 });
 
 test('a row that a foreign key names keeps neither its shard nor any other from being cleaned away', async () => {
   const { clients } = cluster;
   for (const name of ['named', 'other']) {
-    await cluster.create(name, { shards: 1 });
+    await createSharded(cluster, name, { shards: 1 });
     await clients[0]!.query(`insert into ${name} values ('k', '[1,2,3]')`);
   }
   await clients[0]!.query(
     `create table links (doc text references named (id)); insert into links values ('k')`,
   );
   for (const name of ['named', 'other']) {
-    await cluster.settled(name);
+    await untilPlaced(cluster, name);
     await switchShard(movingOptions(cluster, given(name)));
   }
   for (const name of ['named', 'other'])
@@ -60,7 +60,7 @@ test('a row that a foreign key names keeps neither its shard nor any other from 
 
 test('a deep verification finds rows that were written with triggers off, and sends them to the replicas', async () => {
   const { clients, gateway } = cluster;
-  await cluster.create('hidden', { shards: 1 });
+  await createSharded(cluster, 'hidden', { shards: 1 });
   const keys = 1000; // exactly one page
   await clients[2]!.query(
     `begin; set local pgquorum.apply = 'on';
@@ -80,13 +80,13 @@ test('a deep verification finds rows that were written with triggers off, and se
   );
   expect(job).toMatchObject({ state: 'done' });
   expect([await count(0, 'hidden'), await count(1, 'hidden')]).toEqual([keys, keys]);
-  await cluster.settled('hidden');
+  await untilPlaced(cluster, 'hidden');
 });
 
 test('who follows the changes is told of an update whose row has moved away since, with its shard', async () => {
   const { clients, gateway } = cluster;
   const base = `http://127.0.0.1:${gateway.gateway.httpPort}`;
-  await cluster.create('docs', { shards: 1, dimension: 1000 });
+  await createSharded(cluster, 'docs', { shards: 1, dimension: 1000 });
   const vector = `[${Array.from({ length: 1000 }, (_, at) => Math.sin(at)).join(',')}]`;
   const listener = await listen(base);
   await clients[0]!.query(`insert into docs values ('k', $1, '{"at": 1}')`, [vector]);
@@ -95,9 +95,9 @@ test('who follows the changes is told of an update whose row has moved away sinc
   await listener.close();
   // The embedding does not change, so the WAL does not have it.
   await clients[0]!.query(`update docs set metadata = '{"at": 2}' where id = 'k'`);
-  await cluster.settled('docs');
+  await untilPlaced(cluster, 'docs');
   await moveOnce(cluster, given('docs'));
-  await cluster.settled('docs');
+  await untilPlaced(cluster, 'docs');
   await clients[0]!.query(`insert into docs values ('later', $1, '{}')`, [vector]);
   await using again = await listen(base, { from: last });
   await eventually('what came later is told', () => again.keys.includes('later'));

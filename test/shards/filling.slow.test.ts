@@ -10,7 +10,7 @@ import type { MovePhase } from '#core/shards/moves/move.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { shardedCluster, createSharded, untilPlaced, type ShardedCluster } from './sharded.ts';
 import { moveOnce, moveShard, movingOptions } from './moving.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
 
@@ -25,7 +25,7 @@ const fill = async (name: string, rows: number): Promise<void> => {
   await cluster.clients[1]!.query(
     `insert into ${name} select 'k' || i, '[1,2,3]' from generate_series(1, ${rows}) i`,
   );
-  await cluster.settled(name);
+  await untilPlaced(cluster, name);
 };
 const isJoining = async (at: number, { collection, shard }: ReturnType<typeof first>): Promise<boolean> =>
   (
@@ -44,8 +44,8 @@ const write = async (name: string) =>
   ).body;
 
 test('a repeated request is acknowledged by the replicas, even if the gateway had an old shard map', async () => {
-  await cluster.create('repeated', { shards: 1 });
-  const { gateway, nodes } = cluster;
+  await createSharded(cluster, 'repeated', { shards: 1 });
+  const { gateway, numbered: nodes } = cluster;
   const send = () =>
     gateway.send('POST', '/v1/collections/repeated/vectors?consistency=quorum', {
       body: { vectors: [{ id: 'a', embedding: [1, 2, 3] }] },
@@ -65,8 +65,8 @@ test('a repeated request is acknowledged by the replicas, even if the gateway ha
 });
 
 test('a row that is not copied yet is read at quorum in a cluster that has purged tombstones before', async () => {
-  const { clients, nodes, gateway } = cluster;
-  await cluster.create('purged', { shards: 1 });
+  const { clients, numbered: nodes, gateway } = cluster;
+  await createSharded(cluster, 'purged', { shards: 1 });
   await fill('purged', 3000);
   // Purging does this on every node, after all nodes have merged these writes and the grace period is over. It does not
   // require a tombstone.
@@ -114,9 +114,9 @@ test('a row that is not copied yet is read at quorum in a cluster that has purge
 });
 
 test('a replica that the map names and that has nothing stops nobody, and the shard gets another one', async () => {
-  await cluster.create('docs', { shards: 1 });
+  await createSharded(cluster, 'docs', { shards: 1 });
   await fill('docs', 1000);
-  const { gateway, clients, nodes } = cluster;
+  const { gateway, clients, numbered: nodes } = cluster;
   const place = first('docs');
   const now = await newestEntry(nodes, place);
   expect(now.replicas).toEqual(['n1', 'n2']);
@@ -139,13 +139,13 @@ test('a replica that the map names and that has nothing stops nobody, and the sh
     if (!isWhole) expect(rows).toBeGreaterThanOrEqual(1000);
     return isWhole;
   });
-  await cluster.settled('docs');
+  await untilPlaced(cluster, 'docs');
 });
 
 test('a move whose target refuses a row fails, and leaves the map as it was', async () => {
-  await cluster.create('refused', { shards: 1 });
+  await createSharded(cluster, 'refused', { shards: 1 });
   await fill('refused', 20);
-  const { gateway, clients, nodes } = cluster;
+  const { gateway, clients, numbered: nodes } = cluster;
   const { replicas } = await newestEntry(nodes, first('refused'));
   const to = nodes.findIndex(({ name }) => !replicas.includes(name));
   await clients[to]!.query('create unique index alone on refused ((embedding::text))');
@@ -163,9 +163,9 @@ test('a move whose target refuses a row fails, and leaves the map as it was', as
 });
 
 test('a replica that is no member any more makes room for one that is', async () => {
-  await cluster.create('orphaned', { shards: 1 });
+  await createSharded(cluster, 'orphaned', { shards: 1 });
   await fill('orphaned', 20);
-  const { nodes } = cluster;
+  const { numbered: nodes } = cluster;
   const place = first('orphaned');
   const from = await newestEntry(nodes, place);
   const to = { replicas: [from.replicas[0]!, 'n9'], next: null };
@@ -174,13 +174,13 @@ test('a replica that is no member any more makes room for one that is', async ()
     const { replicas, next } = await newestEntry(nodes, place);
     return next === null && replicas.length === 2 && !replicas.includes('n9');
   });
-  await cluster.settled('orphaned');
+  await untilPlaced(cluster, 'orphaned');
 });
 
 test('a shard of which one replica is being filled can be moved from the other one', async () => {
-  await cluster.create('moved', { shards: 1 });
+  await createSharded(cluster, 'moved', { shards: 1 });
   await fill('moved', 50);
-  const { nodes } = cluster;
+  const { numbered: nodes } = cluster;
   const from = await newestEntry(nodes, first('moved'));
   const to = { replicas: ['n3', 'n2'], next: null };
   await changeEntry({
@@ -208,7 +208,7 @@ test('a shard of which one replica is being filled can be moved from the other o
 });
 
 test('if the role must keep foreign keys, a referenced row stays, but delays no other row and no move', async () => {
-  await cluster.create('named', { shards: 1 });
+  await createSharded(cluster, 'named', { shards: 1 });
   await fill('named', 20);
   const rows = async () =>
     (await cluster.clients[0]!.query<{ id: string }>('select id from named')).rows.map(({ id }) => id);
@@ -221,8 +221,8 @@ test('if the role must keep foreign keys, a referenced row stays, but delays no 
 });
 
 test('a replica that missed a change of the map learns of it even while it copies another shard', async () => {
-  const { nodes } = cluster;
-  await cluster.create('big', { shards: 1 });
+  const { numbered: nodes } = cluster;
+  await createSharded(cluster, 'big', { shards: 1 });
   await fill('big', 30_000);
   const big = await newestEntry(nodes, first('big'));
   const less = { replicas: big.replicas.slice(0, 1), next: null };
@@ -232,7 +232,7 @@ test('a replica that missed a change of the map learns of it even while it copie
     return nodes.find((_, at) => joining[at]) ?? null;
   });
   // The node cannot be reached for a moment while the map entry of one of its shards is changed.
-  await cluster.create('small', { shards: 4 });
+  await createSharded(cluster, 'small', { shards: 4 });
   const at = nodes.indexOf(busy);
   const place = { collection: 'small', shard: at as ShardNumber };
   const from = await newestEntry(nodes, place);
@@ -253,11 +253,11 @@ test('a replica that missed a change of the map learns of it even while it copie
 });
 
 test('a requested move interrupts the copy of a missing replica, which then continues', async () => {
-  const { nodes, gateway, clients } = cluster;
-  await cluster.create('interrupted', { shards: 1 });
+  const { numbered: nodes, gateway, clients } = cluster;
+  await createSharded(cluster, 'interrupted', { shards: 1 });
   await fill('interrupted', 6000);
   await gateway.send('DELETE', '/v1/collections/big');
-  await cluster.create('urgent', { shards: 1 });
+  await createSharded(cluster, 'urgent', { shards: 1 });
   const from = await newestEntry(nodes, first('interrupted'));
   await changeEntry({ nodes, from, to: { replicas: ['n1'], next: null } });
   const begun = await eventually('the copy has begun', async () => {
@@ -279,5 +279,5 @@ test('a requested move interrupts the copy of a missing replica, which then cont
   );
   // The move was not rolled back in between.
   expect((await newestEntry(nodes, from)).copied).toEqual({ node: begun.next![1], epoch: begun.epoch });
-  await cluster.settled('interrupted');
+  await untilPlaced(cluster, 'interrupted');
 });

@@ -14,7 +14,7 @@ import { emptyReport } from '#core/replication/verify/report.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
-import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';
 import { moveOnce } from './moving.ts';
 
 let cluster: ShardedCluster;
@@ -97,14 +97,14 @@ test.each([
 });
 
 test('each row is on the replicas of its shard and nowhere else, and is read and found there', async () => {
-  const map = await cluster.create('parts', { index: { type: 'hnsw', m: 8, efConstruction: 32 } });
+  const map = await createSharded(cluster, 'parts', { index: { type: 'hnsw', m: 8, efConstruction: 32 } });
   const items = vectors(60);
   const results = await write('parts', items);
   for (const { id, coordinator } of results)
     expect(coordinator).toBe(map[shardOf(id, testDefinition)]!.replicas[0]);
-  await cluster.settled('parts');
+  await untilPlaced(cluster, 'parts');
   const { gateway } = cluster;
-  expect((await cluster.places('parts')).size).toBe(60);
+  expect((await holdersOf(cluster, 'parts')).size).toBe(60);
   const read = await gateway.send('POST', '/v1/collections/parts/vectors/get', {
     body: { ids: items.map(({ id }) => id) },
   });
@@ -138,14 +138,14 @@ test('each row is on the replicas of its shard and nowhere else, and is read and
 });
 
 test('an exact search finds what one database with all rows finds, also of those that are equally near', async () => {
-  await cluster.create('exact', { index: { type: 'hnsw', m: 8, efConstruction: 32 } });
+  await createSharded(cluster, 'exact', { index: { type: 'hnsw', m: 8, efConstruction: 32 } });
   // Only 27 different vectors for 300 rows.
   const items = vectors(300).map((item, at) => ({
     ...item,
     embedding: [1 + (at % 3), 1 + (Math.floor(at / 3) % 3), 1 + (Math.floor(at / 9) % 3)],
   }));
   await write('exact', items);
-  await cluster.settled('exact');
+  await untilPlaced(cluster, 'exact');
   const [client] = cluster.clients;
   await client!.query(
     `create temporary table whole as select id collate "C" as id, embedding::text::public.vector as embedding
@@ -166,9 +166,9 @@ test('an exact search finds what one database with all rows finds, also of those
 });
 
 test('what a late node should have found is found by the other replicas of its shards', async () => {
-  await cluster.create('late');
+  await createSharded(cluster, 'late');
   await write('late', vectors(40));
-  await cluster.settled('late');
+  await untilPlaced(cluster, 'late');
   const [user] = cluster.clients;
   await user!.query('begin; lock table late in access exclusive mode');
   try {
@@ -187,9 +187,9 @@ test('what a late node should have found is found by the other replicas of its s
 });
 
 test('without both replicas of a shard a search is refused, or answered in part when it allows that', async () => {
-  const map = await cluster.create('partial');
+  const map = await createSharded(cluster, 'partial');
   await write('partial', vectors(40));
-  await cluster.settled('partial');
+  await untilPlaced(cluster, 'partial');
   const [first, second, ...others] = cluster.gateway.nodes;
   await using firstProxy = await FaultProxy.beforeUrl(first!.url);
   await using secondProxy = await FaultProxy.beforeUrl(second!.url);
@@ -199,7 +199,7 @@ test('without both replicas of a shard a search is refused, or answered in part 
       { ...second!, url: secondProxy.through(second!.url) },
       ...others,
     ],
-    cluster: cluster.cluster,
+    cluster: cluster.name,
   });
   using client = new GrpcClient(gateway.gateway.grpcPort);
   const search = (given: object = {}) =>
@@ -240,10 +240,10 @@ test('without both replicas of a shard a search is refused, or answered in part 
 });
 
 test('what a node has of a shard that is not its own is neither read nor found', async () => {
-  const map = await cluster.create('leftovers');
+  const map = await createSharded(cluster, 'leftovers');
   const [item] = vectors(1);
   await write('leftovers', [item!]);
-  await cluster.settled('leftovers');
+  await untilPlaced(cluster, 'leftovers');
   const { replicas, shard } = map[shardOf(item!.id, testDefinition)]!;
   const elsewhere = cluster.nodes.findIndex(({ name }) => !replicas.includes(name));
   // A row that is left over from a shard that was moved away. Its version is older than that of the replicas.
@@ -261,11 +261,11 @@ test('what a node has of a shard that is not its own is neither read nor found',
 });
 
 test('a gateway whose map is old is refused by the node, takes the new map and goes on', async () => {
-  const map = await cluster.create('stale');
+  const map = await createSharded(cluster, 'stale');
   await write('stale', [{ id: 'a', embedding: [1, 2, 3] }]);
   const entry = map[shardOf('a', testDefinition)]!;
   const at = cluster.nodes.findIndex(({ name }) => name === entry.replicas[0]);
-  await changeEntry({ nodes: cluster.nodes, from: entry, to: entry });
+  await changeEntry({ nodes: cluster.numbered, from: entry, to: entry });
   const refused = cluster.clients[at]!.query('select pgquorum.check_shards($1, $2, $3)', [
     'stale',
     [entry.shard],
@@ -279,7 +279,7 @@ test('a gateway whose map is old is refused by the node, takes the new map and g
 });
 
 test('a collection may refuse writes by SQL where the shard is not held', async () => {
-  const map = await cluster.create('strict', { nonHostWrites: 'refuse' });
+  const map = await createSharded(cluster, 'strict', { nonHostWrites: 'refuse' });
   const { replicas } = map[shardOf('a', testDefinition)]!;
   for (const [place, node] of cluster.nodes.entries()) {
     const written = cluster.clients[place]!.query(
@@ -294,14 +294,14 @@ test('a collection may refuse writes by SQL where the shard is not held', async 
       expect(await written.catch(requestError)).toMatchObject({ code: 'shard_elsewhere' });
     }
   }
-  await cluster.settled('strict');
+  await untilPlaced(cluster, 'strict');
 });
 
 test('an entry is changed while there is always somebody who writes the shard', async () => {
-  const map = await cluster.create('busy', { nonHostWrites: 'refuse' });
+  const map = await createSharded(cluster, 'busy', { nonHostWrites: 'refuse' });
   const from = map[0]!;
   const keys = vectors(1000).flatMap(({ id }) => (shardOf(id, testDefinition) === from.shard ? [id] : []));
-  const { url } = cluster.nodes.find(({ name }) => name === from.replicas[0])!.address;
+  const { url } = cluster.nodes.find(({ name }) => name === from.replicas[0])!;
   let isOver = false;
   const writes = [0, 0];
   // Each transaction starts while the other one is open.
@@ -325,7 +325,7 @@ test('an entry is changed while there is always somebody who writes the shard', 
   await eventually('both write', () => writes.every((count) => count > 0));
   const { replicas, next } = from;
   const changed = await changeEntry({
-    nodes: cluster.nodes,
+    nodes: cluster.numbered,
     from,
     to: { replicas, next },
   }).finally(() => (isOver = true));
@@ -334,17 +334,17 @@ test('an entry is changed while there is always somebody who writes the shard', 
 });
 
 test('of a shard that moves while it is compared nothing is told as a difference', async () => {
-  const map = await cluster.create('compared');
+  const map = await createSharded(cluster, 'compared');
   await write('compared', vectors(60));
-  await cluster.settled('compared');
+  await untilPlaced(cluster, 'compared');
   const report = emptyReport();
   await using pass = await CollectionPass.open(
     {
-      cluster: cluster.cluster,
+      cluster: cluster.name,
       collection: 'compared',
       deep: false,
       repair: { kind: 'none' },
-      nodes: cluster.nodes,
+      nodes: cluster.numbered,
       logger: listeningLogger().logger,
       signal: new AbortController().signal,
     },
@@ -353,7 +353,7 @@ test('of a shard that moves while it is compared nothing is told as a difference
   const { shard, replicas } = map[0]!;
   const to = cluster.nodes.find(({ name }) => !replicas.includes(name))!.name;
   await moveOnce(cluster, { collection: 'compared', shard, from: replicas[0]!, to });
-  await cluster.settled('compared');
+  await untilPlaced(cluster, 'compared');
   await pass.digest(map.map((entry) => entry.shard));
   for (const entry of map) await pass.shard(entry.shard);
   expect(report).toMatchObject({ differences: 0, keys: 60 });

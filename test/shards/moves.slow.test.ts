@@ -12,7 +12,7 @@ import { cancelMove, type MovePhase } from '#core/shards/moves/move.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';
 import { moveShard, movingOptions } from './moving.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { entryOf } from '#core/cluster/topology/collection-commands.ts';
@@ -59,7 +59,7 @@ const elsewhere = (entry: ShardEntry): string =>
   cluster.nodes.find(({ name }) => !entry.replicas.includes(name))!.name;
 
 test('nothing that was acknowledged is lost while shards move, and each row ends on its replicas alone', async () => {
-  await cluster.create('busy', { shards: 2 });
+  await createSharded(cluster, 'busy', { shards: 2 });
   const { gateway, clients } = cluster;
   const acknowledged = new Map<string, number>();
   const stop = new AbortController();
@@ -122,10 +122,10 @@ test('nothing that was acknowledged is lost while shards move, and each row ends
     stop.abort();
     await writing;
   }
-  await cluster.settled('busy');
+  await untilPlaced(cluster, 'busy');
   // For each key, only its last write may remain, or one that was concurrent to it.
   const map = await cluster.map('busy');
-  const places = await cluster.places('busy');
+  const places = await holdersOf(cluster, 'busy');
   for (const id of acknowledged.keys()) {
     expect([id, places.get(id)?.rows.length]).toEqual([id, 2]);
     const { replicas } = map[shardOf(id, { ...testDefinition, shards: 2 })]!;
@@ -158,11 +158,11 @@ const cutAt: readonly MovePhase[] =
 
 test.each(cutAt)('a move that ends while it is %s goes on from there', async (at) => {
   const name = `again_${at}`;
-  await cluster.create(name, { shards: 1 });
+  await createSharded(cluster, name, { shards: 1 });
   await cluster.clients[0]!.query(
     `insert into ${name} select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`,
   );
-  await cluster.settled(name);
+  await untilPlaced(cluster, name);
   const [entry] = await cluster.map(name);
   const args = { collection: name, shard: 0, from: entry!.replicas[0]!, to: elsewhere(entry!) };
   const killed = new Error('killed');
@@ -175,8 +175,8 @@ test.each(cutAt)('a move that ends while it is %s goes on from there', async (at
   ).rejects.toBe(killed);
   await cluster.clients[1]!.query(`update ${name} set embedding = '[3,2,1]'`);
   await move(args);
-  await cluster.settled(name);
-  const places = [...(await cluster.places(name)).values()];
+  await untilPlaced(cluster, name);
+  const places = [...(await holdersOf(cluster, name)).values()];
   expect(places).toHaveLength(50);
   for (const { rows } of places) expect(rows.toSorted()).toEqual([args.to, entry!.replicas[1]!].toSorted());
   const [{ replicas }] = (await cluster.map(name)) as [ShardEntry];
@@ -190,11 +190,11 @@ test.each(cutAt)('a move that ends while it is %s goes on from there', async (at
 });
 
 test('a move that is cancelled leaves the map as it was, and nothing on the node that it was for', async () => {
-  await cluster.create('cancelled', { shards: 1 });
+  await createSharded(cluster, 'cancelled', { shards: 1 });
   await cluster.clients[0]!.query(
     `insert into cancelled select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`,
   );
-  await cluster.settled('cancelled');
+  await untilPlaced(cluster, 'cancelled');
   const [entry] = await cluster.map('cancelled');
   const args = { collection: 'cancelled', shard: 0, from: entry!.replicas[0]!, to: elsewhere(entry!) };
   const killed = new Error('killed');
@@ -204,20 +204,20 @@ test('a move that is cancelled leaves the map as it was, and nothing on the node
     },
   });
   await expect(ending).rejects.toBe(killed);
-  await cancelMove({ nodes: cluster.nodes, move: args });
-  await cluster.settled('cancelled');
+  await cancelMove({ nodes: cluster.numbered, move: args });
+  await untilPlaced(cluster, 'cancelled');
   const [after] = await cluster.map('cancelled');
   expect(after).toMatchObject({ replicas: entry!.replicas, next: null });
   expect(after!.epoch).toBeGreaterThan(entry!.epoch);
 });
 
 test('of two changes of one entry one is done, and a node that was left out takes the newest', async () => {
-  await cluster.create('raced', { shards: 1 });
+  await createSharded(cluster, 'raced', { shards: 1 });
   const place = { collection: 'raced', shard: 0 as ShardNumber };
-  const from = await newestEntry(cluster.nodes, place);
+  const from = await newestEntry(cluster.numbered, place);
   const change = () =>
     changeEntry({
-      nodes: cluster.nodes,
+      nodes: cluster.numbered,
       from,
       to: { replicas: from.replicas, next: null },
     });
@@ -226,9 +226,9 @@ test('of two changes of one entry one is done, and a node that was left out take
   expect(done.find(({ status }) => status === 'rejected')).toMatchObject({
     reason: { code: 'stale_shard_map' },
   });
-  const newest = await newestEntry(cluster.nodes, place);
+  const newest = await newestEntry(cluster.numbered, place);
   // The proposer of an even newer entry died before it had told any node.
-  await using store = new TopologyStore(cluster.nodes);
+  await using store = new TopologyStore(cluster.numbered);
   const alone = entryOf(await store.propose({ ...newest, kind: 'change-shard' }), place);
   await eventually('all nodes have it', async () => {
     const epochs = await Promise.all(

@@ -9,7 +9,7 @@ import { Paces } from '#core/platform/bandwidth/pace.ts';
 import { Mover, type MoverOptions } from '#core/shards/moves/mover.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';
 import { movingOptions } from './moving.ts';
 
 let cluster: ShardedCluster;
@@ -22,13 +22,13 @@ const elsewhere = (entry: ShardEntry): string =>
   cluster.nodes.find(({ name }) => !entry.replicas.includes(name))!.name;
 
 test('a write by SQL where the shard is not held reaches the replicas, and then is theirs alone', async () => {
-  await cluster.create('guests');
+  await createSharded(cluster, 'guests');
   for (const [place, client] of cluster.clients.entries())
     for (let at = 0; at < 10; at += 1)
       await client.query(`insert into guests values ($1, '[1,2,3]')`, [`n${place}-${at}`]);
   await cluster.clients[0]!.query(`delete from guests where id = 'n0-0'`);
-  await cluster.settled('guests');
-  const places = await cluster.places('guests');
+  await untilPlaced(cluster, 'guests');
+  const places = await holdersOf(cluster, 'guests');
   expect([...places.values()].filter(({ rows }) => rows.length === 2).length).toBeGreaterThanOrEqual(39);
 });
 
@@ -61,7 +61,7 @@ test('a gateway makes such collections and moves their shards, and refuses what 
     state: 'done',
     result: { collection: 'asked', shard: 0, ...args },
   });
-  await cluster.settled('asked');
+  await untilPlaced(cluster, 'asked');
   const shards = (await gateway.send('GET', '/v1/cluster/shards/asked')).body as {
     items: { rows: number; writesPerSecond: number }[];
   };
@@ -97,7 +97,7 @@ test('a gateway makes such collections and moves their shards, and refuses what 
 
 test('a move waits for a more urgent task, and takes the lease away from a less urgent one', async () => {
   const { gateway } = cluster;
-  const [entry] = await cluster.create('ranked', { shards: 1 });
+  const [entry] = await createSharded(cluster, 'ranked', { shards: 1 });
   const move = { collection: 'ranked', shard: 0, from: 'n1', to: 'n3' };
   const moverFor = (task: MoverOptions['task']) =>
     new Mover({

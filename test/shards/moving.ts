@@ -2,13 +2,13 @@
 import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ShardChange } from '#core/shards/plan/planner.ts';
 import { awaitCleaning, switchShard, type MoveOptions } from '#core/shards/moves/move.pg.ts';
-import type { ShardedCluster } from './cluster.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
 const silent = createLogger({ app: 'test', level: 'warn', write: () => undefined });
 
 /** Options for a new move that the first node proposes. */
 export const movingOptions = (
-  { cluster, nodes }: Pick<ShardedCluster, 'cluster' | 'nodes'>,
+  { name: cluster, numbered: nodes }: Cluster,
   move: ShardChange,
 ): MoveOptions => ({
   cluster,
@@ -25,5 +25,5 @@ export async function moveShard(options: MoveOptions): Promise<void> {
   await awaitCleaning(options);
 }
 
-export const moveOnce = (cluster: ShardedCluster, move: ShardChange): Promise<void> =>
+export const moveOnce = (cluster: Cluster, move: ShardChange): Promise<void> =>
   moveShard(movingOptions(cluster, move));

@@ -15,7 +15,7 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
@@ -32,7 +32,7 @@ const made: string[] = [];
 /** All shards are on n1 and n2, and n1 is their primary. */
 async function uneven(name: string, shards: number, rows: number): Promise<void> {
   await createCollection({
-    nodes: cluster.nodes.map(({ address }) => address),
+    nodes: cluster.addresses(),
     name,
     definition: { ...testDefinition, shards, replicationFactor: 2 },
     replicas: Array.from({ length: shards }, () => ['n1', 'n2']),
@@ -41,7 +41,7 @@ async function uneven(name: string, shards: number, rows: number): Promise<void>
   await cluster.clients[0]!.query(
     `insert into ${name} select 'k' || i, '[1,2,3]' from generate_series(1, ${rows}) i`,
   );
-  await cluster.settled(name);
+  await untilPlaced(cluster, name);
 }
 
 const planned = async (by: string): Promise<RebalancePlan> =>
@@ -75,7 +75,7 @@ test('a dry run changes nothing, the job does what it has shown, and an older pl
     plan: { by: 'bytes', steps: expect.arrayContaining([expect.objectContaining({ to: 'n3' })]) },
   });
   expect(await cluster.map('docs')).toEqual(before);
-  const rival = await RebalanceSurvey.of(cluster.nodes);
+  const rival = await RebalanceSurvey.of(cluster.numbered);
 
   const keys = plan.steps[0]!.rows + plan.steps[1]!.rows;
   expect(await ended(await started())).toMatchObject({
@@ -83,8 +83,8 @@ test('a dry run changes nothing, the job does what it has shown, and an older pl
     progress: { done: keys, total: keys, unit: 'keys' },
     result: { moved: 2, skipped: 0 },
   });
-  await cluster.settled('docs');
-  expect((await cluster.places('docs')).size).toBe(30);
+  await untilPlaced(cluster, 'docs');
+  expect((await holdersOf(cluster, 'docs')).size).toBe(30);
   const map = await cluster.map('docs');
   for (const { shard, from } of plan.steps) expect(map[shard]!.replicas).not.toContain(from);
   expect(await planned('count')).toMatchObject({ summary: 'nothing to do', steps: [] });
@@ -95,8 +95,8 @@ test('a dry run changes nothing, the job does what it has shown, and an older pl
 });
 
 test('a rebalance takes the place of one whose job is gone, and undoes the move that it had begun', async () => {
-  const { nodes } = cluster;
-  await cluster.create('left', { shards: 3 });
+  const { numbered: nodes } = cluster;
+  await createSharded(cluster, 'left', { shards: 3 });
   made.push('left');
   await decideOn(nodes, storing(await newestTopology(nodes), 'rebalance-job', { job: 'gone', ended: false }));
   const [from] = await cluster.map('left');
@@ -125,7 +125,7 @@ test('a throttled rebalance shows the time left, keeps others out, and is taken 
   await throttle(null);
   for (const entry of await cluster.map('slow'))
     expect(entry).toMatchObject({ replicas: ['n1', 'n2'], next: null });
-  await cluster.settled('slow');
+  await untilPlaced(cluster, 'slow');
 });
 
 test('hot shards are reported, and a rebalance by load gives one of them another primary', async () => {

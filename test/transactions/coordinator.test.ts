@@ -10,7 +10,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
-import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
+import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
 let cluster: ShardedCluster;
@@ -18,7 +18,7 @@ let coordinator: Coordinator;
 const opened: Operations[] = [];
 
 async function open(env: Record<string, string> = {}): Promise<Coordinator> {
-  const settings = settingsFor(cluster.gateway.nodes, cluster.cluster, {
+  const settings = settingsFor(cluster.gateway.nodes, cluster.name, {
     PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '60000',
     ...env,
   });
@@ -28,7 +28,7 @@ async function open(env: Record<string, string> = {}): Promise<Coordinator> {
 
 beforeAll(async () => {
   cluster = await shardedCluster({ count: 3 });
-  await cluster.create('parts', { replicationFactor: 1 });
+  await createSharded(cluster, 'parts', { replicationFactor: 1 });
   for (const [name, conflicts] of [
     ['docs'],
     ['counted', { strategy: 'crdt', crdt: { views: 'pn-counter' } }],
@@ -275,7 +275,9 @@ describe('with two phases', () => {
     const isFinished = async (id: string) =>
       (await sql(0, `select from ${decision} and is_finished`, [id])).length === 1;
     const key = newKey();
-    const users = cluster.superUrls.slice(1).map((connectionString) => new pg.Client({ connectionString }));
+    const users = cluster.nodes
+      .slice(1)
+      .map(({ superUrl: connectionString }) => new pg.Client({ connectionString }));
     let id: string;
     try {
       for (const user of users) {

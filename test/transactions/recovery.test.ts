@@ -4,21 +4,22 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
+import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';
 
 let cluster: ShardedCluster;
 
 beforeAll(async () => {
   cluster = await shardedCluster({ count: 2, env: { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200' } });
-  for (const name of ['parts', 'more', 'dropped']) await cluster.create(name, { replicationFactor: 1 });
-  await cluster.create('pairs');
+  for (const name of ['parts', 'more', 'dropped'])
+    await createSharded(cluster, name, { replicationFactor: 1 });
+  await createSharded(cluster, 'pairs');
 });
 afterAll(async () => {
   await cluster?.[Symbol.asyncDispose]();
 });
 
 const sql = (place: number, text: string, values: unknown[] = []) =>
-  query({ url: cluster.superUrls[place]! }, text, values);
+  query({ url: cluster.nodes[place]!.superUrl }, text, values);
 
 let keys = 0;
 function keyOn(place: number): string {

@@ -7,27 +7,30 @@ import { readCommittedCounter } from '#core/replication/purging/horizon.pg.ts';
 import { cancelMove, switchShard, type MoveOptions } from '#core/shards/moves/move.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { movingOptions } from '../shards/moving.ts';
-import { keyIn, lock, me, put, Scene } from './topology-scene.ts';
+import { keyIn, lock, me, put, Steps } from './steps.ts';
 
-let scene: Scene;
+let cluster: Cluster;
+let steps: Steps;
 beforeAll(async () => {
-  scene = await Scene.start();
-  await scene.cluster.create('bank', { replicationFactor: 1 });
+  cluster = await startCluster();
+  steps = await Steps.on(cluster);
+  await cluster.create('bank', { replicationFactor: 1 });
 });
-afterEach(() => scene.release());
-afterAll(() => scene?.[Symbol.asyncDispose]());
+afterEach(() => steps.release());
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const isTemporary = (cause: unknown): boolean => isPgquorumError(cause) && cause.entry.retry;
-const send: Scene['cluster']['gateway']['send'] = (...given) => scene.cluster.gateway.send(...given);
-const entryOf = async (shard: number) => (await scene.cluster.map('bank'))[shard]!;
+const send: Cluster['gateway']['send'] = (...given) => cluster.gateway.send(...given);
+const entryOf = async (shard: number) => (await cluster.map('bank'))[shard]!;
 const placeOf = (name: string): number => Number(name.slice(1)) - 1;
 
 /** A move of the shard to the next node. */
 async function moveOf(shard: number) {
   const from = (await entryOf(shard)).replicas[0]!;
   const to = `n${((placeOf(from) + 1) % 3) + 1}`;
-  const options = movingOptions(scene.cluster, { collection: 'bank', shard, from, to });
+  const options = movingOptions(cluster, { collection: 'bank', shard, from, to });
   return { options, from: placeOf(from), to: placeOf(to) };
 }
 
@@ -51,21 +54,21 @@ const closedSql = `select from pgquorum.transaction_gate where closed_until > cl
 describe('a move', () => {
   test('does not switch before the new replica has applied the last transaction', async () => {
     const a = keyIn(0);
-    await scene.coordinator.run([put('bank', a, 1)], me);
+    await steps.coordinator.run([put('bank', a, 1)], me);
     const { options, from, to } = await moveOf(0);
     const begun = Promise.withResolvers<string>();
     const moving = switchShard(
-      beforeSwitch(options, async () => begun.resolve(await scene.open(lock('bank', a), put('bank', a, 2)))),
+      beforeSwitch(options, async () => begun.resolve(await steps.open(lock('bank', a), put('bank', a, 2)))),
     );
     const id = await Promise.race([begun.promise, moving.then(() => '')]);
-    await scene.isAwaited(from);
-    const release = await scene.hold(to, `select from bank where id = '${a}' for update`);
-    await scene.coordinator.commit(id, me);
+    await steps.isAwaited(from);
+    const release = await steps.hold(to, `select from bank where id = '${a}' for update`);
+    await steps.coordinator.commit(id, me);
     await expect(moving).rejects.toMatchObject({ code: 'not_ready' });
-    expect(await scene.sql(from, closedSql)).toEqual([]);
+    expect(await cluster.query(from, closedSql)).toEqual([]);
     await release();
     await finish(options);
-    expect(await scene.locked('bank', a)).toBe(2);
+    expect(await steps.locked('bank', a)).toBe(2);
   });
 
   test('waits for a long transaction without stopping others, and can be cancelled meanwhile', async () => {
@@ -74,43 +77,43 @@ describe('a move', () => {
     const cancel = new AbortController();
     const begun = Promise.withResolvers<string>();
     const moving = switchShard({
-      ...beforeSwitch(options, async () => begun.resolve(await scene.open(put('bank', a, 1)))),
+      ...beforeSwitch(options, async () => begun.resolve(await steps.open(put('bank', a, 1)))),
       signal: cancel.signal,
     }).catch((cause: unknown) => cause);
     const id = await begun.promise;
-    await scene.isAwaited(from);
+    await steps.isAwaited(from);
     const gate = () =>
-      scene.sql(from, `select closed_until::text from pgquorum.transaction_gate where shard = 1`);
+      cluster.query(from, `select closed_until::text from pgquorum.transaction_gate where shard = 1`);
     const before = await gate();
-    await scene.coordinator.run([lock('bank', b), put('bank', b, 1)], me);
-    await scene.sql(from, `update bank set metadata = '{"cents": 2}' where id = $1`, [b]);
+    await steps.coordinator.run([lock('bank', b), put('bank', b, 1)], me);
+    await cluster.query(from, `update bank set metadata = '{"cents": 2}' where id = $1`, [b]);
     expect(await gate()).toEqual(before);
     cancel.abort();
     expect(await moving).toMatchObject({ name: 'AbortError' });
-    expect(await scene.sql(from, closedSql)).toEqual([]);
-    await scene.coordinator.commit(id, me);
+    expect(await cluster.query(from, closedSql)).toEqual([]);
+    await steps.coordinator.commit(id, me);
     await cancelMove(options);
-    expect([await scene.locked('bank', a), await scene.locked('bank', b)]).toEqual([1, 2]);
+    expect([await steps.locked('bank', a), await steps.locked('bank', b)]).toEqual([1, 2]);
   });
 
   test('waits for a transaction with two phases, whose part is then on the new replica', async () => {
     const { options, from } = await moveOf(2);
     const [a, b] = [keyIn(2), keyIn(3)];
-    const release = await scene.holdPreparing(0);
+    const release = await steps.holdPreparing(0);
     const begun = Promise.withResolvers<string>();
     const moving = switchShard(
       beforeSwitch(options, async () =>
-        begun.resolve(await scene.open(put('bank', a, 1), put('bank', b, -1))),
+        begun.resolve(await steps.open(put('bank', a, 1), put('bank', b, -1))),
       ),
     ).catch(nullIf(isTemporary));
     const id = await begun.promise;
-    await scene.isAwaited(from);
+    await steps.isAwaited(from);
     const committing = isCommitted(id);
-    await scene.isPrepared(from);
+    await steps.isPrepared(from);
     await release();
     await moving;
     await finish(options);
-    expect([await scene.locked('bank', a), await scene.locked('bank', b)]).toEqual(
+    expect([await steps.locked('bank', a), await steps.locked('bank', b)]).toEqual(
       (await committing) ? [1, -1] : [undefined, undefined],
     );
   });
@@ -119,15 +122,18 @@ describe('a move', () => {
     const { epoch, replicas } = await entryOf(3);
     const place = placeOf(replicas[0]!);
     const seal = `update pgquorum.transaction_gate set sealed_epoch = $1, closed_until = now() where shard = 3`;
-    await scene.sql(place, seal, [epoch]);
-    await scene.locked('bank', keyIn(3));
-    const [role] = await scene.sql(place, `select epoch::float8 from pgquorum.shard_role where shard = 3`);
+    await cluster.query(place, seal, [epoch]);
+    await steps.locked('bank', keyIn(3));
+    const [role] = await cluster.query(
+      place,
+      `select epoch::float8 from pgquorum.shard_role where shard = 3`,
+    );
     expect(role!['epoch']).toBeGreaterThan(epoch);
   });
 
   test('ends under a stream of transactions, and loses none of their updates', async () => {
     const accounts = [keyIn(0), keyIn(0), keyIn(0)];
-    for (const a of accounts) await scene.coordinator.run([put('bank', a, 0)], me);
+    for (const a of accounts) await steps.coordinator.run([put('bank', a, 0)], me);
     const stop = new AbortController();
     const adding = accounts.map(async (a) => {
       let added = 0;
@@ -140,7 +146,7 @@ describe('a move', () => {
       stop.abort();
     }
     const added = await Promise.all(adding);
-    expect(await Promise.all(accounts.map((a) => scene.locked('bank', a)))).toEqual(added);
+    expect(await Promise.all(accounts.map((a) => steps.locked('bank', a)))).toEqual(added);
   });
 });
 
@@ -148,14 +154,14 @@ const isAborted = (cause: unknown): boolean => isPgquorumError(cause) && cause.c
 
 /** On a busy machine, a replicator may abort a transaction that a test keeps prepared. */
 const isCommitted = (id: string): Promise<boolean> =>
-  scene.coordinator
+  steps.coordinator
     .commit(id, me)
     .then(() => true, nullIf(isAborted))
     .then(Boolean);
 
 /** Returns whether it has committed. */
 async function addCent(collection: string, key: string, consistency?: 'quorum'): Promise<boolean> {
-  const { coordinator } = scene;
+  const { coordinator } = steps;
   const { id } = coordinator.begin({ ...me, consistency });
   try {
     const { vectors } = await coordinator.execute(id, lock(collection, key), me);
@@ -171,33 +177,33 @@ async function addCent(collection: string, key: string, consistency?: 'quorum'):
 
 /** Keys of `bank` on two different nodes, with the places of these. */
 async function twoParts() {
-  const map = await scene.cluster.map('bank');
+  const map = await cluster.map('bank');
   const other = map.find(({ replicas }) => replicas[0] !== map[0]!.replicas[0])!;
   return [map[0]!, other].map(({ shard, replicas }) => ({ id: keyIn(shard), place: placeOf(replicas[0]!) }));
 }
 
 test('a purge waits for a transaction that is prepared while it waits', async () => {
   const [a, b] = await twoParts();
-  const release = await scene.holdPreparing(b!.place);
-  const id = await scene.open(put('bank', a!.id, 1), put('bank', b!.id, -1));
-  await withConnection(scene.cluster.nodes[a!.place]!.address, { application: 'a purge' }, async (client) => {
+  const release = await steps.holdPreparing(b!.place);
+  const id = await steps.open(put('bank', a!.id, 1), put('bank', b!.id, -1));
+  await withConnection(cluster.numbered[a!.place]!.address, { application: 'a purge' }, async (client) => {
     let isDone = false;
     const reading = readCommittedCounter(client, new AbortController().signal).then(() => (isDone = true));
     const polls = `select from pg_stat_activity where datname = current_database() and application_name = 'a purge'
       and query like '%virtualtransaction%' and query_start > $1`;
     const pollsAgain = async () => {
-      const [now] = await scene.sql(a!.place, 'select clock_timestamp()::text as at');
+      const [now] = await cluster.query(a!.place, 'select clock_timestamp()::text as at');
       await eventually(
         'it polls',
-        async () => isDone || (await scene.sql(a!.place, polls, [now!['at']])).length > 0,
+        async () => isDone || (await cluster.query(a!.place, polls, [now!['at']])).length > 0,
       );
     };
     await pollsAgain();
     const committing = isCommitted(id);
-    await scene.isPrepared(a!.place);
+    await steps.isPrepared(a!.place);
     for (let times = 0; times < 2; times++) await pollsAgain();
     const wasDone = isDone;
-    const prepared = await scene.sql(a!.place, preparedSql);
+    const prepared = await cluster.query(a!.place, preparedSql);
     expect(wasDone && prepared.length > 0).toBe(false);
     await release();
     await Promise.all([committing, reading]);
@@ -208,22 +214,22 @@ test('a lease that ends between the prepare and the decision aborts the transact
   const [a, b] = await twoParts();
   // A replicator aborts a transaction that stays undecided for seconds. Then the test begins again.
   const failure = await eventually('the log has the commit first', async () => {
-    await scene.release();
+    await steps.release();
     const granted = await send('POST', '/v1/leases/audit', { body: { holder: 'me', ttlMs: 60_000 } });
     const { epoch } = granted.body as { epoch: string };
-    const release = await scene.holdPreparing(b!.place);
-    const id = await scene.open(put('bank', a!.id, 1), put('bank', b!.id, -1));
+    const release = await steps.holdPreparing(b!.place);
+    const id = await steps.open(put('bank', a!.id, 1), put('bank', b!.id, -1));
     const lease = `audit;${epoch}`;
-    const committing = scene.coordinator.commit(id, { ...me, lease }).catch((cause: unknown) => cause);
-    await scene.isPrepared(a!.place);
-    await scene.finds('the other part has checked its lease', b!.place, waitsSql);
+    const committing = steps.coordinator.commit(id, { ...me, lease }).catch((cause: unknown) => cause);
+    await steps.isPrepared(a!.place);
+    await steps.finds('the other part has checked its lease', b!.place, waitsSql);
     await send('DELETE', `/v1/leases/audit?epoch=${epoch}`);
     await release();
     const outcome = await committing;
     return isPgquorumError(outcome) && outcome.detail.includes('in time') ? null : outcome;
   });
   expect(failure).toMatchObject({ code: 'fenced' });
-  expect([await scene.locked('bank', a!.id), await scene.locked('bank', b!.id)]).toEqual([
+  expect([await steps.locked('bank', a!.id), await steps.locked('bank', b!.id)]).toEqual([
     undefined,
     undefined,
   ]);
@@ -237,65 +243,64 @@ test('a leased shard is handed over after its open transaction, which does not s
   const handTo = (to: string) =>
     send('POST', '/v1/cluster/writers/led/transfer', { body: { to, timeoutMs: 120_000 } });
   expect(await handTo('n1')).toMatchObject({ status: 200 });
-  const id = await scene.open(lock('led', 'a'), put('led', 'a', 1));
+  const id = await steps.open(lock('led', 'a'), put('led', 'a', 1));
   const handing = handTo('n2');
-  await scene.isAwaited(0);
-  await scene.sql(0, `insert into led (id) values ('plain')`);
-  await scene.coordinator.commit(id, me);
+  await steps.isAwaited(0);
+  await cluster.query(0, `insert into led (id) values ('plain')`);
+  await steps.coordinator.commit(id, me);
   expect(await handing).toMatchObject({ status: 200 });
-  expect(await scene.sql(1, 'select id from led order by id')).toEqual([{ id: 'a' }, { id: 'plain' }]);
+  expect(await cluster.query(1, 'select id from led order by id')).toEqual([{ id: 'a' }, { id: 'plain' }]);
   expect(await send('DELETE', '/v1/collections/led')).toMatchObject({ status: 204 });
 });
 
 test('a drop leaves no prepared part, and the rows of the transaction in other collections stay', async () => {
-  await scene.cluster.create('kept', { replicationFactor: 1, shards: 1 });
-  const { shard, replicas } = (await scene.cluster.map('bank')).find((one) => one.replicas[0] !== 'n1')!;
+  await cluster.create('kept', { replicationFactor: 1, shards: 1 });
+  const { shard, replicas } = (await cluster.map('bank')).find((one) => one.replicas[0] !== 'n1')!;
   const place = placeOf(replicas[0]!);
-  const release = await scene.holdPreparing(0);
-  const committing = isCommitted(await scene.open(put('bank', keyIn(shard), 1), put('kept', 'a', 1)));
-  await scene.isPrepared(place);
+  const release = await steps.holdPreparing(0);
+  const committing = isCommitted(await steps.open(put('bank', keyIn(shard), 1), put('kept', 'a', 1)));
+  await steps.isPrepared(place);
   const dropping = send('DELETE', '/v1/collections/bank');
   const isDropped = `select where to_regclass('bank') is null`;
   const blocked = `select from pg_stat_activity where datname = current_database() and wait_event = 'relation'`;
-  await scene.finds('the drop waits', place, `${blocked} union all ${isDropped}`);
+  await steps.finds('the drop waits', place, `${blocked} union all ${isDropped}`);
   await release();
   expect(await dropping).toMatchObject({ status: 204 });
-  expect(await scene.locked('kept', 'a')).toBe((await committing) ? 1 : undefined);
-  await scene.finds('the table is gone', place, isDropped);
-  expect(await scene.sql(place, preparedSql)).toEqual([]);
+  expect(await steps.locked('kept', 'a')).toBe((await committing) ? 1 : undefined);
+  await steps.finds('the table is gone', place, isDropped);
+  expect(await cluster.query(place, preparedSql)).toEqual([]);
   expect(await send('DELETE', '/v1/collections/kept')).toMatchObject({ status: 204 });
 });
 
 test('a node that leaves gives up its transaction lease only after its open transactions', async () => {
   const body = { dimension: 3, shards: 1, index: { type: 'none' } };
   expect(await send('PUT', '/v1/collections/docs', { body })).toMatchObject({ status: 201 });
-  await scene.coordinator.run([put('docs', 'a', 0)], { ...me, consistency: 'all' });
-  const { id } = scene.coordinator.begin({ ...me, consistency: 'quorum' });
-  await scene.coordinator.execute(id, lock('docs', 'a'), me);
+  await steps.coordinator.run([put('docs', 'a', 0)], { ...me, consistency: 'all' });
+  const { id } = steps.coordinator.begin({ ...me, consistency: 'quorum' });
+  await steps.coordinator.execute(id, lock('docs', 'a'), me);
   expect(await send('DELETE', '/v1/replication/replicas/n1')).toMatchObject({ status: 202 });
   const markedSql = `select from pgquorum.member where name = 'n1' and change is not null`;
-  await scene.finds('the node is marked', 1, markedSql);
-  await scene.isAwaited(0);
+  await steps.finds('the node is marked', 1, markedSql);
+  await steps.isAwaited(0);
   const second = eventually('the second transaction commits', () => addCent('docs', 'a', 'quorum'));
-  await scene.coordinator.execute(id, put('docs', 'a', 1), me);
-  await scene.coordinator.commit(id, me);
+  await steps.coordinator.execute(id, put('docs', 'a', 1), me);
+  await steps.coordinator.commit(id, me);
   await second;
-  await scene.finds('the node is removed', 1, `select from pgquorum.member where name = 'n1' and retired`);
-  expect(await scene.locked('docs', 'a')).toBe(2);
+  await steps.finds('the node is removed', 1, `select from pgquorum.member where name = 'n1' and retired`);
+  expect(await steps.locked('docs', 'a')).toBe(2);
 });
 
 test('an uninstall settles a transaction that its coordinator has left prepared', async () => {
-  const { cluster, nodes } = scene.cluster;
   for (const place of [1, 2])
     await eventually('the removal has ended', async () => {
       const running = `select from pgquorum.job where state in ('waiting', 'running')`;
-      return (await scene.sql(place, running)).length === 0;
+      return (await cluster.query(place, running)).length === 0;
     });
   const left = `begin; insert into docs (id) values ('left'); prepare transaction 'pgquorum:${randomUUID()}:n2'`;
-  await scene.sql(1, left);
-  await uninstall({ cluster, nodes: nodes.slice(1).map(({ address }) => address), waitMs: 120_000 });
+  await cluster.query(1, left);
+  await uninstall({ cluster: cluster.name, nodes: cluster.addresses().slice(1), waitMs: 120_000 });
   for (const place of [1, 2]) {
-    expect(await scene.sql(place, preparedSql)).toEqual([]);
-    expect(await scene.sql(place, 'select id from docs')).toEqual([{ id: 'a' }]);
+    expect(await cluster.query(place, preparedSql)).toEqual([]);
+    expect(await cluster.query(place, 'select id from docs')).toEqual([{ id: 'a' }]);
   }
 });

@@ -1,13 +1,12 @@
-/** Accounts on three nodes, and ways to hold a transaction at a chosen step while the topology changes. */
-import pg from 'pg';
+/** Ways to hold a transaction at a chosen step while the topology changes. */
 import type { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
+import { loadSettings } from '#core/platform/config/settings.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
-import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
-import { settingsFor } from '../support/gateway-fixture.ts';
+import { openOperations } from '../../apps/gateway/src/embedded.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
 export const me = { principal: 'me', timeoutMs: 120_000 };
 
@@ -31,32 +30,26 @@ export const lock = (collection: string, id: string) => ({
   forUpdate: true,
 });
 
-export class Scene implements AsyncDisposable {
-  readonly cluster: ShardedCluster;
+export class Steps {
+  readonly cluster: Cluster;
   readonly coordinator: Coordinator;
-  readonly #operations: Operations;
   readonly #undo: (() => Promise<unknown>)[] = [];
 
-  private constructor(cluster: ShardedCluster, operations: Operations) {
+  private constructor(cluster: Cluster, coordinator: Coordinator) {
     this.cluster = cluster;
-    this.#operations = operations;
-    this.coordinator = operations.transactions;
+    this.coordinator = coordinator;
   }
 
-  static async start(): Promise<Scene> {
-    const cluster = await shardedCluster({ count: 3 });
-    const settings = settingsFor(cluster.gateway.nodes, cluster.cluster, {
-      PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '60000',
-    });
-    return new Scene(cluster, await openOperations(settings, createLogger({ app: 'test', level: 'error' })));
-  }
-
-  async sql<T = Record<string, unknown>>(place: number, text: string, values: unknown[] = []): Promise<T[]> {
-    return (await this.cluster.clients[place]!.query(text, values)).rows as T[];
+  /** Opens a coordinator, which ends with the cluster. */
+  static async on(cluster: Cluster): Promise<Steps> {
+    const settings = loadSettings({ ...cluster.env(), PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '60000' });
+    const operations = await openOperations(settings, createLogger({ app: 'test', level: 'error' }));
+    cluster.use({ [Symbol.asyncDispose]: () => operations.close() });
+    return new Steps(cluster, operations.transactions);
   }
 
   finds(what: string, place: number, text: string, values: unknown[] = []): Promise<unknown> {
-    return eventually(what, async () => (await this.sql(place, text, values)).length > 0);
+    return eventually(what, async () => (await this.cluster.query(place, text, values)).length > 0);
   }
 
   /** The balance that a transaction reads under lock. */
@@ -75,8 +68,7 @@ export class Scene implements AsyncDisposable {
 
   /** Runs a statement in a transaction of a user, and returns a function that ends it. */
   async hold(place: number, text: string): Promise<() => Promise<void>> {
-    const client = new pg.Client({ connectionString: this.cluster.gateway.nodes[place]!.url });
-    await client.connect();
+    const client = await this.cluster.session(place);
     const release = () => client.end();
     this.#undo.push(release);
     await client.query(`begin; ${text}`);
@@ -85,14 +77,14 @@ export class Scene implements AsyncDisposable {
 
   /** The node does not finish preparing, so the other parts stay prepared, until the returned function is called. */
   async holdPreparing(place: number): Promise<() => Promise<void>> {
-    await this.sql(
+    await this.cluster.query(
       place,
       `create function public.held() returns trigger language plpgsql
          as $$ begin perform pg_advisory_xact_lock_shared(37); return null; end $$;
        create constraint trigger held after insert on pgquorum.transaction_marker deferrable initially deferred
          for each row execute function public.held()`,
     );
-    this.#undo.push(() => this.sql(place, 'drop function public.held cascade'));
+    this.#undo.push(() => this.cluster.query(place, 'drop function public.held cascade'));
     return this.hold(place, 'select pg_advisory_xact_lock(37)');
   }
 
@@ -117,10 +109,5 @@ export class Scene implements AsyncDisposable {
   /** Ends what a test holds. */
   async release(): Promise<void> {
     for (const undo of this.#undo.splice(0).toReversed()) await undo();
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.#operations.close();
-    await this.cluster[Symbol.asyncDispose]();
   }
 }

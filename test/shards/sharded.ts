@@ -1,0 +1,70 @@
+/** Collections whose shards are on some of the nodes only. */
+import { expect } from '@jest/globals';
+import type pg from 'pg';
+import type { CollectionDefinition } from '#core/collections/definition.ts';
+import type { ShardMap } from '#core/model/shards/entry.ts';
+import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
+
+export type ShardedCluster = Cluster & { readonly clients: readonly pg.Client[] };
+
+/** Four nodes, and a session of a user on each. */
+export async function shardedCluster(options: ClusterOptions = {}): Promise<ShardedCluster> {
+  const cluster = await startCluster({ count: 4, ...options });
+  return Object.assign(cluster, {
+    clients: await Promise.all(cluster.places.map((at) => cluster.session(at))),
+  });
+}
+
+/** By default, each shard is on two nodes. */
+export async function createSharded(
+  cluster: Cluster,
+  name: string,
+  definition?: Partial<CollectionDefinition>,
+): Promise<ShardMap> {
+  await cluster.create(name, { replicationFactor: 2, ...definition });
+  return cluster.map(name);
+}
+
+interface Holders {
+  shard: number;
+  readonly rows: string[];
+  readonly versions: string[];
+}
+
+/** Maps each key to the names of the nodes that have its row, and of those that have its version. */
+export async function holdersOf(cluster: Cluster, name: string): Promise<Map<string, Holders>> {
+  const found = await cluster.everywhere<{ id: string; shard: number | null; hasRow: boolean }>(
+    `select id, v.shard, t.id is not null as "hasRow" from ${name} t full join pgquorum.version_${name} v using (id)`,
+  );
+  const all = new Map<string, Holders>();
+  for (const [at, { name: node }] of cluster.members.entries())
+    for (const { id, shard, hasRow } of found[at]!) {
+      const holders = all.get(id) ?? { shard: -1, rows: [], versions: [] };
+      all.set(id, holders);
+      if (hasRow) holders.rows.push(node);
+      if (shard !== null) holders.versions.push(node);
+      holders.shard = shard ?? holders.shard;
+    }
+  return all;
+}
+
+/** Waits until the row and version of every key are on exactly the replicas of its shard. A move may be under way. */
+export async function untilPlaced(cluster: Cluster, name: string): Promise<void> {
+  await eventually(
+    'each key is on the replicas of its shard',
+    async () => {
+      const map = await cluster.map(name);
+      for (const [key, { shard, rows, versions }] of await holdersOf(cluster, name)) {
+        const replicas = map[shard]?.replicas.toSorted() ?? [];
+        expect({ key, rows, versions }).toEqual({
+          key,
+          rows: rows.length > 0 ? replicas : [],
+          versions: replicas,
+        });
+      }
+      return true;
+    },
+    { everyMs: 100 },
+  );
+}
