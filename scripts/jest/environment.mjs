@@ -17,11 +17,13 @@ export default class NativeEnvironment {
   fakeTimers = null;
   fakeTimersModern = null;
   #hasFailed = false;
+  /** Jest goes on to report the events of later files. */
+  #isOver = false;
 
   async setup() {}
 
   handleTestEvent({ name, test, error }) {
-    if (name !== 'test_fn_failure' && name !== 'hook_failure') return;
+    if (this.#isOver || (name !== 'test_fn_failure' && name !== 'hook_failure')) return;
     this.#hasFailed = true;
     if (logFolders.length === 0) return;
     const [reason] = String(error).split('\n');
@@ -31,6 +33,7 @@ export default class NativeEnvironment {
   }
 
   async teardown() {
+    this.#isOver = true;
     for (const folder of logFolders.splice(0))
       if (!this.#hasFailed) rmSync(folder, { recursive: true, force: true });
     this.moduleMocker.restoreAllMocks();

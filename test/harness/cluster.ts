@@ -21,6 +21,7 @@ import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
+import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { hasReachedSql } from '#core/replication/apply/reached.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
@@ -67,8 +68,15 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly supervised?: boolean;
   /** Settings of all programs. Unless they say otherwise, the default consistency level is ONE. */
   readonly env?: Env;
-  /** False: the test calls `start`, or starts the programs itself. Until then the databases are no nodes. */
-  readonly started?: boolean;
+  /** Further settings of the replicators. */
+  readonly replicatorEnv?: Env;
+  /**
+   * False: the test calls `start`, or starts the programs itself. Until then the databases are no nodes. `gateways`:
+   * the test starts only the replicators itself.
+   */
+  readonly started?: boolean | 'gateways';
+  /** Databases that the test has prepared, instead of new ones. */
+  readonly nodes?: readonly TestNode[];
 }
 
 export interface ProgramChoice {
@@ -97,8 +105,9 @@ export async function startCluster(options: ClusterOptions = {}): Promise<Cluste
   const { servers: own, regions } = options;
   const databases = { ...options, count: (options.count ?? 3) + (options.spare ?? 0) };
   const servers = own && stack.use(await startServers({ ...databases, ...(own === true ? {} : own) }));
-  const { nodes, cluster: name } = servers
-    ? { nodes: servers.nodes, cluster: `t${randomBytes(5).toString('hex')}` }
+  const given = options.nodes ?? servers?.nodes;
+  const { nodes, cluster: name } = given
+    ? { nodes: given, cluster: `t${randomBytes(5).toString('hex')}` }
     : stack.use(await freshNodes(databases));
   const endpoints =
     regions &&
@@ -194,6 +203,11 @@ export class Cluster implements AsyncDisposable {
     return this.replicators.map(({ log }) => log).join('');
   }
 
+  /** The failpoints at which programs have died, sorted. */
+  get reached(): Failpoint[] {
+    return [...new Set(this.#programs.flatMap(({ reached }) => [...reached]))].toSorted();
+  }
+
   get crashes(): string[] {
     return this.#programs.flatMap(({ crashes }) => crashes);
   }
@@ -203,7 +217,8 @@ export class Cluster implements AsyncDisposable {
     await this.initialize();
     for (const [name, definition] of Object.entries(this.#options.collections ?? {}))
       await this.create(name, definition);
-    await Promise.all([...this.replicators, ...this.gateways].map((program) => program.start()));
+    const replicators = this.#options.started === 'gateways' ? [] : this.replicators;
+    await Promise.all([...replicators, ...this.gateways].map((program) => program.start()));
   }
 
   async initialize(): Promise<void> {
@@ -253,14 +268,17 @@ export class Cluster implements AsyncDisposable {
 
   /** Defines a further program without starting it. It ends with the cluster. */
   program(app: 'gateway' | 'replicator', { beside, env, isChild, root }: ProgramChoice = {}): Program {
-    const { children, supervised = false } = this.#options;
+    const { children, replicatorEnv, supervised = false } = this.#options;
     const node = beside === undefined ? undefined : this.nodes[beside]!.name;
-    const serves = app === 'replicator' && node !== undefined && { PGQUORUM_REPLICATOR_NODES: node };
+    const own = app === 'replicator' && {
+      ...replicatorEnv,
+      ...(node && { PGQUORUM_REPLICATOR_NODES: node }),
+    };
     const name = `${app}-${node ?? 'all'}-${this.#programs.length + 1}`;
     const program = new Program({
       app,
       name,
-      env: () => ({ ...this.env(beside), ...serves, ...env }),
+      env: () => ({ ...this.env(beside), ...own, ...env }),
       logFile: join(this.folder, `${name}.log`),
       isChild: isChild ?? (children === 'all' || children === `${app}s`),
       isSupervised: supervised,
@@ -418,6 +436,11 @@ export class Cluster implements AsyncDisposable {
   /** Waits until all replicas have the same state of each key, and no other node has the key. */
   async converged(collection: string, places = this.places): Promise<void> {
     const nodes = places.map((place) => this.nodes[place]!);
+    // Nodes without any key would be equal, too.
+    const anyKey = `select from pgquorum.version_${collection} limit 1`;
+    await eventually(`${collection} has a key`, async () =>
+      (await Promise.all(nodes.map((node) => query(node, anyKey)))).some(({ length }) => length > 0),
+    );
     const { length: shards } = await withClient(nodes[0]!.url, (client) => readMap(client, collection));
     await (shards > 0 ? placedExactly(nodes, collection, { shards }) : convergedServers(nodes, collection));
   }

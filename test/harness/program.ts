@@ -33,6 +33,8 @@ export class Program {
   readonly name: string;
   /** Describes each time that the child has crashed. The cluster fails the test if there is an entry at its end. */
   readonly crashes: string[] = [];
+  /** The failpoints at which it has died. */
+  readonly reached = new Set<Failpoint>();
   /** Where a gateway listens, or has listened last. */
   url = '';
   /** False while it is frozen, and from its end until it has started again. */
@@ -68,6 +70,7 @@ export class Program {
 
   /** Resolves when it works, or when the test has ended it. `more` is added to its settings this time only. */
   async start(more: Env = {}): Promise<void> {
+    if (this.isAwake) throw new Error(`${this.name} runs already`);
     const { signal } = (this.#run = new AbortController());
     if (this.#options.isChild) await this.#startChild(more, signal);
     else await (this.#embedded = this.#startEmbedded(more));
@@ -118,6 +121,7 @@ export class Program {
       await eventually(`${this.name} has logged that it reached ${point}`, reached);
     };
     await Promise.all([work(), death()]);
+    this.reached.add(point);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

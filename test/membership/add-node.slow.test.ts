@@ -5,19 +5,20 @@
 import { expect, test } from '@jest/globals';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { eventually } from '#testing/wait.ts';
-import { Scene } from './scene.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { startUsers } from './users.ts';
 
 const logs = await changeLogs(['kafka']);
 
-async function prepared(log: LogName): Promise<Scene> {
-  const scene = await Scene.start({
+async function prepared(log: LogName): Promise<Cluster> {
+  const cluster = await startCluster({
     log,
-    databases: 3,
-    members: 2,
+    count: 2,
+    spare: 1,
     env: { PGQUORUM_RESYNC_KEYS_PER_S: '400' },
+    children: 'replicators',
   });
-  scene.replicator.start();
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4, rangeFields: ['n'] });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4, rangeFields: ['n'] });
   // Columns, constraints and indexes that users add to the table of a collection belong to it.
   for (const statement of [
     `alter table docs add column note text default 'none'`,
@@ -25,29 +26,29 @@ async function prepared(log: LogName): Promise<Scene> {
     'create index docs_note on docs (note)',
     'create unique index docs_both on docs (id, note)',
   ]) {
-    const { job } = await scene.call<{ job: { id: string } }>('POST', '/v1/collections/docs/ddl', {
+    const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/collections/docs/ddl', {
       statement,
     });
-    expect(await scene.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
   }
-  await scene.query(
+  await cluster.query(
     0,
     `insert into docs (id, embedding, note) select 'k' || n, array[n, 1, 1]::vector, 'note ' || n
       from generate_series(1, 300) n`,
   );
-  await scene.call('PUT', '/v1/collections/chunks', { dimension: 3, shards: 4 });
-  await scene.converged([0, 1], 'docs');
+  await cluster.call('PUT', '/v1/collections/chunks', { dimension: 3, shards: 4 });
+  await cluster.converged('docs', [0, 1]);
   for (const node of [0, 1]) {
     // Older rows may violate this constraint, and must be copied too.
-    await scene.query(node, `alter table docs add constraint newer check (id <> 'k7') not valid`);
-    await scene.query(node, 'alter table chunks add column doc text references docs (id)');
+    await cluster.query(node, `alter table docs add constraint newer check (id <> 'k7') not valid`);
+    await cluster.query(node, 'alter table chunks add column doc text references docs (id)');
   }
-  await scene.query(0, `insert into chunks (id, doc) values ('c', 'k9')`);
-  return scene;
+  await cluster.query(0, `insert into chunks (id, doc) values ('c', 'k9')`);
+  return cluster;
 }
 
-const shapeOf = (scene: Scene, node: number) =>
-  scene.query(
+const shapeOf = (cluster: Cluster, node: number) =>
+  cluster.query(
     node,
     `select 'index' as kind, indexdef as definition from pg_indexes where tablename in ('docs', 'chunks')
      union all select 'constraint', conname || pg_get_constraintdef(oid) from pg_constraint
@@ -58,49 +59,49 @@ const shapeOf = (scene: Scene, node: number) =>
   );
 
 async function add(log: LogName): Promise<void> {
-  await using scene = await prepared(log);
-  const { name, url, zone } = scene.fresh.nodes[2]!;
-  const users = scene.users('docs', [0, 1]);
-  const accepted = await scene.gateway.send('POST', '/v1/replication/replicas', {
+  await using cluster = await prepared(log);
+  const { name, url, zone } = cluster.nodes[2]!;
+  const users = await startUsers(cluster, [0, 1]);
+  const accepted = await cluster.gateway.send('POST', '/v1/replication/replicas', {
     body: { name, url, zone },
   });
   expect(accepted.status).toBe(202);
   const { id } = (accepted.body as { job: { id: string } }).job;
   // Only one membership change can run at a time.
   expect(
-    await scene.gateway.send('POST', '/v1/replication/replicas', { body: { name: 'other', url } }),
+    await cluster.gateway.send('POST', '/v1/replication/replicas', { body: { name: 'other', url } }),
   ).toMatchObject({ status: 409, body: { code: 'membership_busy' } });
   await eventually(
     'it is being filled',
     async () =>
       (
-        await scene
+        await cluster
           .query<{ copied: number }>(2, 'select sum(copied)::int as copied from pgquorum.resync')
           .catch(() => [])
       ).some(({ copied }) => copied > 0),
     { everyMs: 5 },
   );
-  await scene.replicator.kill('SIGKILL');
-  const replicas = await scene.call<{ items: { id: string; status: string }[] }>(
+  await cluster.replicator.kill();
+  const replicas = await cluster.call<{ items: { id: string; status: string }[] }>(
     'GET',
     '/v1/replication/replicas',
   );
   expect(replicas.items.find((one) => one.id === name)?.status).toBe('joining');
-  scene.replicator.start();
-  const job = await scene.finished(id);
+  await cluster.replicator.start();
+  const job = await cluster.finished(id);
   expect(job).toMatchObject({ state: 'done', result: { node: name } });
   await users.stop();
   expect(users.refused).toEqual([]);
   expect(users.refusedSql).toEqual([]);
   expect(users.written.length).toBeGreaterThan(10);
-  await scene.converged([0, 1, 2], 'docs');
-  expect(await shapeOf(scene, 2)).toEqual(await shapeOf(scene, 0));
-  expect(await scene.query(2, 'select id, doc from chunks')).toEqual([{ id: 'c', doc: 'k9' }]);
-  expect(await scene.query(2, 'select from pgquorum.dead_letter')).toEqual([]);
+  await cluster.converged('docs', [0, 1, 2]);
+  expect(await shapeOf(cluster, 2)).toEqual(await shapeOf(cluster, 0));
+  expect(await cluster.query(2, 'select id, doc from chunks')).toEqual([{ id: 'c', doc: 'k9' }]);
+  expect(await cluster.query(2, 'select from pgquorum.dead_letter')).toEqual([]);
   // Only processes that must connect to the node know its address.
-  expect(JSON.stringify([job, scene.gateway.log, scene.log])).not.toContain(new URL(url).password);
-  expect(await scene.query(0, 'select secret from pgquorum.job where secret is not null')).toEqual([]);
-  const [kept] = await scene.query<{ url: string }>(
+  expect(JSON.stringify([job, cluster.gateway.log, cluster.log])).not.toContain(new URL(url).password);
+  expect(await cluster.query(0, 'select secret from pgquorum.job where secret is not null')).toEqual([]);
+  const [kept] = await cluster.query<{ url: string }>(
     0,
     `select value ->> 'url' as url from pgquorum.topology_part where kind = 'nodes' and value ->> 'name' = '${name}'`,
   );
@@ -108,58 +109,57 @@ async function add(log: LogName): Promise<void> {
   expect(kept!.url).not.toContain(new URL(url).password);
   // It is a node like the others: the gateway reads from it, and it accepts writes.
   await eventually('the gateway takes it in', async () => {
-    const nodes = await scene.call<{ items: { id: string; status: string }[] }>('GET', '/v1/cluster/nodes');
+    const nodes = await cluster.call<{ items: { id: string; status: string }[] }>('GET', '/v1/cluster/nodes');
     return nodes.items.find((one) => one.id === name)?.status === 'alive';
   });
-  await scene.query(2, `insert into docs (id, embedding) values ('third', '[1,2,3]')`);
-  await scene.converged([0, 1, 2], 'docs');
-  expect(await scene.gateway.send('POST', '/v1/replication/replicas', { body: { name, url } })).toMatchObject(
-    {
-      status: 409,
-      body: { code: 'node_exists' },
-    },
-  );
+  await cluster.query(2, `insert into docs (id, embedding) values ('third', '[1,2,3]')`);
+  await cluster.converged('docs', [0, 1, 2]);
+  expect(
+    await cluster.gateway.send('POST', '/v1/replication/replicas', { body: { name, url } }),
+  ).toMatchObject({
+    status: 409,
+    body: { code: 'node_exists' },
+  });
 }
 
 test.each(logs)('a node is added through %s while users write, and the replicator is killed on the way', add);
 
 test('a node is no node before it has what was written while its indexes were built', async () => {
-  await using scene = await Scene.start({ log: 'wal', databases: 3, members: 2 });
-  scene.replicator.start();
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4, rangeFields: ['n'] });
+  await using cluster = await startCluster({ count: 2, spare: 1 });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4, rangeFields: ['n'] });
   // On the new node, the index makes each copied row slow, which takes two seconds in total.
   for (const [node, seconds] of [0, 0, 0.01].entries())
-    await scene.query(
+    await cluster.query(
       node,
       `create function slowly(text) returns text immutable language sql return case
         when pg_sleep(${seconds}) is null then '' else $1 end`,
     );
-  for (const node of [0, 1]) await scene.query(node, 'create index docs_slow on docs (slowly(id))');
-  await scene.query(
+  for (const node of [0, 1]) await cluster.query(node, 'create index docs_slow on docs (slowly(id))');
+  await cluster.query(
     0,
     `insert into docs (id, embedding) select 'k' || n, '[1,2,3]' from generate_series(1, 200) n`,
   );
-  const { name, url, zone } = scene.fresh.nodes[2]!;
-  await scene.call('POST', '/v1/replication/replicas', { name, url, zone });
+  const { name, url, zone } = cluster.nodes[2]!;
+  await cluster.call('POST', '/v1/replication/replicas', { name, url, zone });
   await eventually(
     'the index is being built',
     async () =>
       (
-        await scene.query(
+        await cluster.query(
           2,
           `select from pg_stat_activity where datname = current_database() and state = 'active'
             and query ~* '^create index.* docs_slow '`,
         )
       ).length > 0,
   );
-  await scene.query(
+  await cluster.query(
     0,
     `insert into docs (id, embedding) select 'late' || n, '[1,2,3]' from generate_series(1, 50) n`,
   );
   const late = await eventually(
     'it is a node',
     async () => {
-      const [found] = await scene.query<{ joining: boolean; late: number }>(
+      const [found] = await cluster.query<{ joining: boolean; late: number }>(
         2,
         `select joining_since is not null as joining, (select count(*)::int from docs
           where id like 'late%') as late from pgquorum.node`,

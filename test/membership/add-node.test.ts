@@ -1,34 +1,33 @@
 /** Adds a node through the API. For a busy cluster and processes that die, see add-node.slow.test.ts. */
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { Scene } from './scene.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 test('what is in the way is told before anything is registered', async () => {
-  await using scene = await Scene.start({ log: 'wal', databases: 3, members: 2, bare: true });
-  scene.replicator.start();
-  for (const node of [0, 1]) await scene.query(node, `create type mood as enum ('good')`);
-  await scene.query(
+  await using cluster = await startCluster({ count: 2, spare: 1, bare: true });
+  for (const node of [0, 1]) await cluster.query(node, `create type mood as enum ('good')`);
+  await cluster.query(
     0,
     `create schema "My App"; create table "My App".notes (id bigint primary key, mood mood, embedding vector(3));
      create index near on "My App".notes using hnsw (embedding vector_l2_ops);
      insert into "My App".notes select i, 'good', '[1,2,3]' from generate_series(1, 50) i`,
   );
-  const attach = await scene.call<{ job: { id: string } }>('POST', '/v1/collections/notes/attach', {
+  const attach = await cluster.call<{ job: { id: string } }>('POST', '/v1/collections/notes/attach', {
     table: '"My App".notes',
   });
-  expect(await scene.finished(attach.job.id)).toMatchObject({ state: 'done' });
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
-  await scene.query(2, 'create table docs (id text)');
-  await scene.call('PUT', '/v1/collections/lines', { dimension: 3, shards: 4 });
+  expect(await cluster.finished(attach.job.id)).toMatchObject({ state: 'done' });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  await cluster.query(2, 'create table docs (id text)');
+  await cluster.call('PUT', '/v1/collections/lines', { dimension: 3, shards: 4 });
   const fine = `create function fine(text) returns boolean language sql immutable return $1 <> ''`;
   for (const node of [0, 1])
-    await scene.query(node, `${fine}; alter table lines add constraint fine check (fine(id))`);
-  const { name, url } = scene.fresh.nodes[2]!;
-  const { job } = await scene.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', {
+    await cluster.query(node, `${fine}; alter table lines add constraint fine check (fine(id))`);
+  const { name, url } = cluster.nodes[2]!;
+  const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', {
     name,
     url,
   });
-  const failed = await scene.finished(job.id);
+  const failed = await cluster.finished(job.id);
   expect(failed).toMatchObject({ state: 'failed', error: { code: 'preflight_failed' } });
   expect(failed.error!.detail).toContain('n3 has a relation "public"."docs"');
   expect(failed.error!.detail).toContain('n3 has no type public.mood, which "My App"."notes" needs');
@@ -41,16 +40,19 @@ test('what is in the way is told before anything is registered', async () => {
     ) ?? [];
   expect(statement).toContain('"id" bigint');
   expect(failed.error!.detail).not.toContain('hnsw');
-  expect(await scene.query(2, `select to_regnamespace('pgquorum') as found`)).toEqual([{ found: null }]);
-  expect(await scene.query(0, `select from pgquorum.member where name = 'n3'`)).toEqual([]);
+  expect(await cluster.query(2, `select to_regnamespace('pgquorum') as found`)).toEqual([{ found: null }]);
+  expect(await cluster.query(0, `select from pgquorum.member where name = 'n3'`)).toEqual([]);
   // The problem is solved with the statement in the error detail, and the request is repeated.
-  await scene.query(2, `drop table docs; create type mood as enum ('good'); ${fine}`);
-  await scene.query(2, statement!);
-  const again = await scene.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', { name, url });
+  await cluster.query(2, `drop table docs; create type mood as enum ('good'); ${fine}`);
+  await cluster.query(2, statement!);
+  const again = await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', {
+    name,
+    url,
+  });
   const built = await eventually(
     'its vector index is built',
     async () => {
-      const [found] = await scene.query<{ rows: number }>(
+      const [found] = await cluster.query<{ rows: number }>(
         2,
         `select (select count(*)::int from "My App".notes) as rows from pg_index
           where indexrelid = to_regclass('"My App".near')`,
@@ -60,15 +62,15 @@ test('what is in the way is told before anything is registered', async () => {
     { everyMs: 5 },
   );
   expect(built.rows).toBe(50);
-  expect(await scene.finished(again.job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(again.job.id)).toMatchObject({ state: 'done' });
   expect(
-    await scene.query(
+    await cluster.query(
       2,
       `select indisvalid as valid from pg_index where indexrelid = '"My App".near'::regclass`,
     ),
   ).toEqual([{ valid: true }]);
   expect(
-    await scene.gateway.send('POST', '/v1/replication/replicas', {
+    await cluster.gateway.send('POST', '/v1/replication/replicas', {
       body: { name: 'x', url: 'mysql://secret@h/' },
     }),
   ).toMatchObject({

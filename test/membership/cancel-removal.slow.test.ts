@@ -5,15 +5,15 @@
  */
 import { expect, test } from '@jest/globals';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { Scene } from './scene.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const closedSql = `select from pg_trigger where tgname = 'pgquorum_refuse'`;
 const insert = (id: string): string => `insert into docs (id, embedding) values ('${id}', '[1,2,3]')`;
 
 /** Simulates two gateways that start a job at the same moment: each checks for other jobs, and then starts its own. */
-async function startAnother(scene: Scene): Promise<string> {
-  const rows = await scene.query<{ id: string }>(
+async function startAnother(cluster: Cluster): Promise<string> {
+  const rows = await cluster.query<{ id: string }>(
     1,
     `insert into pgquorum.job (kind, arguments, progress, on_cancel)
       values ('remove-replica', '{"node":"n3","lost":false,"topics":"keep"}',
@@ -23,50 +23,51 @@ async function startAnother(scene: Scene): Promise<string> {
 }
 
 test('a removal that is cancelled leaves the node as it was, and beyond the last step is refused', async () => {
-  await using scene = await Scene.start({ log: 'wal', databases: 3, members: 2 });
-  scene.replicator.start();
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
-  using grpc = new GrpcClient(scene.gateway.gateway.grpcPort);
+  await using cluster = await startCluster({ count: 2, spare: 1 });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  using grpc = new GrpcClient(cluster.gateway.gateway.grpcPort);
   const ask = async (name: string, request: object): Promise<string> =>
     ((await grpc.call('Replication', name, request)) as { id: string }).id;
-  const { name, url, zone } = scene.fresh.nodes[2]!;
-  expect(await scene.finished(await ask('AddReplica', { name, url, zone }))).toMatchObject({
+  const { name, url, zone } = cluster.nodes[2]!;
+  expect(await cluster.finished(await ask('AddReplica', { name, url, zone }))).toMatchObject({
     state: 'done',
     result: { node: 'n3' },
   });
-  await scene.query(2, insert('before'));
+  await cluster.query(2, insert('before'));
 
+  await cluster.replicator.stop();
   const cancelled = await ask('RemoveReplica', { node: 'n3' });
-  await scene.dies('job-checkpointed', 3);
-  expect(await scene.query(2, closedSql)).toHaveLength(1);
-  await expect(scene.query(2, insert('refused'))).rejects.toMatchObject({ code: 'PQ013' });
-  expect(await scene.gateway.send('DELETE', `/v1/jobs/${cancelled}`)).toMatchObject({
+  await cluster.replicator.dies('job-checkpointed', { time: 3 });
+  expect(await cluster.query(2, closedSql)).toHaveLength(1);
+  await expect(cluster.query(2, insert('refused'))).rejects.toMatchObject({ code: 'PQ013' });
+  expect(await cluster.gateway.send('DELETE', `/v1/jobs/${cancelled}`)).toMatchObject({
     status: 202,
     body: { job: { id: cancelled, state: 'running' } },
   });
-  scene.replicator.start();
-  expect(await scene.finished(cancelled)).toMatchObject({ state: 'cancelled' });
-  expect(await scene.query(2, closedSql)).toEqual([]);
+  await cluster.replicator.start();
+  expect(await cluster.finished(cancelled)).toMatchObject({ state: 'cancelled' });
+  expect(await cluster.query(2, closedSql)).toEqual([]);
   for (const node of [0, 1, 2])
-    expect(await scene.query(node, 'select number from pgquorum.member where change is not null ')).toEqual(
+    expect(await cluster.query(node, 'select number from pgquorum.member where change is not null ')).toEqual(
       [],
     );
-  await scene.query(2, insert('open'));
-  await scene.converged([0, 1, 2], 'docs');
+  await cluster.query(2, insert('open'));
+  await cluster.converged('docs', [0, 1, 2]);
   await eventually('it is one of them', async () => {
-    const { items } = await scene.call<{ items: { id: string; status: string }[] }>(
+    const { items } = await cluster.call<{ items: { id: string; status: string }[] }>(
       'GET',
       '/v1/replication/replicas',
     );
     return items.find((one) => one.id === 'n3')?.status === 'active';
   });
 
+  await cluster.replicator.stop();
   const jobs = [await ask('RemoveReplica', { node: 'n3' })];
-  await scene.dies('job-checkpointed', 2);
-  jobs.push(await startAnother(scene));
-  scene.replicator.start();
+  await cluster.replicator.dies('job-checkpointed', { time: 2 });
+  jobs.push(await startAnother(cluster));
+  await cluster.replicator.start();
   const ended = [];
-  for (const id of jobs) ended.push(await scene.finished(id));
+  for (const id of jobs) ended.push(await cluster.finished(id));
   expect(ended.map(({ state }) => state).toSorted()).toEqual(['done', 'failed']);
   const failed = ended.find(({ state }) => state === 'failed')!;
   expect(['membership_busy', 'node_removed', 'node_not_found']).toContain(failed.error?.code);
@@ -74,9 +75,9 @@ test('a removal that is cancelled leaves the node as it was, and beyond the last
   expect(done.result).toEqual({ node: 'n3', lost: false });
   const kept = [];
   for (const node of [0, 1])
-    kept.push(...(await scene.query(node, 'select on_cancel from pgquorum.job where id = $1', [done.id])));
+    kept.push(...(await cluster.query(node, 'select on_cancel from pgquorum.job where id = $1', [done.id])));
   expect(kept).toEqual([{ on_cancel: 'refused' }]);
   expect(
-    (await scene.query<{ id: string }>(0, 'select id from docs order by id')).map(({ id }) => id),
+    (await cluster.query<{ id: string }>(0, 'select id from docs order by id')).map(({ id }) => id),
   ).toEqual(['before', 'open']);
 });

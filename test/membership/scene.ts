@@ -1,12 +1,9 @@
 /**
- * A cluster on some of the test's databases, with one replicator process that serves all nodes, a gateway, and users
- * who write all the time.
+ * A cluster on some of the test's databases, with one replicator process that serves all nodes, and a gateway.
  */
 import { join } from 'node:path';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { setTimeout as sleep } from 'node:timers/promises';
-import pg from 'pg';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
@@ -50,7 +47,6 @@ export class Scene implements AsyncDisposable {
   readonly replicators: readonly AppProcess[];
   readonly brokers: readonly string[] | null;
   readonly #folder: string;
-  readonly #users = new Set<Users>();
   #ended = false;
 
   private constructor(
@@ -142,12 +138,6 @@ export class Scene implements AsyncDisposable {
     return this.log.split('\n').slice(-30).join('\n');
   }
 
-  users(collection: string, sqlNodes: readonly number[]): Users {
-    const users = new Users(this, collection, sqlNodes);
-    this.#users.add(users);
-    return users;
-  }
-
   async query<T extends object>(node: number, sql: string, values: unknown[] = []): Promise<T[]> {
     return query<T>(this.fresh.nodes[node]!, sql, values);
   }
@@ -196,108 +186,12 @@ export class Scene implements AsyncDisposable {
     });
   }
 
-  /** Everything on a node that has the name or number of a node: slots of the cluster, publications and rows. */
-  async traces(
-    node: number,
-  ): Promise<{ slots: string[]; publications: string[]; origins: number[]; names: string[] }> {
-    const of = async (sql: string, values: unknown[] = []): Promise<string[]> =>
-      (await this.query<{ one: string }>(node, sql, values)).map(({ one }) => one);
-    const founded = (await of(`select to_regclass('pgquorum.node')::text as one`))[0] !== null;
-    const origins = founded
-      ? await of(
-          `select distinct origin::text as one
-            from (select origin from pgquorum.source union all select origin from pgquorum.progress union all
-            select origin from pgquorum.resync
-             union all select origin from pgquorum.pause union all select origin from pgquorum.parked union all
-             select origin from pgquorum.watched union all select target from pgquorum.watched) o`,
-        )
-      : [];
-    return {
-      slots: await of(
-        `select slot_name as one from pg_replication_slots where database = current_database()
-          and starts_with(slot_name, $1) order by 1`,
-        [`pgquorum_${this.fresh.cluster}_`],
-      ),
-      publications: await of('select pubname as one from pg_publication'),
-      origins: origins.map(Number).sort((a, b) => a - b),
-      names: founded
-        ? await of(
-            `select distinct name as one from (select m.name from pgquorum.member m where not m.retired
-              union all select r.name from pgquorum.remembered r) n order by 1`,
-          )
-        : [],
-    };
-  }
-
   async [Symbol.asyncDispose](): Promise<void> {
     if (this.#ended) return;
     this.#ended = true;
-    await Promise.all([...this.#users].map((users) => users.stop()));
     await Promise.all(this.replicators.map((replicator) => replicator.kill('SIGKILL')));
     await this.gateway[Symbol.asyncDispose]();
     await this.fresh[Symbol.asyncDispose]();
     rmSync(this.#folder, { recursive: true, force: true });
-  }
-}
-
-/** Writes through the gateway and with SQL until it is stopped. Every response of the gateway must be a success. */
-export class Users {
-  readonly #scene: Scene;
-  readonly #done: Promise<void>;
-  readonly #stopped = new AbortController();
-  /** Ids of acknowledged rows, each of which is written once. */
-  readonly written: string[] = [];
-  readonly refused: string[] = [];
-  /** SQLSTATEs of refused statements. */
-  readonly refusedSql: string[] = [];
-
-  constructor(scene: Scene, collection: string, sqlNodes: readonly number[]) {
-    this.#scene = scene;
-    this.#done = this.#write(collection, sqlNodes);
-  }
-
-  async #write(collection: string, sqlNodes: readonly number[]): Promise<void> {
-    const clients = new Map<number, pg.Client>();
-    for (const node of sqlNodes) {
-      const client = new pg.Client(this.#scene.fresh.nodes[node]!.url);
-      client.on('error', () => undefined); // the statement that fails rejects
-      await client.connect();
-      clients.set(node, client);
-    }
-    for (let at = 0; !this.#stopped.signal.aborted; at += 1) {
-      const id = `w${at % 50}`;
-      const answer = await this.#scene.gateway.send(
-        'POST',
-        `/v1/collections/${collection}/vectors?consistency=one`,
-        { body: { vectors: [{ id, embedding: [at, 1, 2] }] } },
-      );
-      if (
-        answer.status !== 200 ||
-        (answer.body as { results: object[] }).results.some((one) => 'error' in one)
-      )
-        this.refused.push(JSON.stringify(answer.body));
-      for (const [node, client] of clients) await this.#sql(client, collection, `n${node}-${at}`);
-      await sleep(20);
-    }
-    await Promise.all([...clients.values()].map((client) => client.end()));
-  }
-
-  /** Writes a new row, and one that all nodes write. */
-  async #sql(client: pg.Client, collection: string, id: string): Promise<void> {
-    try {
-      await client.query(
-        `insert into ${collection} (id, embedding) values ($1, '[1,1,1]'), ($2, '[1,2,1]')
-          on conflict (id) do update set embedding = excluded.embedding`,
-        [id, `s${id.length}`],
-      );
-      this.written.push(id);
-    } catch (cause) {
-      this.refusedSql.push((cause as { code?: string }).code ?? String(cause));
-    }
-  }
-
-  async stop(): Promise<void> {
-    this.#stopped.abort();
-    await this.#done;
   }
 }

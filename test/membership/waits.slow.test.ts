@@ -3,73 +3,68 @@
  * it. And joins that are cancelled.
  */
 import { expect, test } from '@jest/globals';
-import pg from 'pg';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
 import { locks } from '#core/postgres/locks.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Cluster } from '../../libs/library/cluster.ts';
+import { Cluster as Library } from '../../libs/library/cluster.ts';
+import { startCluster, type Cluster, type JobBody } from '../harness/cluster.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem } from '../health/health-fixture.ts';
-import { Scene, type JobBody } from './scene.ts';
 
 /** Starts the job while the lock of the collections on n1 is held, and starts a gateway meanwhile. */
-async function changeWhileHeld(scene: Scene, method: string, path: string, body?: object): Promise<void> {
-  const holder = new pg.Client(scene.fresh.nodes[0]!.url);
-  await holder.connect();
+async function changeWhileHeld(cluster: Cluster, method: string, path: string, body?: object): Promise<void> {
+  const holder = await cluster.session(0);
   try {
     await holder.query(`begin; select pg_advisory_xact_lock(${locks.collections})`);
-    const { job } = await scene.call<{ job: { id: string } }>(method, path, body);
-    await eventually('it waits', async () => (await scene.job(job.id)).error?.code === 'not_ready');
-    const nodes = scene.fresh.nodes.slice(0, 2);
-    await using gateway = await startGateway({ nodes, cluster: scene.fresh.cluster });
+    const { job } = await cluster.call<{ job: { id: string } }>(method, path, body);
+    await eventually('it waits', async () => (await cluster.job(job.id)).error?.code === 'not_ready');
+    const nodes = cluster.nodes.slice(0, 2);
+    await using gateway = await startGateway({ nodes, cluster: cluster.name });
     expect((await gateway.send('GET', '/readyz')).status).toBe(200);
-    expect((await scene.job(job.id)).state).not.toBe('done');
+    expect((await cluster.job(job.id)).state).not.toBe('done');
     await holder.query('commit');
-    expect(await scene.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
   } finally {
     await holder.end();
   }
 }
 
 test('a gateway starts while a node waits to be added', async () => {
-  await using scene = await Scene.start({ log: 'wal', databases: 3, members: 2 });
-  scene.replicator.start();
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
-  const { name, url, zone } = scene.fresh.nodes[2]!;
-  await changeWhileHeld(scene, 'POST', '/v1/replication/replicas', { name, url, zone });
+  await using cluster = await startCluster({ count: 2, spare: 1 });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  const { name, url, zone } = cluster.nodes[2]!;
+  await changeWhileHeld(cluster, 'POST', '/v1/replication/replicas', { name, url, zone });
 });
 
 test('a join that is cancelled while it waits for a lock registers no node', async () => {
-  await using scene = await Scene.start({ log: 'wal', databases: 3, members: 2 });
-  scene.replicator.start();
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  await using cluster = await startCluster({ count: 2, spare: 1 });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
   await eventually(
     'the replicator has started',
-    async () => (await healthOf(scene.gateway)).status === 'healthy',
+    async () => (await healthOf(cluster.gateway)).status === 'healthy',
   );
-  const { name, url, zone } = scene.fresh.nodes[2]!;
-  const holder = new pg.Client(scene.fresh.nodes[0]!.url);
-  await holder.connect();
+  const { name, url, zone } = cluster.nodes[2]!;
+  const holder = await cluster.session(0);
   let id: string;
   try {
     await holder.query(`select pg_advisory_lock(${locks.membership})`);
     ({ id } = (
-      await scene.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', { name, url, zone })
+      await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', { name, url, zone })
     ).job);
     const waitsSql = `select from pg_stat_activity
       where datname = current_database() and application_name = 'pgquorum founding' and wait_event = 'advisory'`;
-    await eventually('the job waits for the lock', async () => (await scene.query(0, waitsSql)).length > 0);
-    await scene.call('DELETE', `/v1/jobs/${id}`);
+    await eventually('the job waits for the lock', async () => (await cluster.query(0, waitsSql)).length > 0);
+    await cluster.call('DELETE', `/v1/jobs/${id}`);
   } finally {
     await holder.end();
   }
-  expect(await scene.finished(id)).toMatchObject({ state: 'cancelled' });
+  expect(await cluster.finished(id)).toMatchObject({ state: 'cancelled' });
   // A runner that was frozen proposes the node only now.
   const late = { kind: 'add-node', name, url, zone, weight: 1, role: 'voter', attempt: id } as const;
-  const nodes = scene.fresh.nodes.slice(0, 2).map((node) => ({ ...node, weight: 1 }));
-  expect(await scene.query(0, `select from pgquorum.topology_node where name = 'n3'`)).toEqual([]);
+  const nodes = cluster.nodes.slice(0, 2).map((node) => ({ ...node, weight: 1 }));
+  expect(await cluster.query(0, `select from pgquorum.topology_node where name = 'n3'`)).toEqual([]);
   await expect(decideOn(nodes, late)).rejects.toMatchObject({ code: 'job_cancelled' });
 });
 
@@ -86,7 +81,7 @@ test('a node whose join was cancelled does not count for leases, and health tell
   );
   const { cluster } = others;
   await using gateway = await startGateway({ nodes, cluster });
-  await using replicator = new Cluster({ cluster, nodes, serves: ['n1', 'n2', 'n3'] });
+  await using replicator = new Library({ cluster, nodes, serves: ['n1', 'n2', 'n3'] });
   await replicator.start();
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3, shards: 4 } });
   const { body } = await gateway.send('POST', '/v1/replication/replicas', {

@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
 import { eventually } from '#testing/wait.ts';
-import { Scene } from '../membership/scene.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 interface Asked {
   readonly job: { readonly id: string };
@@ -10,8 +10,8 @@ interface Asked {
 
 const definition = { dimension: 3, index: { type: 'none' }, shards: 1 };
 
-const replicasOf = async (scene: Scene): Promise<string[]> =>
-  (await scene.call<{ items: { replicas: string[] }[] }>('GET', '/v1/cluster/shards/docs')).items.flatMap(
+const replicasOf = async (cluster: Cluster): Promise<string[]> =>
+  (await cluster.call<{ items: { replicas: string[] }[] }>('GET', '/v1/cluster/shards/docs')).items.flatMap(
     ({ replicas }) => replicas,
   );
 
@@ -19,7 +19,7 @@ const replicasOf = async (scene: Scene): Promise<string[]> =>
  * Starts the removal, which has to wait for a user's long transaction on the node. Calls `meanwhile` while it waits.
  */
 async function removing<T>(
-  scene: Scene,
+  cluster: Cluster,
   { name, url }: { readonly name: string; readonly url: string },
   meanwhile: () => Promise<T>,
 ): Promise<T> {
@@ -27,63 +27,54 @@ async function removing<T>(
   open.on('error', () => undefined);
   await open.connect();
   await open.query(`begin; insert into whole (id, embedding) values ('late', '[1,2,3]')`);
-  const { id } = (await scene.call<Asked>('DELETE', `/v1/replication/replicas/${name}`)).job;
+  const { id } = (await cluster.call<Asked>('DELETE', `/v1/replication/replicas/${name}`)).job;
   await eventually(
     'the removal waits for the transaction',
-    async () => (await scene.job(id)).error?.code === 'table_busy',
-  ).catch(async (cause: unknown) => {
-    throw new Error(await scene.explain(id), { cause });
-  });
+    async () => (await cluster.job(id)).error?.code === 'table_busy',
+  );
   const result = await meanwhile();
   await open.query('commit');
   await open.end();
-  expect(await scene.finished(id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(id)).toMatchObject({ state: 'done' });
   return result;
 }
 
 test('a shard is not moved to a node that is being removed', async () => {
-  await using scene = await Scene.start({ log: 'wal', databases: 3, members: 3 });
-  scene.replicator.start();
-  await scene.call('PUT', '/v1/collections/docs', { ...definition, replicationFactor: 1 });
-  await scene.call('PUT', '/v1/collections/whole', definition);
+  await using cluster = await startCluster();
+  await cluster.call('PUT', '/v1/collections/docs', { ...definition, replicationFactor: 1 });
+  await cluster.call('PUT', '/v1/collections/whole', definition);
   const vectors = [{ id: 'a', embedding: [1, 2, 3] }];
-  await scene.call('POST', '/v1/collections/docs/vectors', { vectors });
-  const [from] = await replicasOf(scene);
-  const leaving = scene.fresh.nodes.find(({ name }) => name !== from && name !== 'n1')!;
-  const asked = await removing(scene, leaving, () =>
-    scene.gateway.send('POST', '/v1/cluster/shards/docs/0/move', { body: { from, to: leaving.name } }),
+  await cluster.call('POST', '/v1/collections/docs/vectors', { vectors });
+  const [from] = await replicasOf(cluster);
+  const leaving = cluster.nodes.find(({ name }) => name !== from && name !== 'n1')!;
+  const asked = await removing(cluster, leaving, () =>
+    cluster.gateway.send('POST', '/v1/cluster/shards/docs/0/move', { body: { from, to: leaving.name } }),
   );
   expect(asked).toMatchObject({ status: 409, body: { code: 'membership_busy' } });
-  expect(await replicasOf(scene)).toEqual([from]);
-  expect((await scene.gateway.send('GET', '/v1/collections/docs/vectors/a')).status).toBe(200);
+  expect(await replicasOf(cluster)).toEqual([from]);
+  expect((await cluster.gateway.send('GET', '/v1/collections/docs/vectors/a')).status).toBe(200);
 });
 
 test('a node that is removed while it still takes its share leaves nothing behind in the map', async () => {
-  await using scene = await Scene.start({
-    log: 'wal',
-    databases: 4,
-    members: 3,
-    env: { PGQUORUM_RESYNC_KEYS_PER_S: '500' },
-  });
-  scene.replicator.start();
-  await scene.call('PUT', '/v1/collections/docs', { ...definition, shards: 12, replicationFactor: 1 });
-  await scene.call('PUT', '/v1/collections/whole', definition);
+  await using cluster = await startCluster({ spare: 1, env: { PGQUORUM_RESYNC_KEYS_PER_S: '500' } });
+  await cluster.call('PUT', '/v1/collections/docs', { ...definition, shards: 12, replicationFactor: 1 });
+  await cluster.call('PUT', '/v1/collections/whole', definition);
   const vectors = Array.from({ length: 1000 }, (_, at) => ({ id: `k${at}`, embedding: [at + 1, 1, 1] }));
-  await scene.call('POST', '/v1/collections/docs/vectors', { vectors });
-  const added = scene.fresh.nodes[3]!;
-  const { job } = await scene.call<Asked>('POST', '/v1/replication/replicas', {
+  await cluster.call('POST', '/v1/collections/docs/vectors', { vectors });
+  const added = cluster.nodes[3]!;
+  const { job } = await cluster.call<Asked>('POST', '/v1/replication/replicas', {
     name: added.name,
     url: added.url,
     zone: added.zone,
   });
-  expect(await scene.finished(job.id)).toMatchObject({ state: 'done' });
-  await eventually('it takes shards', async () => (await replicasOf(scene)).includes(added.name), {
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  await eventually('it takes shards', async () => (await replicasOf(cluster)).includes(added.name), {
     everyMs: 20,
   });
   // Some of its shards are still being copied to it.
-  await removing(scene, added, () => new Promise((resolve) => setTimeout(resolve, 5000)));
-  expect(await replicasOf(scene)).not.toContain(added.name);
+  await removing(cluster, added, () => new Promise((resolve) => setTimeout(resolve, 5000)));
+  expect(await replicasOf(cluster)).not.toContain(added.name);
   const body = { embedding: [1, 1, 1], k: 1000 };
-  const found = await scene.gateway.send('POST', '/v1/collections/docs/search', { body });
+  const found = await cluster.gateway.send('POST', '/v1/collections/docs/search', { body });
   expect((found.body as { matches: unknown[] }).matches).toHaveLength(1000);
 });
