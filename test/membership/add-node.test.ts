@@ -43,7 +43,14 @@ test('what is in the way is told before anything is registered', async () => {
   expect(await cluster.query(2, `select to_regnamespace('pgquorum') as found`)).toEqual([{ found: null }]);
   expect(await cluster.query(0, `select from pgquorum.member where name = 'n3'`)).toEqual([]);
   // The problem is solved with the statement in the error detail, and the request is repeated.
-  await cluster.query(2, `drop table docs; create type mood as enum ('good'); ${fine}`);
+  await cluster.query(2, `drop table docs; create type mood as enum ('good')`);
+  // The first attempt to add the constraint to the copied row is chosen as the victim of a deadlock.
+  await cluster.query(0, `insert into lines (id) values ('a')`);
+  await cluster.query(
+    2,
+    `create sequence calls; create function fine(text) returns boolean language plpgsql immutable
+      as $$ begin if nextval('public.calls') = 1 then raise deadlock_detected; end if; return true; end $$`,
+  );
   await cluster.query(2, statement!);
   const again = await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', {
     name,
@@ -69,6 +76,7 @@ test('what is in the way is told before anything is registered', async () => {
       `select indisvalid as valid from pg_index where indexrelid = '"My App".near'::regclass`,
     ),
   ).toEqual([{ valid: true }]);
+  expect(await cluster.query(2, `select from pg_constraint where conname = 'fine'`)).toHaveLength(1);
   expect(
     await cluster.gateway.send('POST', '/v1/replication/replicas', {
       body: { name: 'x', url: 'mysql://secret@h/' },

@@ -22,7 +22,7 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { until, type Schedule } from '../../platform/loops.ts';
-import { isStatementError, isUnreachable } from '../../postgres/classify.ts';
+import { isLockConflict, isStatementError, isUnreachable } from '../../postgres/classify.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -220,7 +220,8 @@ async function makeAdditions(
     try {
       if ((await createAddition(client, addition)) && kind === 'index') failpoint('join-index-built');
     } catch (cause) {
-      if (!isStatementError(cause)) throw cause;
+      // After a deadlock or a lock timeout, the loop starts again and repeats the statement.
+      if (!isStatementError(cause) || isLockConflict(cause)) throw cause;
       logger.error(
         { err: cause, table: quoteTable(table), statement },
         'this statement failed here, although the other nodes have the object: run it by hand',
