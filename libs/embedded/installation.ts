@@ -84,7 +84,7 @@ export async function localInstallation(
   if (answer.code !== 0 || version === null)
     return `${postgres} does not run: ${answer.stderr.trim().split('\n')[0] || 'it does not print its version'}`;
   const major = Number(version[1]);
-  if (major < 15) return `${postgres} is version ${major}; 15 or newer is needed`;
+  if (major < 16) return `${postgres} is version ${major}; 16 or newer is needed`;
   const pgvector = usablePgvector(await readVectorControl(binDir, major));
   if (pgvector === undefined) return `the Postgres ${major} in ${binDir} has no pgvector 0.8 or newer`;
   return {

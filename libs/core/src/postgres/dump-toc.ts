@@ -27,7 +27,7 @@ export interface TocEntry {
 }
 
 export interface Toc {
-  /** The minor version of the format: 14 for pg_dump 15, 15 for pg_dump 16, 16 since pg_dump 17. */
+  /** The minor version of the format: 15 for pg_dump 16, 16 since pg_dump 17. */
   readonly version: number;
   /** The bytes between the format and the number of entries: compression, time, database and versions. */
   readonly head: Buffer;
@@ -37,7 +37,7 @@ export interface Toc {
 export const sections = { beforeRows: 2, rows: 3, afterRows: 4 } as const;
 
 const magic = 'PGDMP';
-const versions = [14, 15, 16];
+const versions = [15, 16];
 const intBytes = 4;
 const offsetBytes = 8;
 const formats = { custom: 1, directory: 3 };
@@ -71,10 +71,10 @@ export function readToc(bytes: Buffer): Toc {
   if (bytes.toString('latin1', 0, magic.length) !== magic || !isKnown)
     throw new PgquorumError(
       'pg_dump_failed',
-      `the archive of pg_dump has the unknown format ${major}.${version}: use pg_dump 15 to 18, or update pgquorum`,
+      `the archive of pg_dump has the unknown format ${major}.${version}: use pg_dump 16 to 18, or update pgquorum`,
     );
   const reader = new Reader(bytes);
-  reader.at += (version >= 15 ? 1 : 1 + intBytes) + 7 * (1 + intBytes);
+  reader.at += 1 + 7 * (1 + intBytes);
   for (let texts = 0; texts < 3; texts++) reader.text();
   const head = bytes.subarray(headAt, reader.at);
   const entries = Array.from({ length: reader.int() }, () => readEntry(reader, version, format!));

@@ -23,10 +23,8 @@ export const foreignWritesSql = `exists (select from pg_replication_origin o whe
   or exists (select from pg_subscription_rel r left join pg_partition_tree(r.srrelid) p on true
     join pg_trigger t on t.tgrelid = coalesce(p.relid, r.srrelid) where t.tgenabled in ('R', 'A'))`;
 
-/** Whether a slot may leave out marked changes. This needs Postgres 16 or later. */
+/** Whether a slot may leave out marked changes. */
 export async function maySkipMarked(client: pg.Client): Promise<boolean> {
-  const { rows } = await client.query<{ skips: boolean }>(
-    `select current_setting('server_version_num')::int >= 160000 and not ${foreignMarksSql} as skips`,
-  );
+  const { rows } = await client.query<{ skips: boolean }>(`select not ${foreignMarksSql} as skips`);
   return rows[0]!.skips;
 }

@@ -18,7 +18,7 @@ test.each([
 });
 
 test('an old Postgres is explained for the node that the text names', () => {
-  expect(explain('node n3: Postgres 15 or newer is needed, but this server has 140011', 'n1')).toMatchObject({
+  expect(explain('node n3: Postgres 16 or newer is needed, but this server has 150011', 'n1')).toMatchObject({
     cause: 'version',
     why: 'Postgres on node n3 is too old',
   });

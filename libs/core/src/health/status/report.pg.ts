@@ -199,7 +199,7 @@ const schemasSql = `json_build_object('setting', ${settingSql(schemaChangesSetti
 const isFullSql = `(select count(*) from pg_stat_activity a where a.datid is not null and a.usesysid is not null
     and a.pid not in (select r.pid from pg_stat_replication r))
   >= current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer
-    - coalesce(current_setting('reserved_connections', true)::integer, 0)`;
+    - current_setting('reserved_connections')::integer`;
 
 const detailsSql = `select pg_is_in_recovery() as "isStandby",
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",

@@ -42,8 +42,8 @@ export async function readServer(
   );
   const server = rows.rows[0]!;
   const found = (problem: string | null) => ({ problem, hasExtension: server.extension !== null });
-  if (server.version < 150000)
-    return found(`Postgres 15 or newer is needed, but this server has ${server.version}`);
+  if (server.version < 160000)
+    return found(`Postgres 16 or newer is needed, but this server has ${server.version}`);
   const { provider, schema } = server;
   if (server.wal_level !== 'logical') {
     const how =

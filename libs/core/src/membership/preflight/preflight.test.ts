@@ -135,7 +135,7 @@ test('warns if the server has a pgvector before 0.8.4, which can damage HNSW ind
 });
 
 test('servers that can not be nodes are found: old ones, standbys, other encodings', () => {
-  expect(said([node(1, { version: 140010, inRecovery: true, encoding: 'LATIN1' })])).toEqual([
+  expect(said([node(1, { version: 150010, inRecovery: true, encoding: 'LATIN1' })])).toEqual([
     'error n1 version',
     'error n1 standby',
     'error n1 encoding',
@@ -166,10 +166,8 @@ test('a node without two more slots and senders for the archive of backups gets 
 });
 
 test('a node that sends on the rows that it has received gets advice, with the cost and the cause', () => {
-  const old = [1, 2].map((at) => node(at, { version: 150008 }));
-  expect(said(old)).toEqual(['advice n1 rows_sent_again', 'advice n2 rows_sent_again']);
-  expect(said([old[0]!])).toEqual([]);
   const subscribed = [node(1, { origins: { others: 1, areForeign: true } }), node(2)];
+  expect(said([subscribed[0]!])).toEqual([]);
   expect(report(subscribed).findings).toMatchObject([
     { check: 'rows_sent_again', why: expect.stringContaining('n times as many bytes') },
   ]);

@@ -784,11 +784,11 @@ const disk: Rule = (inspection) => {
 const server: Rule = (inspection) => {
   const { version, inRecovery, encoding, database } = inspection.facts;
   const found: Finding[] = [];
-  if (version < 150000)
+  if (version < 160000)
     found.push(
       finding(inspection, 'version', 'error', {
         seen: `Postgres ${Math.floor(version / 10000)}`,
-        why: 'Postgres 15 or newer is needed: upgrade the server',
+        why: 'Postgres 16 or newer is needed: upgrade the server',
       }),
     );
   if (inRecovery)
@@ -826,19 +826,15 @@ export const nodeNeeds = (nodes: number, needs: PreflightNeeds) => ({
 const origins: Rule = (inspection, needs, nodes) => {
   const { version, settings, origins: found } = inspection.facts;
   if (nodes === 1) return [];
-  const advice = (seen: string, remedy: string): Finding[] => [
-    finding(inspection, 'rows_sent_again', 'advice', { seen, why: `${sentAgain}. ${remedy}` }),
-  ];
-  if (version < 160000)
-    return advice(
-      'Postgres 15 cannot leave out changes by their replication origin',
-      'Upgrade to Postgres 16',
-    );
   if (found.areForeign)
-    return advice(
-      'a subscription, or another user of replication origins, may write to this database',
-      'Move it to another database, or drop the origin if nothing uses it (see pg_replication_origin)',
-    );
+    return [
+      finding(inspection, 'rows_sent_again', 'advice', {
+        seen: 'a subscription, or another user of replication origins, may write to this database',
+        why:
+          `${sentAgain}. Move it to another database, or drop the origin if nothing uses it ` +
+          '(see pg_replication_origin)',
+      }),
+    ];
   const setting = version >= 180000 ? 'max_active_replication_origins' : 'max_replication_slots';
   const max = Number(settings[setting]?.value ?? Infinity);
   const need = nodeNeeds(nodes, needs).origins;

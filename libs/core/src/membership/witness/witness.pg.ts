@@ -138,7 +138,7 @@ async function prepare(
     `select current_setting('server_version_num')::int as version, pg_is_in_recovery() as standby`,
   );
   const { version, standby } = rows[0]!;
-  if (version < 150000) throw unfit(`Postgres 15 or newer is needed, but this server has ${version}`);
+  if (version < 160000) throw unfit(`Postgres 16 or newer is needed, but this server has ${version}`);
   if (standby) throw unfit('the server is a standby, but a witness must be able to write');
   if (!(await mayRun(client, trials.createSchema)))
     throw unfit('the role may not create a schema: grant create on database <database> to <role>');

@@ -305,9 +305,7 @@ function triggerNotes(
   { table, replicaRole, role }: NodeTable & { table: ExistingTable },
   { allow }: AttachRequest,
 ): Note[] {
-  const grant =
-    `grant set on parameter session_replication_role to ${quoteName(role)} (Postgres 15 or later, by a ` +
-    'superuser)';
+  const grant = `grant set on parameter session_replication_role to ${quoteName(role)} (by a superuser)`;
   return table.triggers
     .filter((name) => !allow.triggers.includes(name))
     .map((name) => ({
