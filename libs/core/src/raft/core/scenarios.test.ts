@@ -1,23 +1,32 @@
 /**
  * Plays scenario files: the same commands must give the same messages, entries, states and membership as in etcd's Raft
- * library. Log lines are not compared.
- *
- *   RAFT_SCENARIOS=<folder>   plays all files below this folder too. etcd's repository has some in folders that are
- *                             called `testdata`
+ * library. Log lines are not compared. Go downloads etcd's own files with its module, and keeps them in its cache.
  */
 import { describe, expect, test } from '@jest/globals';
+import { spawnSync } from 'node:child_process';
 import { readdirSync, readFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
 import { basename, join, relative } from 'node:path';
 import { calculateMajority, MembershipCalculation } from './scenarios/calculation.testing.ts';
 import { Interaction, usesAsynchronousWrites } from './scenarios/interaction.testing.ts';
 import { comparable, parseScenario, type Command } from './scenarios/scenario-file.testing.ts';
 
 const own = join(import.meta.dirname, 'scenarios');
-const folder = process.env['RAFT_SCENARIOS'] || undefined;
+const etcd = { module: 'go.etcd.io/raft/v3@v3.7.0', sum: 'h1:BGzlwx07bLv8PW6OU5HObuz1y4hlPZUXA07pM1mPUh4=' };
 
-const filesIn = (root: string, extension = ''): string[] =>
+/** Returns the folder of the module, or undefined if Go is not installed. */
+function downloadEtcd(): string | undefined {
+  const go = spawnSync('go', ['mod', 'download', '-json', etcd.module], { cwd: tmpdir(), encoding: 'utf8' });
+  if (go.error !== undefined) return undefined;
+  if (go.status !== 0) throw new Error(`Go cannot download ${etcd.module}: ${go.stdout}${go.stderr}`);
+  const found = JSON.parse(go.stdout) as { Dir: string; Sum: string };
+  expect(found.Sum).toBe(etcd.sum);
+  return found.Dir;
+}
+
+const filesIn = (root: string): string[] =>
   readdirSync(root, { recursive: true, withFileTypes: true })
-    .filter((entry) => entry.isFile() && !entry.name.startsWith('.') && entry.name.endsWith(extension))
+    .filter((entry) => entry.isFile() && entry.name.endsWith('.txt'))
     .map((entry) => join(entry.parentPath, entry.name))
     .toSorted();
 
@@ -43,11 +52,12 @@ function play(path: string): void {
 }
 
 describe('scenarios of this repository', () => {
-  for (const path of filesIn(own, '.txt')) test(basename(path), () => play(path));
+  for (const path of filesIn(own)) test(basename(path), () => play(path));
 });
 
 describe('scenarios of etcd', () => {
-  if (folder === undefined) test.skip('the files of RAFT_SCENARIOS, which is not set', () => {});
+  const folder = downloadEtcd();
+  if (folder === undefined) test.skip('they need Go, which is not installed', () => {});
   for (const path of folder === undefined ? [] : filesIn(folder)) {
     const name = relative(folder!, path);
     const isBuilt = !usesAsynchronousWrites(parseScenario(readFileSync(path, 'utf8')));
