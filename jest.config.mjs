@@ -25,6 +25,8 @@ export default {
   // What a file has loaded is never quite let go of, and a worker with gigabytes of it spends its time collecting: the
   // servers in it then answer late.
   workerIdleMemoryLimit: '600MB',
+  // Node needs more than Jest's half second to free that much memory on a busy machine. A leaked handle still shows.
+  workerGracefulExitTimeout: 5000,
   // Gateways and replicators that tests start as processes of their own are not measured.
   coveragePathIgnorePatterns: ['/node_modules/', '<rootDir>/(test|bench|libs/testing)/', '\\.testing\\.ts$'],
   coverageReporters: ['text-summary', 'html', 'lcovonly'],

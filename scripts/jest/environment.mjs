@@ -3,6 +3,7 @@
  * for one test file.
  */
 import { rmSync } from 'node:fs';
+import { flushCompileCache } from 'node:module';
 import { ModuleMocker } from 'jest-mock';
 
 const { console } = globalThis;
@@ -40,6 +41,8 @@ export default class NativeEnvironment {
     globalThis.console = console;
     process.exit = exit;
     delete globalThis[timeout];
+    // Otherwise Node writes the cache when the worker exits. That takes longer than Jest waits for a worker.
+    flushCompileCache();
   }
 
   exportConditions() {
