@@ -1,0 +1,50 @@
+# What takes too long for every change: the soak, the planted mistakes and the benchmarks.
+name: Scheduled
+
+on:
+  schedule:
+    - cron: '17 2 * * 0'
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  # Each benchmark gets a machine of its own. Together they take hours.
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      scripts: ${{ steps.list.outputs.scripts }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: list
+        run: |
+          scripts=$(basename -s .bench.ts bench/*.bench.ts | jq -cnR '["soak", "test:mistakes", "bench -- " + inputs]')
+          echo "scripts=$scripts" >>"$GITHUB_OUTPUT"
+
+  run:
+    needs: list
+    name: ${{ matrix.script }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      max-parallel: 6
+      matrix:
+        script: ${{ fromJSON(needs.list.outputs.scripts) }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: sudo env "PATH=$PATH" bash .ci/run "npm ci && npm run $SCRIPT"
+        env:
+          SCRIPT: ${{ matrix.script }}
