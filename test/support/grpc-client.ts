@@ -1,7 +1,18 @@
 /** A plain gRPC client that has only the .proto files. */
+import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
+import { loadSync } from '@grpc/proto-loader';
 import protobuf from 'protobufjs';
-import { definition, messages } from '#testing/proto-files.ts';
+import { protoFileOf, services } from '#api/catalog.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+
+/** This module is loaded again for each test file, but a worker reads the files once. */
+const worker = globalThis as { pgquorumServices?: unknown };
+const definition = (worker.pgquorumServices ??= loadSync(services.map(protoFileOf), {
+  includeDirs: [join(projectRoot, 'libs/core/proto')],
+  longs: String,
+  defaults: true,
+})) as Record<string, grpc.ServiceDefinition>;
 
 type Message = Record<string, unknown>;
 
@@ -12,6 +23,9 @@ const status = protobuf.parse(
   message ErrorInfo { string reason = 1; string domain = 2; map<string, string> metadata = 3; }`,
   { keepCase: true },
 ).root;
+const messages = new protobuf.Root();
+messages.resolvePath = (_from, file) => join(projectRoot, 'libs/core/proto', file);
+messages.loadSync('pgquorum/v1/vectors.proto');
 
 export interface Failure {
   readonly status: string;
