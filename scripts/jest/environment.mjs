@@ -5,12 +5,26 @@
 import { rmSync } from 'node:fs';
 import { flushCompileCache } from 'node:module';
 import { ModuleMocker } from 'jest-mock';
+import { isWarm } from './longest-first.mjs';
 
 const { console } = globalThis;
 const exit = process.exit.bind(process);
 const timeout = Symbol.for('TEST_TIMEOUT_SYMBOL');
+/** If the handlers of a file stayed, they would report each test of all later files once more. */
+const handlers = Symbol.for('EVENT_HANDLERS');
 /** Folders with the logs of the file's clusters (test/harness/cluster.ts). They are kept if a test has failed. */
 const logFolders = (globalThis[Symbol.for('pgquorum.logFolders')] ??= []);
+
+/** Nobody tells a worker that a file was its last. So the warm cluster ends if no file begins within this time. */
+const warmForMs = 300;
+let warmTimer;
+let ending;
+
+/** Ends the warm cluster (test/harness/warm.ts), if there is one. */
+async function endClusters({ keepsLogs }) {
+  await globalThis.pgquorumWarm?.end();
+  for (const folder of logFolders.splice(0)) if (!keepsLogs) rmSync(folder, { recursive: true, force: true });
+}
 
 export default class NativeEnvironment {
   global = globalThis;
@@ -18,13 +32,22 @@ export default class NativeEnvironment {
   fakeTimers = null;
   fakeTimersModern = null;
   #hasFailed = false;
-  /** Jest goes on to report the events of later files. */
-  #isOver = false;
+  #path;
+  #heapBytesMax;
 
-  async setup() {}
+  constructor({ globalConfig }, { testPath }) {
+    this.#path = testPath;
+    this.#heapBytesMax = globalConfig.workerIdleMemoryLimit;
+  }
+
+  async setup() {
+    clearTimeout(warmTimer);
+    await ending;
+    if (!isWarm(this.#path)) await endClusters({ keepsLogs: false });
+  }
 
   handleTestEvent({ name, test, error }) {
-    if (this.#isOver || (name !== 'test_fn_failure' && name !== 'hook_failure')) return;
+    if (name !== 'test_fn_failure' && name !== 'hook_failure') return;
     this.#hasFailed = true;
     if (logFolders.length === 0) return;
     const [reason] = String(error).split('\n');
@@ -34,13 +57,16 @@ export default class NativeEnvironment {
   }
 
   async teardown() {
-    this.#isOver = true;
-    for (const folder of logFolders.splice(0))
-      if (!this.#hasFailed) rmSync(folder, { recursive: true, force: true });
+    // Jest kills a worker that has too much memory. The databases and slots of its cluster would stay on the server.
+    const mayBeKilled = process.memoryUsage().heapUsed > 0.9 * this.#heapBytesMax;
+    if (globalThis.pgquorumWarm?.isTaken === false && !this.#hasFailed && !mayBeKilled)
+      warmTimer = setTimeout(() => (ending = endClusters({ keepsLogs: false })), warmForMs);
+    else await endClusters({ keepsLogs: this.#hasFailed });
     this.moduleMocker.restoreAllMocks();
     globalThis.console = console;
     process.exit = exit;
     delete globalThis[timeout];
+    delete globalThis[handlers];
     // Otherwise Node writes the cache when the worker exits. That takes longer than Jest waits for a worker.
     flushCompileCache();
   }

@@ -1,8 +1,11 @@
 /**
  * Sets the order in which Jest runs the test files. Tests that need no server come first, because they fail fast. Then
- * come the longest ones, so that no worker still has a long test at the end. Jest's default order uses the times of the
- * last run, which a new clone does not have. If a long test is missing in this list, the run only takes longer.
+ * come all that share the warm cluster. Then come the longest ones, so that no worker still has a long test at the end.
+ * Jest's default order uses the times of the last run, which a new clone does not have. If a long test is missing in
+ * this list, the run only takes longer.
  */
+import { readFileSync } from 'node:fs';
+
 const longest = `
   containers/cluster guarantees/mixed leases/takeovers shards/membership simulation/leases guarantees/convergence
   transactions/backup transactions/bank transactions/recovery transactions/histories
@@ -16,8 +19,11 @@ const longest = `
   .trim()
   .split(/\s+/);
 
+export const isWarm = (path) => readFileSync(path, 'utf8').includes('warmCluster(');
+
 const placeOf = (path) => {
-  if (!/\/test\/[a-z]+\//.test(path)) return -1;
+  if (!/\/test\/[a-z]+\//.test(path)) return -2;
+  if (isWarm(path)) return -1;
   const place = longest.findIndex((name) => path.replace('.slow.', '.').endsWith(`/${name}.test.ts`));
   return place < 0 ? longest.length : place;
 };

@@ -1,26 +1,19 @@
 /** Attach and detach through a gateway. A replicator runs the job. */
-import type { INestApplicationContext } from '@nestjs/common';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { warmCluster } from '../harness/warm.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { textPlan } from '../capture/text-plan.ts';
 
-let fresh: Awaited<ReturnType<typeof freshNodes>>;
+let cluster: Cluster;
 let gateway: TestGateway;
-let replicator: INestApplicationContext;
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 3 });
-  gateway = await startGateway(fresh);
-  replicator = await startReplicator(
-    settingsFor(fresh.nodes, fresh.cluster),
-    createLogger({ app: 'test', level: 'silent' }),
-  );
+  cluster = await warmCluster();
+  ({ gateway } = cluster);
   await gateway.sql(
     0,
     `create table public.items (id uuid primary key, title text, embedding halfvec(3), metadata jsonb)`,
@@ -31,11 +24,7 @@ beforeAll(async () => {
   );
 });
 
-afterAll(async () => {
-  await replicator.close();
-  await gateway[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 const jobDone = (id: string) =>
   eventually('the job is done', async () => {

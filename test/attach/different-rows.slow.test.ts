@@ -2,35 +2,24 @@
  * Attaches tables with different rows on the nodes, and tables that someone renames or replaces. Nothing may be lost or
  * changed silently.
  */
-import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.ts';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { warmCluster } from '../harness/warm.ts';
+import type { TestGateway } from '../support/gateway-fixture.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { metricIn } from '../support/metric-lines.ts';
 
-let fresh: Awaited<ReturnType<typeof freshNodes>>;
+let cluster: Cluster;
 let gateway: TestGateway;
-let replicator: INestApplicationContext;
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 3 });
-  gateway = await startGateway(fresh);
-  replicator = await startReplicator(
-    settingsFor(fresh.nodes, fresh.cluster),
-    createLogger({ app: 'test', level: 'silent' }),
-  );
+  cluster = await warmCluster();
+  ({ gateway } = cluster);
 });
 
-afterAll(async () => {
-  await replicator.close();
-  await gateway[Symbol.asyncDispose]();
-  await fresh[Symbol.asyncDispose]();
-});
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 const jobDone = (id: string) =>
   eventually('the job is done', async () => {

@@ -148,7 +148,7 @@ export class Cluster implements AsyncDisposable {
   readonly #options: ClusterOptions;
   readonly #parts: Parts;
   readonly #programs: Program[] = [];
-  readonly #users = new AsyncDisposableStack();
+  #users = new AsyncDisposableStack();
 
   constructor(options: ClusterOptions, parts: Parts) {
     [this.#options, this.#parts, this.name, this.nodes] = [options, parts, parts.name, parts.nodes];
@@ -347,6 +347,13 @@ export class Cluster implements AsyncDisposable {
   /** Disposes of something, such as a workload, before the cluster ends. */
   use<T extends AsyncDisposable>(user: T): T {
     return this.#users.use(user);
+  }
+
+  /** Disposes of the sessions, and of all that was given to `use`. */
+  endUsers(): Promise<void> {
+    const users = this.#users;
+    this.#users = new AsyncDisposableStack();
+    return users.disposeAsync();
   }
 
   /** Creates a collection. With a replication factor, the replicas of shard n begin at the nth node. */

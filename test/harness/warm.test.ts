@@ -1,0 +1,29 @@
+/** What a test may expect of the warm cluster, whatever the test before it has done. */
+import { expect, test } from '@jest/globals';
+import { eventually } from '#testing/wait.ts';
+import { warmCluster } from './warm.ts';
+
+test('the next test gets the same cluster, without the collections, tables and sessions of the last', async () => {
+  const first = await warmCluster();
+  await first.create('docs');
+  await first.query(1, `create table others (id int); insert into docs values ('k', '[1,2,3]')`);
+  await (await first.session(2)).query('begin; lock docs');
+  await expect(warmCluster()).rejects.toThrow('another test has not disposed');
+  await first[Symbol.asyncDispose]();
+
+  await using next = await warmCluster();
+  expect(next.name).toBe(first.name);
+  expect(await next.everywhere(`select from pg_tables where schemaname = 'public'`)).toEqual([[], [], []]);
+});
+
+test('a test that leaves it unhealthy fails, and the next test gets a new cluster', async () => {
+  const first = await warmCluster({ withinMs: 0 });
+  await first.query(2, `alter database ${first.name}_n3 set default_transaction_read_only = on`);
+  await eventually('health notices it', async () =>
+    (await first.client().cluster.health()).problems.some(({ code }) => code === 'node_read_only'),
+  );
+  await expect(first[Symbol.asyncDispose]()).rejects.toThrow('says that the cluster is healthy');
+
+  await using next = await warmCluster();
+  expect(next.name).not.toBe(first.name);
+});

@@ -1,0 +1,78 @@
+/**
+ * The warm cluster of a Jest worker, for tests that do not hurt a cluster. It has the defaults of `startCluster`: three
+ * nodes, a replicator and a gateway.
+ *
+ *     await using cluster = await warmCluster();
+ *
+ * One test or file has it at a time, and gets it without collections. Disposing of it drops the collections and the
+ * tables in `public`, and fails unless the cluster is healthy then. The next test then gets a new cluster.
+ *
+ * An idle replicator takes processor time, and its transactions delay the new slots of other clusters. So the files
+ * that name `warmCluster` run one after the other, and scripts/jest/environment.mjs ends the cluster after them.
+ */
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { eventually, type WaitOptions } from '#testing/wait.ts';
+import { startCluster, type Cluster } from './cluster.ts';
+
+interface Warm {
+  readonly cluster: Cluster;
+  isTaken: boolean;
+  end(): Promise<void>;
+}
+
+/** This module is loaded again for each test file. */
+const worker = globalThis as { pgquorumWarm?: Warm | undefined };
+
+/** `patience` limits the wait for a healthy cluster at the end. */
+export async function warmCluster(patience?: WaitOptions): Promise<Cluster> {
+  const warm = (worker.pgquorumWarm ??= await start());
+  if (warm.isTaken) throw new Error('another test has not disposed of the warm cluster');
+  warm.isTaken = true;
+  return Object.assign(warm.cluster, { [Symbol.asyncDispose]: () => giveBack(warm, patience) });
+}
+
+async function start(): Promise<Warm> {
+  const cluster = await startCluster();
+  const dispose = cluster[Symbol.asyncDispose].bind(cluster);
+  const end = (): Promise<void> => {
+    worker.pgquorumWarm = undefined;
+    return dispose();
+  };
+  return { cluster, isTaken: false, end };
+}
+
+async function giveBack(warm: Warm, patience: WaitOptions | undefined): Promise<void> {
+  const { cluster } = warm;
+  try {
+    await cluster.endUsers();
+    for (const { name, isAwake } of [cluster.replicator, ...cluster.gateways])
+      if (!isAwake) throw new Error(`the test has stopped ${name} of the warm cluster`);
+    await clean(cluster);
+    await cluster.healthy(patience);
+    warm.isTaken = false;
+  } catch (cause) {
+    await warm.end();
+    throw cause;
+  }
+}
+
+const dropTablesSql = `do $$ declare name text; begin
+  for name in select tablename from pg_tables where schemaname = 'public' loop
+    execute format('drop table if exists public.%I cascade', name);
+  end loop;
+end $$`;
+
+/** One decision drops all collections. That is much cheaper than a request for each. */
+async function clean(cluster: Cluster): Promise<void> {
+  await using store = new TopologyStore(cluster.addresses());
+  const { index, collections } = await store.read();
+  const commands = [...collections.values()]
+    .filter(({ live }) => live !== null)
+    .map(({ name, revision }) => ({ kind: 'drop-collection', name, revision, epoch: index + 1 }) as const);
+  if (commands.length > 0) await store.propose({ kind: 'change-collections', commands });
+  await eventually('the collections are dropped', async () => {
+    const left = (await cluster.everywhere('select from pgquorum.collection')).flat();
+    return left.length === 0 && (await cluster.client().collections.list()).length === 0;
+  });
+  await cluster.everywhere(dropTablesSql);
+}
