@@ -22,6 +22,7 @@ interface Output {
 
 const samples = join(import.meta.dirname, 'jest-samples');
 let code: number | null;
+let stderr: string;
 let output: Output;
 let results: readonly Result[];
 
@@ -32,12 +33,13 @@ beforeAll(async () => {
     '--testMatch=**/*-sample.ts',
     '--testNamePattern=^chosen',
     '--runInBand',
+    `--reporters=${join(samples, 'reporter.mjs')}`,
     '--json',
     '--coverage',
     '--coverageReporters=none',
     '--coveragePathIgnorePatterns=/node_modules/',
   ]);
-  code = answer.code;
+  ({ code, stderr } = answer);
   if (answer.stdout === '') throw new Error(answer.stderr);
   output = JSON.parse(answer.stdout) as Output;
   results = output.testResults.flatMap(({ assertionResults }) => assertionResults);
@@ -65,6 +67,12 @@ test('each chosen test runs once, with the modules of its own file, and a failur
     'left out: pending',
   ]);
   expect(code).toBe(1);
+});
+
+test('the handlers of one file do not report the tests of the next', () => {
+  const reported = stderr.match(/^reported .*/gm)!;
+  expect(reported).toEqual([...new Set(reported)]);
+  expect(reported).toHaveLength(5);
 });
 
 test('a failure names its cause, and the line in the source', () => {

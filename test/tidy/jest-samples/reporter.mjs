@@ -1,0 +1,6 @@
+/** Prints a line whenever Jest is told the result of a test. */
+export default class Reporter {
+  onTestCaseResult(_file, { title }) {
+    process.stderr.write(`reported ${title}\n`);
+  }
+}
