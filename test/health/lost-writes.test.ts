@@ -185,10 +185,10 @@ test('many lost writes are a problem although later writes have closed their rec
 const addRecords = (count: number, age: string) =>
   gateway.sql(
     0,
-    `insert into pgquorum.conflict select (jsonb_populate_record(c,
-        jsonb_build_object('id', gen_random_uuid(), 'state', 'superseded', 'loser_row', null, 'applied', true,
-          'found_at', now() - interval '${age}' - random() * interval '1 s'))).*
-      from pgquorum.conflict c, generate_series(1, ${count}) where c.collection = 'last' and c.state = 'open'`,
+    `insert into pgquorum.conflict select r.* from pgquorum.conflict c, generate_series(1, ${count}) n,
+        jsonb_populate_record(c, jsonb_build_object('n', n, 'id', gen_random_uuid(), 'state', 'superseded',
+          'loser_row', null, 'applied', true, 'found_at', now() - interval '${age}' - random() * interval '1 s')) r
+      where c.collection = 'last' and c.state = 'open'`,
   );
 
 async function recordsRead(): Promise<number> {

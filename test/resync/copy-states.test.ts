@@ -36,8 +36,10 @@ const copyShard = (
 
 async function copyAll(options: NodeCopyOptions): Promise<CopyStep[]> {
   const steps: CopyStep[] = [];
-  for (let shard = 0; shard < shards; shard += 1)
-    for await (const step of copyShard(options, shard)) steps.push(step);
+  const all = copying(options, async function* (copy) {
+    for (let shard = 0; shard < shards; shard += 1) yield* copy.from('docs', { shard, after: null }, shard);
+  });
+  for await (const step of all) steps.push(step);
   return steps;
 }
 
