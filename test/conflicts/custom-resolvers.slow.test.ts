@@ -3,10 +3,20 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
-import { startResolvingCluster, type ResolvingCluster } from './custom-resolvers/cluster.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import {
+  startResolving,
+  createResolved,
+  race,
+  rowsOf,
+  allResolved,
+  conflictsOf,
+  metricOf,
+  primaryOf,
+  primaryPlace,
+} from './resolving.ts';
 
 const mergeModule = `
 interface Side { row: { metadata: { tags: string[] }; embedding: number[] } | null }
@@ -30,13 +40,13 @@ const mergeFunction = (
   end $$`;
 
 let folder: string;
-let cluster: ResolvingCluster;
+let cluster: Cluster;
 const write = (file: string, text: string) => writeFileSync(join(folder, file), text);
 
 beforeAll(async () => {
   folder = mkdtempSync(join(tmpdir(), 'pgquorum-resolvers-'));
   write('merge.ts', mergeModule);
-  cluster = await startResolvingCluster({ folder });
+  cluster = await startResolving(folder);
   await cluster.everywhere(mergeFunction('none'));
 });
 
@@ -46,11 +56,11 @@ afterAll(async () => {
 });
 
 test('another text of the resolver is another version, and records say which one decided', async () => {
-  await cluster.create('versions', 'sql:public.merge_tags');
+  await createResolved(cluster, 'versions', 'sql:public.merge_tags');
   const decidedBy = async (key: string) => {
-    await cluster.race('versions', key, ['n1', 'other']);
-    await cluster.settled('versions');
-    const { items } = await cluster.conflicts('versions', key);
+    await race(cluster, 'versions', key, ['n1', 'other']);
+    await allResolved(cluster, 'versions');
+    const { items } = await conflictsOf(cluster, 'versions', key);
     expect(items).toHaveLength(1);
     return items[0]!.decidedBy;
   };
@@ -59,7 +69,7 @@ test('another text of the resolver is another version, and records say which one
   await cluster.everywhere(mergeFunction('other'));
   const second = await decidedBy('c');
   expect(second).not.toBe(first);
-  expect((await cluster.rows('versions', 'c'))[0]!.metadata).toEqual({ tags: ['n1'] });
+  expect((await rowsOf(cluster, 'versions', 'c'))[0]!.metadata).toEqual({ tags: ['n1'] });
   await cluster.everywhere(mergeFunction('none'));
   expect(await decidedBy('d')).toBe(first);
 });
@@ -83,7 +93,7 @@ describe('a resolver that fails', () => {
         }
       }`,
     );
-    await cluster.create('failing', 'module:fails.mjs');
+    await createResolved(cluster, 'failing', 'module:fails.mjs');
     await cluster.everywhere(
       `create or replace function public.failing(ours jsonb, theirs jsonb, context jsonb) returns jsonb
         language plpgsql as $$
@@ -98,7 +108,7 @@ describe('a resolver that fails', () => {
          return '"ours"';
        end $$`,
     );
-    await cluster.create('failing_sql', 'sql:public.failing');
+    await createResolved(cluster, 'failing_sql', 'sql:public.failing');
   });
 
   test.each([
@@ -120,52 +130,52 @@ describe('a resolver that fails', () => {
   ])(
     '%s, %s: the conflict stays open with the reason, under the same winner everywhere',
     async (name, key, reason) => {
-      await cluster.race(name, key, ['n1', 'n2', 'n3']);
+      await race(cluster, name, key, ['n1', 'n2', 'n3']);
       const items = await eventually('the reason is shown', async () => {
-        const found = (await cluster.conflicts(name, key)).items.filter((one) => one.state === 'open');
+        const found = (await conflictsOf(cluster, name, key)).items.filter((one) => one.state === 'open');
         return found.length === 2 && found.every((one) => one.attempt?.error.includes(reason)) ? found : null;
       });
       for (const { attempt, decidedBy } of items) {
         expect(attempt).toMatchObject({
           resolver: name === 'failing' ? 'module:fails.mjs' : 'sql:public.failing',
           version: expect.stringMatching(/^[0-9a-f]{12}$/),
-          node: await cluster.primaryOf(name, key),
+          node: await primaryOf(cluster, name, key),
         });
         expect(decidedBy).not.toMatch(/^custom:/);
       }
       await eventually('the nodes agree', async () => {
-        const rows = (await cluster.rows(name, key)).map((row) => JSON.stringify(row));
+        const rows = (await rowsOf(cluster, name, key)).map((row) => JSON.stringify(row));
         return new Set(rows).size === 1 && rows[0] !== 'null';
       });
-      expect(await cluster.metric('pgquorum_resolver_failures_total', name)).toBeGreaterThan(0);
+      expect(await metricOf(cluster, 'pgquorum_resolver_failures_total', name)).toBeGreaterThan(0);
     },
   );
 
   test('is asked again, less and less often, and at once when its text changes', async () => {
-    const tries = async () => (await cluster.conflicts('failing', 'throws')).items[0]!.attempt!.tries;
+    const tries = async () => (await conflictsOf(cluster, 'failing', 'throws')).items[0]!.attempt!.tries;
     await eventually('it was asked again', async () => (await tries()) >= 2);
-    const [row] = await cluster.sql<{ retry: number }>(
-      await cluster.primaryPlace('failing', 'throws'),
+    const [row] = await cluster.query<{ retry: number }>(
+      await primaryPlace(cluster, 'failing', 'throws'),
       `select max((attempt ->> 'retryInMs')::integer) as retry
         from pgquorum.conflict where collection = 'failing' and key = 'throws'`,
     );
     expect(row!.retry).toBeGreaterThanOrEqual(2000);
     // The next retry is far in the future, so only the changed module can explain a new attempt.
     for (const place of [0, 1, 2])
-      await cluster.sql(
+      await cluster.query(
         place,
         `update pgquorum.conflict set attempt = attempt || '{"retryInMs": 300000}' where attempt is not null`,
       );
     write('fails.mjs', mergeModule.replaceAll(/interface.*|: (Side|unknown|\{ key: string \})|!/g, ''));
-    await cluster.settled('failing');
-    expect((await cluster.rows('failing', 'throws'))[0]!.metadata).toEqual({ tags: ['n1', 'n2', 'n3'] });
+    await allResolved(cluster, 'failing');
+    expect((await rowsOf(cluster, 'failing', 'throws'))[0]!.metadata).toEqual({ tags: ['n1', 'n2', 'n3'] });
   });
 
   test('a file that is gone is told like any failure', async () => {
     rmSync(join(folder, 'fails.mjs'));
-    await cluster.race('failing', 'lost', ['n1', 'n2']);
+    await race(cluster, 'failing', 'lost', ['n1', 'n2']);
     await eventually('the reason is shown', async () => {
-      const [item] = (await cluster.conflicts('failing', 'lost')).items;
+      const [item] = (await conflictsOf(cluster, 'failing', 'lost')).items;
       return item?.attempt?.error === 'module fails.mjs: ENOENT' && item.attempt.version === null;
     });
   });
@@ -177,17 +187,18 @@ test('two replicators of one node ask once, and the second goes on when the firs
     'export const resolve = (ours, theirs) => ({ row: { metadata: { tags: ours.row.metadata.tags, asked: ' +
       '(ours.row.metadata.asked ?? 0) + (theirs.row.metadata.asked ?? 0) + 1 } } });',
   );
-  await cluster.create('counted', 'module:counts.mjs');
-  const second = await cluster.startReplicator();
+  await createResolved(cluster, 'counted', 'module:counts.mjs');
+  const second = cluster.program('replicator');
+  await second.start();
   try {
     const asked = async (key: string) =>
-      (await cluster.rows('counted', key)).map((row) => row?.metadata.asked);
-    for (let round = 0; round < 10; round++) await cluster.race('counted', `key ${round}`, ['n1', 'n2']);
-    await cluster.settled('counted');
+      (await rowsOf(cluster, 'counted', key)).map((row) => row?.metadata.asked);
+    for (let round = 0; round < 10; round++) await race(cluster, 'counted', `key ${round}`, ['n1', 'n2']);
+    await allResolved(cluster, 'counted');
     for (let round = 0; round < 10; round++) expect(await asked(`key ${round}`)).toEqual([1, 1, 1]);
     const places = await Promise.all(
       [0, 1, 2].map((place) =>
-        cluster.sql(
+        cluster.query(
           place,
           `select count(*)::integer as held from pg_stat_activity where application_name = 'pgquorum resolvers'
             and datname = current_database()`,
@@ -196,12 +207,12 @@ test('two replicators of one node ask once, and the second goes on when the firs
     );
     expect(places.flat()).toEqual([{ held: 1 }, { held: 1 }, { held: 1 }]);
 
-    await cluster.stopFirst();
-    await cluster.race('counted', 'after', ['n1', 'n2']);
-    await cluster.settled('counted');
+    await cluster.replicator.stop();
+    await race(cluster, 'counted', 'after', ['n1', 'n2']);
+    await allResolved(cluster, 'counted');
     expect(await asked('after')).toEqual([1, 1, 1]);
   } finally {
-    await second.close();
+    await second.stop();
   }
 });
 
@@ -212,17 +223,13 @@ if (kafka.kind === 'unavailable')
 (kafka.kind === 'available' ? test : test.skip)(
   'with Kafka as the change log nodes agree on what the resolver makes',
   async () => {
-    const { brokers } = await sharedKafka();
-    await using kafkaCluster = await startResolvingCluster({
-      folder,
-      env: { PGQUORUM_KAFKA_BROKERS: brokers.join(',') },
-    });
-    await kafkaCluster.create('docs', 'module:merge.ts');
+    await using kafkaCluster = await startResolving(folder, 'kafka');
+    await createResolved(kafkaCluster, 'docs', 'module:merge.ts');
     for (let round = 0; round < 5; round++)
-      await kafkaCluster.race('docs', `key ${round}`, ['n1', 'n2', 'n3']);
-    await kafkaCluster.settled('docs');
+      await race(kafkaCluster, 'docs', `key ${round}`, ['n1', 'n2', 'n3']);
+    await allResolved(kafkaCluster, 'docs');
     for (let round = 0; round < 5; round++)
-      expect((await kafkaCluster.rows('docs', `key ${round}`)).map((row) => row?.metadata.tags)).toEqual(
+      expect((await rowsOf(kafkaCluster, 'docs', `key ${round}`)).map((row) => row?.metadata.tags)).toEqual(
         [0, 1, 2].map(() => ['n1', 'n2', 'n3']),
       );
   },

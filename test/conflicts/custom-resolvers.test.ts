@@ -7,7 +7,18 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { startResolvingCluster, type ResolvingCluster } from './custom-resolvers/cluster.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import {
+  startResolving,
+  createResolved,
+  put,
+  race,
+  rowsOf,
+  seenEverywhere,
+  allResolved,
+  conflictsOf,
+  metricOf,
+} from './resolving.ts';
 
 const mergeModule = `
 interface Side { row: { metadata: { tags: string[] }; embedding: number[] } | null }
@@ -31,13 +42,13 @@ const mergeFunction = (
   end $$`;
 
 let folder: string;
-let cluster: ResolvingCluster;
+let cluster: Cluster;
 const write = (file: string, text: string) => writeFileSync(join(folder, file), text);
 
 beforeAll(async () => {
   folder = mkdtempSync(join(tmpdir(), 'pgquorum-resolvers-'));
   write('merge.ts', mergeModule);
-  cluster = await startResolvingCluster({ folder });
+  cluster = await startResolving(folder);
   await cluster.everywhere(mergeFunction('none'));
 });
 
@@ -52,17 +63,17 @@ describe.each([
 ])('a resolver that is a %s', (form, resolver) => {
   const name = `by_${form}`;
 
-  beforeAll(() => cluster.create(name, resolver));
+  beforeAll(() => createResolved(cluster, name, resolver));
 
   test('makes one row of three concurrent ones, the same on all nodes', async () => {
     const keys = Array.from({ length: 12 }, (_, at) => `key ${at}`);
-    for (const key of keys) await cluster.race(name, key, ['n1', 'n2', 'n3']);
-    await cluster.settled(name);
+    for (const key of keys) await race(cluster, name, key, ['n1', 'n2', 'n3']);
+    await allResolved(cluster, name);
     for (const key of keys)
-      expect((await cluster.rows(name, key)).map((row) => row?.metadata)).toEqual(
+      expect((await rowsOf(cluster, name, key)).map((row) => row?.metadata)).toEqual(
         [0, 1, 2].map(() => ({ tags: ['n1', 'n2', 'n3'] })),
       );
-    const { items } = await cluster.conflicts(name);
+    const { items } = await conflictsOf(cluster, name);
     // The nodes may have met the losers in a different order, but all conflicts must be decided by this text of the
     // resolver.
     expect(items.length).toBeGreaterThanOrEqual(keys.length);
@@ -71,39 +82,41 @@ describe.each([
       expect({ state, attempt }).toEqual({ state: 'resolved', attempt: null });
     }
     expect(new Set(items.filter((one) => one.state === 'resolved').map((one) => one.decidedBy)).size).toBe(1);
-    expect(await cluster.metric('pgquorum_conflicts_resolved_total', name)).toBeGreaterThanOrEqual(
+    expect(await metricOf(cluster, 'pgquorum_conflicts_resolved_total', name)).toBeGreaterThanOrEqual(
       keys.length,
     );
   });
 
   test('may delete, and a deletion may be what competes', async () => {
-    await cluster.put(0, name, 'gone', ['first']);
-    await cluster.seenEverywhere(name, 'gone', ['first']);
-    await cluster.race(name, 'gone', ['n1', null, null]);
-    await cluster.settled(name);
-    expect(await cluster.rows(name, 'gone')).toEqual([null, null, null]);
+    await put(cluster, 0, name, 'gone', ['first']);
+    await seenEverywhere(cluster, name, 'gone', ['first']);
+    await race(cluster, name, 'gone', ['n1', null, null]);
+    await allResolved(cluster, name);
+    expect(await rowsOf(cluster, name, 'gone')).toEqual([null, null, null]);
   });
 
   test('writers on all nodes at once leave the same rows everywhere, and nothing open', async () => {
     const write = async (place: number) => {
       for (let round = 0; round < 40; round++)
-        await cluster.put(place, name, `busy ${(round * (place + 1)) % 5}`, [`n${place + 1} ${round}`]);
+        await put(cluster, place, name, `busy ${(round * (place + 1)) % 5}`, [`n${place + 1} ${round}`]);
     };
     await Promise.all([write(0), write(1), write(2)]);
-    await cluster.settled(name);
+    await allResolved(cluster, name);
   });
 });
 
 describe('a resolver that does not exist', () => {
   const put = (name: string, resolver: string) =>
-    cluster.send('PUT', `/v1/collections/${name}`, {
-      dimension: 3,
-      conflicts: { strategy: 'custom', resolver },
+    cluster.gateway.send('PUT', `/v1/collections/${name}`, {
+      body: {
+        dimension: 3,
+        conflicts: { strategy: 'custom', resolver },
+      },
     });
   const refused = { status: 400, body: { code: 'resolver_missing' } };
 
   test('is refused when a collection is made, and nothing is left of it', async () => {
-    await cluster.sql(
+    await cluster.query(
       0,
       `create function public.only_one(a jsonb, b jsonb, c jsonb) returns jsonb language sql return 'null'::jsonb`,
     );
@@ -112,20 +125,24 @@ describe('a resolver that does not exist', () => {
     );
     for (const resolver of ['module:none.ts', 'sql:public.none', 'sql:public.only_one', 'sql:public.no_json'])
       expect(await put('nothing', resolver)).toMatchObject(refused);
-    expect(await cluster.send('GET', '/v1/collections/nothing')).toMatchObject({ status: 404 });
+    expect(await cluster.gateway.send('GET', '/v1/collections/nothing')).toMatchObject({ status: 404 });
     for (const place of [0, 1, 2])
-      expect(await cluster.sql(place, `select to_regclass('public.nothing') as there`)).toEqual([
+      expect(await cluster.query(place, `select to_regclass('public.nothing') as there`)).toEqual([
         { there: null },
       ]);
   });
 
   test('is refused when a collection is changed, which stays as it was', async () => {
-    await cluster.send('PUT', '/v1/collections/changing', { dimension: 3 });
+    await cluster.gateway.send('PUT', '/v1/collections/changing', { body: { dimension: 3 } });
     const change = (resolver: string) =>
-      cluster.send('PATCH', '/v1/collections/changing', { conflicts: { strategy: 'custom', resolver } });
+      cluster.gateway.send('PATCH', '/v1/collections/changing', {
+        body: {
+          conflicts: { strategy: 'custom', resolver },
+        },
+      });
     expect(await change('module:none.ts')).toMatchObject(refused);
     expect(await change('sql:public.only_one')).toMatchObject(refused);
-    expect((await cluster.send('GET', '/v1/collections/changing')).body).toMatchObject({
+    expect((await cluster.gateway.send('GET', '/v1/collections/changing')).body).toMatchObject({
       definition: { conflicts: { strategy: 'lww' } },
     });
     expect(await change('module:merge.ts')).toMatchObject({ status: 200 });
@@ -133,13 +150,15 @@ describe('a resolver that does not exist', () => {
 });
 
 test('a resolver may merge embeddings of one model, but not of two', async () => {
-  await cluster.create('ranked', 'module:merge.ts');
-  await cluster.send('PATCH', '/v1/collections/ranked', { conflicts: { models: ['old', 'new'] } });
-  await cluster.race('ranked', 'same', ['a', 'b'], ['new', 'new']);
-  await cluster.race('ranked', 'mixed', ['a', 'b'], ['old', 'new']);
-  await cluster.seenEverywhere('ranked', 'same', ['a', 'b']);
+  await createResolved(cluster, 'ranked', 'module:merge.ts');
+  await cluster.gateway.send('PATCH', '/v1/collections/ranked', {
+    body: { conflicts: { models: ['old', 'new'] } },
+  });
+  await race(cluster, 'ranked', 'same', ['a', 'b'], ['new', 'new']);
+  await race(cluster, 'ranked', 'mixed', ['a', 'b'], ['old', 'new']);
+  await seenEverywhere(cluster, 'ranked', 'same', ['a', 'b']);
   await eventually('the resolver has failed', async () =>
-    JSON.stringify((await cluster.conflicts('ranked')).items).includes('must name its model'),
+    JSON.stringify((await conflictsOf(cluster, 'ranked')).items).includes('must name its model'),
   );
-  await cluster.seenEverywhere('ranked', 'mixed', ['b']);
+  await seenEverywhere(cluster, 'ranked', 'mixed', ['b']);
 });
