@@ -4,9 +4,10 @@ import { delaysAreArmed } from '#core/platform/faults/delays.ts';
 
 /**
  * The limit is long, because a slow machine must not make a test fail. Only a condition that never becomes true should
- * take this long. It is longer still if faults add a pause before each statement.
+ * take this long. It is longer still if faults add a pause before each statement. scripts/plant.mjs
+ * shortens it, because it expects a failure.
  */
-const withinMsDefault = 300_000;
+const withinMsDefault = Number(process.env['PGQUORUM_TEST_WAIT_MS'] ?? 300_000);
 const patience = (): number => (delaysAreArmed() ? 5 : 1);
 
 /** Frequent checks would take processor time from the work that the test waits for. */

@@ -40,6 +40,8 @@ test('a replay gives the tables that the node had at each moment, with the write
   cluster.replicate();
   await step(cluster.applied().then(() => cluster.caughtUp()));
   await step(archiving.query(`update docs set tags = null where id in ('a', 'remote')`));
+  await cluster.query(1, `delete from docs where id = 'twice'`);
+  await step(cluster.applied());
   await step(archiving.query('truncate docs'));
   expect(moments[4]!.state.filter((line) => /^conflict .*,open,|^row \(remote/.test(line))).toHaveLength(2);
 

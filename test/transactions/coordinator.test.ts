@@ -191,6 +191,25 @@ describe('on one node', () => {
     await expect(coordinator.execute(id, lock('docs', b), me)).rejects.toMatchObject(abortedFor('conflict'));
   });
 
+  test('a locking read at QUORUM sees a write that a majority has and its own node lacks', async () => {
+    const a = newKey();
+    await sql(1, `insert into docs values ($1, '[1,2,3]', '{"n": 1}')`, [a]);
+    await eventually('all nodes have the row', async () => (await stored('docs', a)).flat().length === 3);
+    // Now n1 is like a node that has not received the write yet.
+    await sql(
+      0,
+      `set local pgquorum.apply = 'on';
+      delete from docs where id = '${a}'; delete from pgquorum.version_docs where id = '${a}'`,
+    );
+    const add = { op: 'patch', collection: 'docs', id: a, metadata: { m: 2 } };
+    const { id } = coordinator.begin({ ...me, consistency: 'quorum' });
+    expect((await coordinator.execute(id, lock('docs', a), me)).vectors).toMatchObject([
+      { metadata: { n: 1 } },
+    ]);
+    await coordinator.execute(id, add, me);
+    expect(await coordinator.commit(id, me)).toMatchObject({ nodes: ['n1'] });
+  });
+
   test('a delete by filter that has waited also deletes the rows that were added meanwhile', async () => {
     const [doc, a, b] = [newKey(), newKey(), newKey()];
     await coordinator.run([upsert('docs', [a], { doc })], me);

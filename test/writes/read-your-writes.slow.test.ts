@@ -116,6 +116,7 @@ test('a client that leaves while its read waits for a token does not stop the ga
 });
 
 test('where nobody has it the read says so when its time is over, and nothing else', async () => {
+  await write(['beside'], 1);
   const never = neverReached(await write(['c'], 1));
   // If not even the first try ends in time, the answer is `timeout`.
   const waiting = [
@@ -128,7 +129,7 @@ test('where nobody has it the read says so when its time is over, and nothing el
   for (const answer of await Promise.all(waiting))
     expect(answer).toMatchObject({ status: 504, body: { code: 'not_yet_visible' } });
   // A key that is not in the token is not affected.
-  expect((await get(gateways[0]!, 'a', `?token=${never}`)).status).toBe(200);
+  expect((await get(gateways[0]!, 'beside', `?token=${never}`)).status).toBe(200);
   for (const [query, code] of [
     ['token=x', 'invalid_token'],
     [`token=${await write(['x'], 1, 'spread')}`, 'invalid_token'],

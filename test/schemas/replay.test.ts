@@ -1,0 +1,41 @@
+/** Replicated schema changes in their common case. The slow files beside this one have the others. */
+import { expect, test } from '@jest/globals';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startCluster } from '../harness/cluster.ts';
+import { migrationRole, prepareForMigrations } from './application.ts';
+
+test('another node repeats statements and rows in their order', async () => {
+  await using cluster = await startCluster({ count: 2, originPrivileges: true });
+  const { gateway } = cluster;
+  for (const node of cluster.nodes) await prepareForMigrations(node);
+  const body = { schemas: ['public'], node: 'n1' };
+  expect(await gateway.send('POST', '/v1/schema-changes', { body })).toMatchObject({ status: 200 });
+  const run = (node: number, sql: string) => {
+    const url = new URL(gateway.nodes[node]!.url);
+    url.username = url.password = migrationRole;
+    return query({ url: url.href }, sql);
+  };
+  const items = (node: number) => run(node, 'select * from item order by id');
+
+  await run(
+    0,
+    `create table item (id int primary key, price int not null);
+    insert into item values (1, 5);
+    alter table item add stock int default 1;
+    alter table item alter stock set default 2;
+    insert into item values (2, 7)`,
+  );
+  await eventually('n2 has both rows', async () => (await items(1)).length === 2);
+  expect(await items(1)).toEqual([
+    { id: 1, price: 5, stock: 1 },
+    { id: 2, price: 7, stock: 2 },
+  ]);
+
+  await expect(run(1, 'alter table item add note text')).rejects.toMatchObject({ code: 'PQ063' });
+  await run(1, 'insert into item values (3, 9)');
+  await eventually(
+    'n1 has the row that n2 wrote into the new table',
+    async () => (await items(0)).length === 3,
+  );
+});
