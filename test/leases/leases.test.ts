@@ -10,11 +10,12 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { granted, leaseCluster, storeOf } from './stores.ts';
+import { warmCluster } from '../harness/warm.ts';
+import { granted, withLeases, storeOf } from './stores.ts';
 
 let cluster: Cluster;
 beforeAll(async () => {
-  cluster = await leaseCluster();
+  cluster = await withLeases(await warmCluster());
 });
 afterAll(async () => {
   await cluster[Symbol.asyncDispose]();

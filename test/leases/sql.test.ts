@@ -4,12 +4,13 @@ import type pg from 'pg';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { granted, leaseCluster, storeOf } from './stores.ts';
+import { warmCluster } from '../harness/warm.ts';
+import { granted, withLeases, storeOf } from './stores.ts';
 
 let cluster: Cluster;
 const clients: pg.Client[] = [];
 beforeAll(async () => {
-  cluster = await leaseCluster();
+  cluster = await withLeases(await warmCluster());
 });
 afterAll(async () => {
   await Promise.all(clients.map(closeClient));

@@ -7,9 +7,10 @@ import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import type { NodeUrl } from '../support/gateway-fixture.ts';
 
+export const leaseCluster = async (count = 3): Promise<Cluster> => withLeases(await startCluster({ count }));
+
 /** Resolves when all nodes take part in leases. */
-export async function leaseCluster(count = 3): Promise<Cluster> {
-  const cluster = await startCluster({ count });
+export async function withLeases(cluster: Cluster): Promise<Cluster> {
   for (const node of cluster.nodes)
     await eventually(`${node.name} takes part in leases`, () =>
       withConnection(node, { application: 'a test' }, isCurrent),
