@@ -3,6 +3,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { GrpcClient } from '../support/grpc-client.ts';
 import { importLines } from '../imports/line-client.ts';
 
 let cluster: TestCluster;
@@ -103,16 +104,21 @@ function neverReached(token: string): string {
   return Buffer.from(JSON.stringify(later)).toString('base64url');
 }
 
-test('a client that leaves while its read waits for a token does not stop the gateway', async () => {
-  const timeoutMs = 30_000;
-  const query = `timeoutMs=${timeoutMs}&token=${neverReached(await write(['left'], 1))}`;
-  const url = `http://127.0.0.1:${gateways[0]!.gateway.httpPort}/v1/collections/docs/vectors/left?${query}`;
-  const beganMs = performance.now();
-  await expect(fetch(url, { signal: AbortSignal.timeout(1000) })).rejects.toMatchObject({
-    name: 'TimeoutError',
-  });
-  for (let reads = 0; reads < 20; reads++) expect((await get(gateways[0]!, 'left', '')).status).toBe(200);
-  expect(performance.now() - beganMs).toBeLessThan(timeoutMs - 1000);
+test('a read that is cancelled while it waits for a token does not stop the gateway', async () => {
+  const token = neverReached(await write(['left'], 1));
+  const readOthers = async (): Promise<void> => {
+    for (let reads = 0; reads < 10; reads++) expect((await get(gateways[0]!, 'left', '')).status).toBe(200);
+  };
+  using client = new GrpcClient(gateways[0]!.gateway.grpcPort);
+  const deadline = Date.now() + 60_000;
+  const call = client.exchange('Vectors', 'Get', { deadline });
+  const ended = new Promise((resolve) => call.on('error', resolve).on('data', resolve));
+  call.end({ collection: 'docs', ids: ['left'], token });
+  await readOthers();
+  call.cancel();
+  expect(await ended).toMatchObject({ details: 'Cancelled on client' });
+  await readOthers();
+  expect(Date.now()).toBeLessThan(deadline - 5000);
 });
 
 test('where nobody has it the read says so when its time is over, and nothing else', async () => {
