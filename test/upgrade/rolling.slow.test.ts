@@ -3,13 +3,13 @@ import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { sendProposal } from '#core/cluster/control/tables.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { withServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/index.ts';
-import { Deployment, type Started, type StartedGateway } from './deployment.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import type { Program } from '../harness/program.ts';
 import { nextCommand, nextRelease, nextVersion } from './next-release.ts';
+import { readyGateway, startMember, startReleases, type ReadyGateway } from './releases.ts';
 
 const thisVersion = nextVersion - 1;
 const patient = { timeoutMs: 60_000 };
@@ -21,11 +21,11 @@ class Load {
   readonly written: string[] = [];
   readonly done = new Map<string, number>();
   /** The gateways that get requests, each with those under way. */
-  readonly #gateways = new Map<StartedGateway, Set<Promise<void>>>();
+  readonly #gateways = new Map<ReadyGateway, Set<Promise<void>>>();
   readonly #running: Promise<void>[];
   #isStopped = false;
 
-  constructor(deployment: Deployment, gateways: readonly StartedGateway[]) {
+  constructor(cluster: Cluster, gateways: readonly ReadyGateway[]) {
     for (const gateway of gateways) this.add(gateway);
     const write = async (client: PgquorumClient, id: string, consistency: 'one' | 'quorum' | 'all') => {
       const options = { ...patient, consistency, idempotencyKey: id };
@@ -45,7 +45,7 @@ class Load {
       // Each of these is an entry of the Raft log.
       decision: (client, _, count) => client.replication.setThrottle({ bytesPerSecond: 1e9 + count }),
       sql: async (_, id, count) => {
-        await deployment.query(count % 3, `insert into docs values ('${id}', '[3,2,1]')`);
+        await cluster.query(count % 3, `insert into docs values ('${id}', '[3,2,1]')`);
         this.written.push(id);
       },
     };
@@ -67,11 +67,11 @@ class Load {
     }
   }
 
-  add(gateway: StartedGateway): void {
+  add(gateway: ReadyGateway): void {
     this.#gateways.set(gateway, new Set());
   }
 
-  async drain(gateway: StartedGateway): Promise<void> {
+  async drain(gateway: ReadyGateway): Promise<void> {
     const open = this.#gateways.get(gateway)!;
     this.#gateways.delete(gateway);
     await Promise.all(open);
@@ -91,10 +91,9 @@ class Load {
   }
 }
 
-const stop = async ({ process }: Started) => expect(await process.kill('SIGTERM')).toBe(0);
-const metricsOf = async ({ url }: StartedGateway) => (await fetch(`${url}/metrics`)).text();
+const metricsOf = async ({ url }: ReadyGateway) => (await fetch(`${url}/metrics`)).text();
 
-const untilProcesses = ({ client }: StartedGateway, versions: readonly number[]) =>
+const untilProcesses = ({ client }: ReadyGateway, versions: readonly number[]) =>
   eventually(`the processes know the versions ${versions.join()}`, async () => {
     const { processes } = await client.cluster.versions();
     return (
@@ -106,88 +105,85 @@ const untilProcesses = ({ client }: StartedGateway, versions: readonly number[])
   });
 
 /** Neither a gateway nor a member, old or new, lets the further command into the log. */
-async function expectCommandHeldBack(deployment: Deployment, gateway: StartedGateway, members: Started[]) {
+async function expectCommandHeldBack(cluster: Cluster, gateway: ReadyGateway, members: Program[]) {
   await expect(gateway.client.cluster.resumeVoters()).rejects.toMatchObject({
     code: 'upgrade_unfinished',
     detail: expect.stringContaining(`${nextCommand.kind} needs cluster version ${nextVersion}`),
   });
-  for (const [place, { url }] of deployment.nodes.entries())
+  for (const [place, { url }] of cluster.nodes.entries())
     await eventually('the member has refused the proposal', async () => {
       const proposal = { id: randomUUID(), by: 'a test', at: new Date().toISOString(), command: nextCommand };
       await withClient(url, (client) => sendProposal(client, proposal.id, proposal));
-      return members[place]!.log().includes(`the command ${nextCommand.kind}`);
+      return members[place]!.log.includes(`the command ${nextCommand.kind}`);
     });
   const entries = `select from pgquorum.raft_entry where position('${nextCommand.kind}' in data) > 0`;
-  expect((await deployment.onAll(entries)).flat()).toEqual([]);
+  expect((await cluster.everywhere(entries)).flat()).toEqual([]);
 }
 
 test('no request fails while one process after the other is upgraded, and one goes back', async () => {
-  await withServers({ count: 3 }, async (servers) => {
-    await using deployment = new Deployment(servers);
-    const { nodes, cluster } = deployment;
-    await foundCluster({ nodes, cluster, log: 'wal' });
-    const replicators = await Promise.all(nodes.map(({ name }) => deployment.replicator('this', name)));
-    const gateways = await Promise.all([deployment.gateway('this'), deployment.gateway('this')]);
-    await gateways[0].client.collections.put('docs', { dimension: 3, index: { type: 'none' } });
-    await using load = new Load(deployment, gateways);
-    const replace = async (place: number, release: 'this' | 'next') => {
-      await stop(replicators[place]!);
-      replicators[place] = await deployment.replicator(release, nodes[place]!.name);
-      await load.goesOn();
-    };
-    const overlap = async (place: number) => {
-      const old = replicators[place]!;
-      replicators[place] = await deployment.replicator('next', nodes[place]!.name, () => stop(old));
-      await load.goesOn();
-    };
-    const upgradeGateway = async (place: 0 | 1) => {
-      await load.drain(gateways[place]);
-      await stop(gateways[place]);
-      load.add((gateways[place] = await deployment.gateway('next')));
-      await load.goesOn();
-    };
+  await using cluster = await startReleases({});
+  const { roots, nodes } = cluster;
+  const replicators = await Promise.all(
+    cluster.places.map((place) => startMember(cluster, roots.this, place)),
+  );
+  const gateways = await Promise.all([readyGateway(cluster, roots.this), readyGateway(cluster, roots.this)]);
+  await gateways[0].client.collections.put('docs', { dimension: 3, index: { type: 'none' } });
+  await using load = new Load(cluster, gateways);
+  const replace = async (place: number, release: 'this' | 'next') => {
+    await replicators[place]!.stop();
+    replicators[place] = await startMember(cluster, roots[release], place);
     await load.goesOn();
-
-    await replace(0, 'next');
-    expect(await deployment.onAll('select later from pgquorum.node')).toEqual(
-      nodes.map(() => [{ later: null }]),
-    );
-    await upgradeGateway(0);
-    await untilProcesses(gateways[1], [0, 0, 0, 1, 1]);
-    await expectCommandHeldBack(deployment, gateways[0], replicators);
-    for (const { client } of gateways)
-      await expect(client.cluster.raiseVersion()).rejects.toMatchObject({
-        code: 'upgrade_unfinished',
-        detail: expect.stringContaining(`(pid ${replicators[2]!.process.pid})`),
-      });
-    const upgrade = { clusterVersion: thisVersion, newestVersion: nextVersion, olderProcesses: 3 };
-    await eventually('the old gateway finds the cluster healthy', async () => {
-      expect(await gateways[1].client.cluster.health()).toMatchObject({ status: 'healthy', upgrade });
-      return true;
-    });
-    expect(await metricsOf(gateways[1])).toMatch(/^pgquorum_upgrade_unfinished\{.*\} 1$/m);
-
-    await replace(0, 'this');
-    for (const place of nodes.keys()) await overlap(place);
-    await upgradeGateway(1);
-    await untilProcesses(gateways[1], [1, 1, 1, 1, 1]);
-    expect(await gateways[1].client.cluster.raiseVersion()).toMatchObject({ clusterVersion: nextVersion });
-    await gateways[0].client.cluster.resumeVoters();
+  };
+  const overlap = async (place: number) => {
+    replicators[place] = await startMember(cluster, roots.next, place, replicators[place]);
     await load.goesOn();
-    await load[Symbol.asyncDispose]();
-    expect(load.failures).toEqual([]);
+  };
+  const upgradeGateway = async (place: 0 | 1) => {
+    await load.drain(gateways[place]);
+    await gateways[place].stop();
+    load.add((gateways[place] = await readyGateway(cluster, roots.next)));
+    await load.goesOn();
+  };
+  await load.goesOn();
 
-    await eventually('all nodes have the command and every acknowledged row', async () => {
-      const found = await deployment.onAll(`select array(select id from docs order by id collate "C") as ids,
-        (select value from pgquorum.topology_setting where name = 'calls') as calls`);
-      expect(found).toEqual(nodes.map(() => [{ ids: load.written.toSorted(), calls: 1 }]));
-      return true;
+  await replace(0, 'next');
+  expect(await cluster.everywhere('select later from pgquorum.node')).toEqual(
+    nodes.map(() => [{ later: null }]),
+  );
+  await upgradeGateway(0);
+  await untilProcesses(gateways[1], [0, 0, 0, 1, 1]);
+  await expectCommandHeldBack(cluster, gateways[0], replicators);
+  for (const { client } of gateways)
+    await expect(client.cluster.raiseVersion()).rejects.toMatchObject({
+      code: 'upgrade_unfinished',
+      detail: expect.stringContaining(`(pid ${replicators[2]!.process.pid})`),
     });
-    const metrics = await metricsOf(gateways[0]);
-    expect(metrics).toMatch(new RegExp(`^pgquorum_cluster_version\\{.*\\} ${nextVersion}$`, 'm'));
-    expect(metrics).toMatch(/^pgquorum_upgrade_unfinished\{.*\} 0$/m);
-    expect(metrics).toContain(`pgquorum_build_info{release="${nextRelease}",version="${nextVersion}"`);
-    for (const { process } of [...replicators, ...gateways]) process.checkRunning();
-    process.stderr.write(`requests during the upgrade: ${JSON.stringify(Object.fromEntries(load.done))}\n`);
+  const upgrade = { clusterVersion: thisVersion, newestVersion: nextVersion, olderProcesses: 3 };
+  await eventually('the old gateway finds the cluster healthy', async () => {
+    expect(await gateways[1].client.cluster.health()).toMatchObject({ status: 'healthy', upgrade });
+    return true;
   });
+  expect(await metricsOf(gateways[1])).toMatch(/^pgquorum_upgrade_unfinished\{.*\} 1$/m);
+
+  await replace(0, 'this');
+  for (const place of nodes.keys()) await overlap(place);
+  await upgradeGateway(1);
+  await untilProcesses(gateways[1], [1, 1, 1, 1, 1]);
+  expect(await gateways[1].client.cluster.raiseVersion()).toMatchObject({ clusterVersion: nextVersion });
+  await gateways[0].client.cluster.resumeVoters();
+  await load.goesOn();
+  await load[Symbol.asyncDispose]();
+  expect(load.failures).toEqual([]);
+
+  await eventually('all nodes have the command and every acknowledged row', async () => {
+    const found = await cluster.everywhere(`select array(select id from docs order by id collate "C") as ids,
+        (select value from pgquorum.topology_setting where name = 'calls') as calls`);
+    expect(found).toEqual(nodes.map(() => [{ ids: load.written.toSorted(), calls: 1 }]));
+    return true;
+  });
+  const metrics = await metricsOf(gateways[0]);
+  expect(metrics).toMatch(new RegExp(`^pgquorum_cluster_version\\{.*\\} ${nextVersion}$`, 'm'));
+  expect(metrics).toMatch(/^pgquorum_upgrade_unfinished\{.*\} 0$/m);
+  expect(metrics).toContain(`pgquorum_build_info{release="${nextRelease}",version="${nextVersion}"`);
+  process.stderr.write(`requests during the upgrade: ${JSON.stringify(Object.fromEntries(load.done))}\n`);
 });
