@@ -90,7 +90,7 @@ async function bench(names) {
   return worst;
 }
 
-/** The long run with all kinds of load and faults: docs/internals/soak.md. */
+/** The long run with all kinds of load and faults: docs/internals/chaos.md. */
 async function soak(args) {
   const seed = String(Math.floor(Math.random() * 2 ** 31));
   const options = { minutes: { type: 'string', default: '60' }, seed: { type: 'string', default: seed } };

@@ -4,7 +4,7 @@
  * Each value has an explicit type, so it can be used anywhere in a statement. Functions in the database (`supportSql`)
  * create long values, so that statements stay short and readable.
  */
-import type { Choice } from './choice.ts';
+import type { Choice } from '../harness/choice.ts';
 
 export interface ColumnType {
   /** The type as in `create table`. */

@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import type { Choice } from './choice.ts';
+import type { Choice } from '../harness/choice.ts';
 
 /** This many of the six edges can be delayed at the same time. */
 const edgesAtOnce = 2;

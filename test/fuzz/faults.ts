@@ -3,8 +3,8 @@
  * again before the next fault.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { dropSlot } from '../guarantees/mixed/faults.ts';
-import type { Choice } from './choice.ts';
+import type { Choice } from '../harness/choice.ts';
+import { dropSlot } from '../harness/faults/database.ts';
 import type { FuzzCluster } from './cluster.ts';
 
 export type FaultKind = 'kill replicator' | 'kill node' | 'restart node' | 'drop slot';
@@ -62,7 +62,7 @@ export class Faults {
       case 'restart node':
         return node.restart(choice.of(['fast', 'immediate']));
       case 'drop slot':
-        await dropSlot(this.#cluster, node, () => choice.below(1000) / 1000);
+        await dropSlot(node, choice);
     }
   }
 }

@@ -2,7 +2,7 @@
  * Random schema changes while clients write. Each change is made on all nodes, in any order and with pauses in between.
  * A collection may wait meanwhile, but must continue automatically when all nodes have the change. Pure.
  */
-import type { Choice } from './choice.ts';
+import type { Choice } from '../harness/choice.ts';
 import { columnTypes } from './column-types.ts';
 import type { Table } from './tables.ts';
 

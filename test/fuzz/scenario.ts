@@ -5,7 +5,7 @@
  * `without` leaves out statement kinds, column types and features by name, for example to search for other bugs behind
  * a known one. Everything else stays the same.
  */
-import { Choice } from './choice.ts';
+import { Choice } from '../harness/choice.ts';
 import { chooseMigration, type Migration } from './migrations.ts';
 import { rowsBefore } from './statements.ts';
 import { chooseTables, type Table } from './tables.ts';

@@ -1,5 +1,5 @@
 /** Random statements of an application on its tables. Pure. */
-import type { Choice } from './choice.ts';
+import type { Choice } from '../harness/choice.ts';
 import type { Table } from './tables.ts';
 
 export type StatementKind =

@@ -5,7 +5,7 @@
  * written at once (docs/guides/existing-tables.md). So a family with such constraints is written on one node only, and
  * there no row may ever be set aside. All other families are written on every node.
  */
-import type { Choice } from './choice.ts';
+import type { Choice } from '../harness/choice.ts';
 import { chooseType, columnTypes, toastedTypes } from './column-types.ts';
 
 export interface Column {

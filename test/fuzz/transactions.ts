@@ -1,5 +1,5 @@
 /** Random transactions of an application's clients. Pure: the n-th transaction of a client is always the same. */
-import type { Choice } from './choice.ts';
+import type { Choice } from '../harness/choice.ts';
 import { chooseStatement, type Statement } from './statements.ts';
 import type { Table } from './tables.ts';
 

@@ -66,6 +66,8 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly children?: 'replicators' | 'gateways' | 'all';
   /** Starts a child again if it has crashed, or could not start because a node was down. */
   readonly supervised?: boolean;
+  /** For tests under load: each child gets as much processor time as a process of Postgres. See priority.ts. */
+  readonly ownSessions?: boolean;
   /** Settings of all programs. Unless they say otherwise, the default consistency level is ONE. */
   readonly env?: Env;
   /** Further settings of the replicators. */
@@ -283,6 +285,7 @@ export class Cluster implements AsyncDisposable {
       isChild: isChild ?? (children === 'all' || children === `${app}s`),
       isSupervised: supervised,
       root,
+      ownSession: this.#options.ownSessions,
     });
     this.#programs.push(program);
     return program;
@@ -354,6 +357,11 @@ export class Cluster implements AsyncDisposable {
     const users = this.#users;
     this.#users = new AsyncDisposableStack();
     return users.disposeAsync();
+  }
+
+  /** Disposes of something that the programs need, such as a proxy, after they have ended. */
+  outlasting<T extends AsyncDisposable>(thing: T): T {
+    return this.#parts.stack.use(thing);
   }
 
   /** Creates a collection. With a replication factor, the replicas of shard n begin at the nth node. */

@@ -38,12 +38,13 @@ export class AppProcess {
   #messages: Message[] = [];
   readonly #restarts: boolean;
   readonly #root: string;
+  readonly #ownSession: boolean;
   #restarting: NodeJS.Timeout | undefined;
   #isEnding = false;
 
   /**
    * With `restarts`, the process is started again if it ends with an error, as a supervisor does.
-   * `root` is the folder of another build.
+   * `root` is the folder of another build. For `ownSession`, see priority.ts.
    */
   constructor(
     app: App,
@@ -52,13 +53,19 @@ export class AppProcess {
     {
       restarts = false,
       root = projectRoot,
-    }: { readonly restarts?: boolean; readonly root?: string | undefined } = {},
+      ownSession = false,
+    }: {
+      readonly restarts?: boolean;
+      readonly root?: string | undefined;
+      readonly ownSession?: boolean | undefined;
+    } = {},
   ) {
     this.#app = app;
     this.#env = env;
     this.#logFile = logFile;
     this.#restarts = restarts;
     this.#root = root;
+    this.#ownSession = ownSession;
   }
 
   get pid(): number | undefined {
@@ -76,6 +83,7 @@ export class AppProcess {
     const child = spawn(node, [join(this.#root, `dist/apps/${this.#app}/src/main.js`), ...args], {
       env: cleanEnvironment({ ...this.#env, ...more }),
       stdio: ['ignore', 'pipe', 'pipe', 'ipc'],
+      detached: this.#ownSession,
     });
     const log = (chunk: Buffer): void => appendFileSync(this.#logFile, chunk);
     child.stdout!.on('data', log);

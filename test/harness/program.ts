@@ -25,6 +25,7 @@ export interface ProgramOptions {
   readonly isSupervised: boolean;
   /** The folder of another build. */
   readonly root?: string | undefined;
+  readonly ownSession?: boolean | undefined;
 }
 
 const restartPauseMs = 500;
@@ -173,8 +174,8 @@ export class Program {
   }
 
   #spawn(more: Env): AppProcess {
-    const { app, env, logFile, root } = this.#options;
-    this.#child = new AppProcess(app, env(), logFile, { root });
+    const { app, env, logFile, root, ownSession } = this.#options;
+    this.#child = new AppProcess(app, env(), logFile, { root, ownSession });
     this.#child.start(more);
     return this.#child;
   }

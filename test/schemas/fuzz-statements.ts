@@ -5,7 +5,7 @@
  * The name of each table begins with t and its number. It keeps its key and the columns `n`, `price` and `doubled`. In
  * its row 0, the price is 2 to the power of `doubled`. Writers set only the key and `n`.
  */
-import type { Choice } from '../fuzz/choice.ts';
+import type { Choice } from '../harness/choice.ts';
 
 export interface FuzzTable {
   readonly name: string;

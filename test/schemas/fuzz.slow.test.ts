@@ -14,7 +14,7 @@ import { Regions } from '#embedded/regions.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCli } from '../cli/run.ts';
-import { Choice } from '../fuzz/choice.ts';
+import { Choice } from '../harness/choice.ts';
 import { Application } from './application.ts';
 import { adding, createTable, stemOf, tablesSql, takingAway, type FuzzTable } from './fuzz-statements.ts';
 

@@ -3,7 +3,7 @@
  * also plant anomalies that it must find.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { available, check, type HistoryEvent, type Model, type Step } from './proof/adya.ts';
+import { available, check, type HistoryEvent, type Model, type Step } from '../harness/checkers/adya.ts';
 import { failOver, moveShards, restartParticipant } from './proof/faults.ts';
 import { Lists } from './proof/lists.ts';
 import { coordinatorPoints, isLong, rounds, Scene, type Layout } from './proof/scene.ts';

@@ -30,16 +30,18 @@ export async function withClient<T>(
 const lines = async (client: pg.Client, sql: string): Promise<string[]> =>
   (await client.query<{ line: string }>(sql)).rows.map((row) => row.line);
 
+const tableOf = async (client: pg.Client, collection: string): Promise<string> =>
+  (
+    await lines(client, `select relation::text as line from pgquorum.collection where name = '${collection}'`)
+  )[0]!;
+
 export const readState = (server: TestNode, collection: string): Promise<ServerState> =>
   withClient(server, async (client) => ({
-    rows: await lines(
-      client,
-      `select (t.id, t.embedding, t.metadata)::text as line from public.${collection} t order by t.id`,
-    ),
+    rows: await lines(client, `select to_jsonb(t)::text as line from ${await tableOf(client, collection)} t`),
     versions: await lines(
       client,
-      `select (v.id, v.rank, v.epoch, v.hlc, v.origin, v.counter, v.clock, coalesce(v.seen, v.clock), v.deleted,
-        v.shard, v.request, v.crdt)::text as line from pgquorum.version_${collection} v order by v.id`,
+      `select (to_jsonb(v) - 'applied' - 'unopposed' || jsonb_build_object('seen', coalesce(v.seen, v.clock)))::text
+        as line from pgquorum.version_${collection} v`,
     ),
     records: await lines(
       client,
@@ -70,7 +72,7 @@ export const readFinal = (server: TestNode, collection: string): Promise<FinalSt
       [collection],
     );
     const rows = await client.query<{ id: string; marker: string }>(
-      `select id, metadata ->> 'w' as marker from public.${collection}`,
+      `select id, metadata ->> 'w' as marker from ${await tableOf(client, collection)}`,
     );
     return {
       versions: versions.rows,

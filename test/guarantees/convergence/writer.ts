@@ -9,6 +9,8 @@ export interface WriterOptions {
   readonly ledger: Ledger;
   readonly random: () => number;
   readonly collection: string;
+  /** Default: the table with the name of the collection. */
+  readonly table?: string;
   readonly keys: number;
   readonly dimension: number;
   /** The address of a gateway, or a function that chooses one for each request. */
@@ -17,6 +19,8 @@ export interface WriterOptions {
   readonly prefix?: string;
   /** Whether it uses `truncate`, which also affects the keys of other writers. */
   readonly truncates?: boolean;
+  /** False: no row is deleted in any way. */
+  readonly deletes?: boolean;
   /** Whether nodes may be removed meanwhile. They refuse writes then, and later are plain databases. */
   readonly leaves?: boolean;
   /** Maps node names to numbers, because HTTP responses have names and dots have numbers. */
@@ -54,6 +58,7 @@ let nextMarker = 0;
 
 export class RandomWriter {
   readonly #options: WriterOptions;
+  readonly #table: string;
   readonly #pools: pg.Pool[];
   #tail: string | undefined;
   readonly counts = { acknowledged: 0, refused: 0, unreachable: 0 };
@@ -61,6 +66,7 @@ export class RandomWriter {
 
   constructor(options: WriterOptions) {
     this.#options = options;
+    this.#table = options.table ?? `public.${options.collection}`;
     this.#pools = options.servers.map((server) => {
       const pool = new pg.Pool({
         connectionString: server.url,
@@ -114,7 +120,7 @@ export class RandomWriter {
   }
 
   #statements(): [string, Statement[]] {
-    const { random, collection, truncates = true } = this.#options;
+    const { random, deletes = true, truncates = deletes } = this.#options;
     const kind = random();
     if (kind < 0.3) return ['upsert', [this.#upsert(this.#key())]];
     if (kind < 0.5) return ['metadata only', [this.#metadata(this.#key())]];
@@ -124,12 +130,12 @@ export class RandomWriter {
       const key = this.#key();
       return ['delete and insert', [this.#delete(key), this.#insert(key)]];
     }
-    if (kind < 0.88)
+    if (kind < 0.88 && deletes)
       return [
         'changed key',
         [
           {
-            text: `update public.${collection} set id = $2, metadata = $3 where id = $1`,
+            text: `update ${this.#table} set id = $2, metadata = $3 where id = $1`,
             values: [this.#key(), this.#key(), this.#marker()],
           },
         ],
@@ -143,7 +149,7 @@ export class RandomWriter {
         ),
       ];
     }
-    return ['truncate', [{ text: `truncate public.${collection}`, values: [] }]];
+    return ['truncate', [{ text: `truncate ${this.#table}`, values: [] }]];
   }
 
   #marker(): string {
@@ -153,7 +159,7 @@ export class RandomWriter {
 
   #upsert(key: string): Statement {
     return {
-      text: `insert into public.${this.#options.collection} (id, embedding, metadata) values ($1, $2, $3)
+      text: `insert into ${this.#table} (id, embedding, metadata) values ($1, $2, $3)
         on conflict (id) do update set embedding = excluded.embedding, metadata = excluded.metadata`,
       values: [key, this.#vector(), this.#marker()],
     };
@@ -161,7 +167,7 @@ export class RandomWriter {
 
   #insert(key: string): Statement {
     return {
-      text: `insert into public.${this.#options.collection} (id, embedding, metadata) values ($1, $2, $3)
+      text: `insert into ${this.#table} (id, embedding, metadata) values ($1, $2, $3)
         on conflict do nothing`,
       values: [key, this.#vector(), this.#marker()],
     };
@@ -169,20 +175,21 @@ export class RandomWriter {
 
   #metadata(key: string): Statement {
     return {
-      text: `update public.${this.#options.collection} set metadata = $2 where id = $1`,
+      text: `update ${this.#table} set metadata = $2 where id = $1`,
       values: [key, this.#marker()],
     };
   }
 
   #vectorUpdate(key: string): Statement {
     return {
-      text: `update public.${this.#options.collection} set embedding = $2, metadata = $3 where id = $1`,
+      text: `update ${this.#table} set embedding = $2, metadata = $3 where id = $1`,
       values: [key, this.#vector(), this.#marker()],
     };
   }
 
   #delete(key: string): Statement {
-    return { text: `delete from public.${this.#options.collection} where id = $1`, values: [key] };
+    if (this.#options.deletes === false) return this.#metadata(key);
+    return { text: `delete from ${this.#table} where id = $1`, values: [key] };
   }
 
   async #sql(server: number, kind: string, statements: readonly Statement[]): Promise<void> {
@@ -201,7 +208,7 @@ export class RandomWriter {
         marker: string | null;
       }>(
         `select v.id, v.origin || '.' || v.counter as dot, v.deleted, t.metadata ->> 'w' as marker
-          from pgquorum.version_${collection} v left join public.${collection} t on t.id = v.id
+          from pgquorum.version_${collection} v left join ${this.#table} t on t.id = v.id
           where v.xmin = pg_current_xact_id()::xid`,
       );
       await client.query('commit');
@@ -234,7 +241,7 @@ export class RandomWriter {
     const { collection, ledger, random } = this.#options;
     const key = this.#key();
     const marker = this.#marker();
-    const remove = random() < 0.25;
+    const remove = random() < 0.25 && this.#options.deletes !== false;
     try {
       const response = remove
         ? await fetch(`${gateway}/v1/collections/${collection}/vectors/${key}?consistency=one`, {

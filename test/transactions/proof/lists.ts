@@ -4,7 +4,7 @@
  */
 import { eventually } from '#testing/wait.ts';
 import type { Transaction } from '../../../libs/client/index.ts';
-import type { HistoryEvent, Step } from './adya.ts';
+import type { HistoryEvent, Step } from '../../harness/checkers/adya.ts';
 import { below, ChangeOfMind, Load, type Attempt, type Level } from './load.ts';
 import type { Layout, Scene } from './scene.ts';
 

@@ -4,6 +4,9 @@
  */
 import { Prng } from '../simulation/prng.ts';
 
+/** The seed of this test file. PGQUORUM_TEST_SEED repeats the choices of a run, but not its timing. */
+export const seed = process.env['PGQUORUM_TEST_SEED'] ?? String(Math.floor(Math.random() * 2 ** 31));
+
 export class Choice {
   readonly #path: string;
   readonly #prng: Prng;

@@ -1,6 +1,6 @@
 /**
- * Checks a history of requests at QUORUM by their values and times alone. Unlike check.ts, it does not trust the order
- * of versions: wrong clocks can make that order wrong. Each write has a name of its own, which it stores in the row.
+ * Checks a history of requests at QUORUM by their values and times alone. Unlike versions.ts, it does not trust the
+ * order of versions, which wrong clocks can make wrong. Each write has a name of its own, which it stores in the row.
  *
  * A write is **outdated** at a moment if a write of its key began after it was acknowledged, and had taken effect
  * before that moment. The rules are:

@@ -1,7 +1,7 @@
 /**
- * Linux shares the processor equally between sessions, and each process of Postgres begins a session of its own. Our
- * programs and the links between the regions are all in the session of the test. On a busy machine they would together
- * get as much time as one connection, and so would a broker. Only root may raise the priority of a session.
+ * Linux shares the processor equally between sessions, and each process of Postgres begins a session of its own. By
+ * default, our programs and the links between the regions are all in the session of the test. On a busy machine they
+ * together get as much time as one connection, and so does a broker. Only root may raise the priority of a session.
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { problemsOf, type Event, type Shown } from './check.ts';
+import { problemsOf, type Event, type Shown } from './versions.ts';
 
 const shown = (text: string, hlc: number, clock: Record<string, number>): Shown => ({
   text,

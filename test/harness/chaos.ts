@@ -1,0 +1,180 @@
+/** The chaos run: all workloads at once, under all faults, and then all checkers. See docs/internals/chaos.md. */
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { pgBin } from '../backup/taking.ts';
+import {
+  healthHasNoProblem,
+  nothingIsLeft,
+  programsStopInOrder,
+  replicasAreEqual,
+  slotsHaveReaders,
+} from './checkers/cluster.ts';
+import type { Choice } from './choice.ts';
+import { startCluster, type Cluster, type ClusterOptions } from './cluster.ts';
+import { publicationRemade, sessionsEnded, slotDropped } from './faults/database.ts';
+import { connectionsReset, linksAfflicted, regionCutOff, regionsFarApart } from './faults/network.ts';
+import * as processes from './faults/processes.ts';
+import { nodeJoins, nodeLeaves, shardMoves, writersHandedOver } from './faults/topology.ts';
+import type { Fault, Run, Workload } from './run.ts';
+import { application } from './workloads/application.ts';
+import { backups } from './workloads/backups.ts';
+import { bank } from './workloads/bank.ts';
+import { contended } from './workloads/contended.ts';
+import { orderedWrites, versionedWrites } from './workloads/histories.ts';
+import { keys } from './workloads/keys.ts';
+import { lists } from './workloads/lists.ts';
+import { repeats } from './workloads/repeats.ts';
+import { shop } from './workloads/shop.ts';
+
+export const workloads: readonly Workload[] = [
+  keys,
+  // A truncate would wait for a backup, and all writers of its table would wait behind it.
+  contended({ truncates: false }),
+  shop,
+  orderedWrites,
+  versionedWrites,
+  repeats,
+  bank({ accounts: 'everywhere', ledger: 'everywhere', clients: 3 }),
+  bank({ accounts: 'parts', ledger: 'leased', clients: 1 }),
+  bank({ accounts: 'leased', ledger: 'parts' }),
+  bank({ accounts: 'single', ledger: 'single', level: 'one', clients: 1 }),
+  lists({ layouts: ['parts', 'everywhere'] }),
+  application,
+  backups,
+];
+
+export const finish = (run: Run): Promise<void> =>
+  run.finish([healthHasNoProblem, replicasAreEqual], [nothingIsLeft, slotsHaveReaders, programsStopInOrder]);
+
+const clock = processes.wrongClock();
+const clockPlace = 1;
+
+const faults: Readonly<Record<string, Fault | undefined>> = {
+  'server stopped': processes.serverStopped,
+  'server killed': processes.serverKilled,
+  'server frozen': processes.serverFrozen,
+  'clock wrong': clock?.fault,
+  'replicator killed': processes.replicatorKilled,
+  'replicator frozen': processes.replicatorFrozen,
+  'gateway frozen': processes.gatewayFrozen,
+  'coordinator dies': processes.coordinatorDies,
+  'broker killed': processes.brokerKilled,
+  'broker frozen': processes.brokerFrozen,
+  'region cut off': regionCutOff,
+  'regions 150 ms apart': regionsFarApart,
+  'links afflicted': linksAfflicted,
+  'connections reset': connectionsReset,
+  'sessions ended': sessionsEnded,
+  'slot dropped': slotDropped,
+  'publication remade': publicationRemade,
+  'node joins': nodeJoins,
+  'node leaves': nodeLeaves,
+  'shard moves': shardMoves('single'),
+  'writers handed over': writersHandedOver,
+};
+
+/** Faults that happen together. They hit the node at `place`, or one that the seed chooses. */
+export interface Act {
+  readonly faults: readonly string[];
+  readonly place?: number;
+}
+
+export const backupAct: Act = { faults: ['changes parked during a backup'] };
+
+/**
+ * Each kind of fault once, in an order that the seed chooses. The first node runs the transactions. Backups begin near
+ * the end, because most acts would begin a new one, and that takes longer than the act.
+ */
+export function actsOf({ cluster, choice, founders }: Run, { withSpare = true } = {}): Act[] {
+  const spare = founders.length;
+  const acts: Act[] = [
+    { faults: ['region cut off'], place: choice.below(2) },
+    { faults: ['server frozen'] },
+    { faults: ['gateway frozen', 'replicator frozen'] },
+    {
+      faults: [...(clock === null ? [] : ['clock wrong']), 'sessions ended', 'links afflicted'],
+      place: clockPlace,
+    },
+    { faults: ['regions 150 ms apart', 'migration that adds', 'migration that takes away'] },
+    { faults: ['slot dropped', 'shard moves'] },
+    { faults: ['publication remade', 'connections reset'] },
+    ...(cluster.ownBrokers.length > 0 ? [{ faults: ['broker killed'] }, { faults: ['broker frozen'] }] : []),
+  ];
+  const restart = { faults: ['server stopped'], place: 0 };
+  const visit: Act[] = [
+    { faults: ['node joins', 'replicator killed'], place: spare },
+    restart,
+    { faults: ['node leaves', 'sessions ended'], place: spare },
+  ];
+  const shuffled = choice.some([...acts.map((act) => [act]), withSpare ? visit : [restart]], Infinity).flat();
+  const crash = { faults: ['writers handed over', 'coordinator dies', 'server killed', 'replicator killed'] };
+  return [...shuffled, backupAct, crash];
+}
+
+export interface Pace {
+  /** Kinds of work that must go on during each act. */
+  readonly available: readonly string[];
+  /** The least time of an act, and of the pause after it. */
+  readonly timesMs?: (choice: Choice) => readonly [number, number];
+  /** The place of a replicator that is never killed, because a restart would hide a leak of memory. */
+  readonly spared?: number;
+}
+
+export const available = [
+  'writes at quorum',
+  'writes of leased shards',
+  'transfers in everywhere at quorum',
+  'late repeats',
+];
+
+/**
+ * An act lasts until the others have done work without its node. It is over when all kinds of work go on again. So a
+ * slow machine takes longer, and does the same.
+ */
+export async function play(run: Run, acts: readonly Act[], pace: Pace): Promise<void> {
+  let place = run.choice.of(run.founders);
+  for (const act of acts) {
+    // A node that fails again and again returns later each time. So the nodes take turns.
+    place = act.place ?? (place + 1) % run.founders.length;
+    if (place === pace.spared && act.faults.includes('replicator killed')) place += 1;
+    const [lastsMs, restsMs] = pace.timesMs?.(run.choice) ?? [0, 0];
+    run.say(`${run.cluster.nodes[place]!.name}: ${act.faults.join(', ')}`);
+    await run.under(
+      act.faults.map((name) => faults[name] ?? run.faults[name]!),
+      place,
+      async () => {
+        // The only broker is needed for all replication.
+        const isStalled = run.cluster.ownBrokers.length === 1 && act.faults[0]!.startsWith('broker');
+        await Promise.all([run.goesOn(isStalled ? ['contended writes'] : pace.available, 2), sleep(lastsMs)]);
+        run.say('  the clients have gone on');
+      },
+    );
+    run.say('  the faults have ended');
+    await Promise.all([run.cluster.ready().then(() => run.goesOn()), sleep(restsMs)]);
+  }
+}
+
+/** Starts a cluster with one spare database, on which all faults are possible. */
+export async function startChaosCluster(options: ClusterOptions): Promise<Cluster> {
+  const target = mkdtempSync(join(tmpdir(), 'pgquorum-backups-'));
+  const cluster = await startCluster({
+    spare: 1,
+    regions: true,
+    gateways: 2,
+    children: 'all',
+    supervised: true,
+    ownSessions: true,
+    originPrivileges: true,
+    servers: {
+      settings: { max_connections: '300' },
+      environment: (place) => (place === clockPlace && clock?.environment) || {},
+    },
+    ...options,
+    env: { PGQUORUM_BACKUP_TARGET: target, PGQUORUM_PG_BIN: pgBin, ...options.env },
+  });
+  cluster.outlasting({ [Symbol.asyncDispose]: () => Promise.resolve(rmSync(target, { recursive: true })) });
+  await cluster.ready();
+  return cluster;
+}

@@ -1,0 +1,108 @@
+/** What must hold of any cluster after a run, whatever the workloads were. */
+import { readFileSync } from 'node:fs';
+import { expect } from '@jest/globals';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import { edgeSlot, logSlot } from '#core/model/names.ts';
+import { eventually } from '#testing/wait.ts';
+import type { Cluster } from '../cluster.ts';
+import type { Checker } from '../run.ts';
+
+/** The table of each collection. */
+export async function tablesOf(cluster: Cluster): Promise<Map<string, string>> {
+  const sql = `select name, format('%I.%I', table_schema, table_name) as "table" from pgquorum.collection`;
+  return new Map(
+    (await cluster.query<{ name: string; table: string }>(0, sql)).map(({ name, table }) => [name, table]),
+  );
+}
+
+const noRows = (cluster: Cluster, what: string, sql: string, before?: () => Promise<unknown>) =>
+  eventually(
+    what,
+    async () => {
+      await before?.();
+      expect(await cluster.everywhere(`${sql} limit 10`)).toEqual(cluster.places.map(() => []));
+      return true;
+    },
+    { everyMs: 500 },
+  );
+
+/** Nobody has repaired anything by hand. */
+export const healthHasNoProblem: Checker = ({ cluster }) => cluster.healthy({ everyMs: 1000 });
+
+export const replicasAreEqual: Checker = async ({ cluster }) => {
+  await cluster.caughtUp();
+  for (const collection of (await tablesOf(cluster)).keys()) await cluster.converged(collection);
+};
+
+const leftSql = `select 'prepared ' || gid as what from pg_prepared_xacts where database = current_database()
+  union all select 'lock of ' || a.query from pg_locks l join pg_stat_activity a using (pid)
+    where a.application_name like 'pgquorum transaction%' and a.datname = current_database()
+  union all select 'key lock ' || key from pgquorum.key_lock
+  union all select 'decision ' || id from pgquorum.transaction_decision
+  union all select 'part ' || id from pgquorum.transaction_part
+  union all select 'marker ' || id from pgquorum.transaction_marker where expires_at > now() + interval '16 minutes'
+  union all select 'relayed request ' || id from pgquorum.gateway_message
+  union all select 'parked change of ' || collection from pgquorum.parked
+  union all select 'dead letter of ' || collection from pgquorum.dead_letter
+  union all select 'closed to writes' from pgquorum.quiet`;
+
+export const nothingIsLeft: Checker = ({ cluster }) =>
+  noRows(cluster, 'nothing is left', leftSql, async () => {
+    // Finished decisions are kept for a minute. The tests do not wait for that.
+    await cluster.everywhere(`update pgquorum.transaction_decision set finished_at = finished_at - interval '1 hour'
+      where id in (select id from pgquorum.transaction_decision where finished_at > now() - interval '1 hour'
+        for update skip locked)`);
+    const messages = await cluster.everywhere(
+      'update pgquorum.gateway_message set expires_at = now() returning id',
+    );
+    // Only a gateway that has transactions deletes the messages for a dead one.
+    if (messages.flat().length > 0) await cluster.client().transaction(() => undefined);
+  });
+
+/** Each node has exactly the slots of its readers, and all of them are being read. */
+export const slotsHaveReaders: Checker = async ({ cluster }) => {
+  const nodes = await cluster.everywhere<{ number: NodeNumber }>('select number from pgquorum.node');
+  const numbers = nodes.map((rows) => rows[0]!.number);
+  const slotsOf = (origin: NodeNumber): string[] =>
+    cluster.brokers.length > 0
+      ? [logSlot(cluster.name, origin)]
+      : numbers.flatMap((target) => (target === origin ? [] : edgeSlot(cluster.name, origin, target)));
+  const expected = numbers.map((origin) =>
+    slotsOf(origin)
+      .toSorted()
+      .map((name) => ({ name, read: true })),
+  );
+  const sql = `select slot_name as name, active and wal_status <> 'lost' as read from pg_replication_slots
+    where not temporary order by 1`;
+  await eventually('the slots are those of their readers', async () => {
+    expect(await cluster.everywhere(sql)).toEqual(expected);
+    return true;
+  });
+};
+
+/** The programs stop with code 0 and leave no connection. No log has an error that only a mistake of ours causes. */
+export const programsStopInOrder: Checker = async ({ cluster }) => {
+  for (const programs of [cluster.gateways, cluster.replicators])
+    await Promise.all(programs.map((one) => one.stop()));
+  await noRows(
+    cluster,
+    'no connection is left',
+    `select application_name from pg_stat_activity where application_name ~ '^pgquorum'`,
+  );
+  const matching = (name: string, log: string, pattern: RegExp): string[] =>
+    log
+      .split('\n')
+      .filter((line) => pattern.test(line))
+      .slice(0, 3)
+      .map((line) => `${name}: ${line.slice(0, 1000)}`);
+  const mistake =
+    /^(?!\{"level":|reached failpoint).|"type":"(Type|Range|Reference)Error"|"msg":"request failed"|^\{"level":60/;
+  const crash = /PANIC|terminated by signal (?!9\b)/;
+  expect([
+    ...[...cluster.gateways, ...cluster.replicators].flatMap(({ name, log }) => matching(name, log, mistake)),
+    ...cluster.servers.flatMap(({ name, logFile }) => matching(name, readFileSync(logFile, 'utf8'), crash)),
+    ...[...cluster.servers, ...cluster.ownBrokers].flatMap(({ isRunning }) =>
+      isRunning ? [] : 'a server has ended',
+    ),
+  ]).toEqual([]);
+};

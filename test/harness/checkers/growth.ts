@@ -1,0 +1,139 @@
+/**
+ * Samples the memory of our programs, the connections of each node, and our own tables, and checks that none of them
+ * keeps growing. It takes part in a run as a workload. The programs must load test/gateway/starvation/usage.mjs.
+ */
+import { appendFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect } from '@jest/globals';
+import { testPages } from '#core/changelog/wal/heartbeat.pg.ts';
+import { historyMax } from '#core/cluster/topology/decide.ts';
+import { samplePeriodMs } from '#core/health/traffic/samples.ts';
+import { sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { query } from '#testing/query.pg.ts';
+import type { TestNode } from '#testing/servers.pg.ts';
+import type { Program } from '../program.ts';
+import { isExplained, type Workload } from '../run.ts';
+import { trendOf, type Sample } from './level.ts';
+
+interface Usage {
+  readonly heapBytes: number;
+  readonly bufferBytes: number;
+  readonly residentBytes: number;
+  readonly sockets: number;
+  readonly timers: number;
+}
+
+const megabyte = 1024 * 1024;
+
+/** How much each kind of figure may grow beyond a fifth. */
+const slacks = {
+  'heap MB': 5,
+  'resident MB': 30,
+  sockets: 10,
+  timers: 20,
+  connections: 10,
+  slots: 2,
+  'kept WAL MB': 64,
+  'own tables MB': 4,
+  rows: 100,
+};
+type Kind = keyof typeof slacks;
+
+/** A version table has a row for each row of its collection. Only its tombstones are ours to remove. */
+const tablesSql = `select relname::text as name, pg_total_relation_size(oid)::float8 as bytes from pg_class
+  where relnamespace = to_regnamespace('pgquorum') and relkind = 'r'`;
+const isVersions = (name: string): boolean => name.startsWith('version_');
+
+function countSql(table: string): string {
+  if (isVersions(table)) return `select 'tombstones', count(*) from pgquorum.${table} where deleted`;
+  if (table !== 'topology_part') return `select '${table}', count(*) from pgquorum.${table}`;
+  return `select case kind when 'history' then kind else '${table}' end, count(*) from pgquorum.${table} group by 1`;
+}
+
+const serverSql = `select count(*)::int as slots, coalesce(max(pg_current_wal_lsn() - restart_lsn), 0)::float8 as wal,
+    (select count(*)::int from pg_stat_activity where application_name ~ '^pgquorum') as connections
+  from pg_replication_slots`;
+
+/** Some records are kept for 15 minutes. In a shorter run, their tables still fill in the second quarter. */
+const levelFromMinutes = 50;
+
+export const growth =
+  (heartbeatMs: number): Workload =>
+  (run) => {
+    const { cluster } = run;
+    const series = new Map<string, { readonly kind: Kind; readonly samples: Sample[] }>();
+    let beganSeconds: number | undefined;
+    const minute = (): number => (run.seconds - (beganSeconds ??= run.seconds)) / 60;
+    const replicators = cluster.replicators.slice();
+
+    function add(kind: Kind, of: string, value: number): void {
+      const name = `${kind} of ${of}`;
+      if (!series.has(name)) series.set(name, { kind, samples: [] });
+      series.get(name)!.samples.push({ minute: minute(), value });
+      appendFileSync(join(cluster.folder, 'samples.csv'), `${minute().toFixed(2)},${name},${value}\n`);
+    }
+
+    async function ofProgram({ name, process }: Program): Promise<void> {
+      // A fault may kill it before it answers. The cluster reports any other end.
+      const usage = await process.ask<Usage>('usage').catch(() => null);
+      if (usage === null) return;
+      add('heap MB', name, (usage.heapBytes + usage.bufferBytes) / megabyte);
+      add('resident MB', name, usage.residentBytes / megabyte);
+      add('sockets', name, usage.sockets);
+      add('timers', name, usage.timers);
+    }
+
+    /** Raises the counts in `rows` to those of this node. */
+    async function ofNode(node: TestNode, rows: Map<string, number>): Promise<void> {
+      const [found] = await query<{ connections: number; slots: number; wal: number }>(node, serverSql);
+      add('connections', node.name, found!.connections);
+      add('slots', node.name, found!.slots);
+      add('kept WAL MB', node.name, found!.wal / megabyte);
+      const tables = await query<{ name: string; bytes: number | null }>(node, tablesSql);
+      const bytes = tables.reduce((sum, one) => sum + (isVersions(one.name) ? 0 : (one.bytes ?? 0)), 0);
+      add('own tables MB', node.name, bytes / megabyte);
+      const parts = tables.map(({ name }) => countSql(name)).join(' union all ');
+      const sql = `select name, sum(n)::int as count from (${parts}) t (name, n) group by name`;
+      for (const { name, count } of await query<{ name: string; count: number }>(node, sql))
+        rows.set(name, Math.max(rows.get(name) ?? 0, count));
+    }
+
+    async function sample(): Promise<boolean> {
+      await Promise.all(
+        [...cluster.gateways, ...replicators].filter(({ isAwake }) => isAwake).map(ofProgram),
+      );
+      const rows = new Map<string, number>();
+      for (const place of run.founders)
+        await ofNode(cluster.nodes[place]!, rows).catch((cause: unknown) => {
+          // A migration may have dropped a version table.
+          if (!isExplained(cause) && sqlStateOf(cause) !== '42P01') throw cause;
+        });
+      for (const [table, count] of rows) add('rows', table, count);
+      return true;
+    }
+
+    function check(): Promise<void> {
+      const minutes = minute();
+      // Samples of the traffic are kept for a day. The middles of the two quarters are half a run apart.
+      const traffic = (minutes * 30_000) / samplePeriodMs(heartbeatMs);
+      // The test of the disk fills a table again and again, so its medians depend on the moment.
+      const more: Record<string, number> = { 'rows of sample': traffic, 'rows of disk_test': testPages.kept };
+      // The history of decisions is limited by number, not by age, and an hour does not fill it.
+      more['rows of history'] = historyMax;
+      // The replicator that leads also runs the backups, with six connections to each node. Faults move that role.
+      for (const { name } of replicators) more[`sockets of ${name}`] = 6 * replicators.length;
+      const growing = [...series].filter(([name, { kind, samples }]) => {
+        const { early, late, peak, isLevel } = trendOf(samples, minutes, slacks[kind] + (more[name] ?? 0));
+        const [second, last, most] = [early, late, peak].map(Math.round);
+        if (kind !== 'rows' || peak >= 50)
+          run.say(`${name}: ${second} in the second quarter, ${last} in the last, peak ${most}`);
+        return !isLevel;
+      });
+      if (minutes < levelFromMinutes)
+        run.say(`growth is judged only in runs of ${levelFromMinutes} minutes or more`);
+      else expect(growing.map(([name]) => name)).toEqual([]);
+      return Promise.resolve();
+    }
+
+    return Promise.resolve({ steps: { samples: sample }, pauseMs: 5000, check });
+  };

@@ -1,0 +1,89 @@
+/** What an administrator or an accident does to one database. */
+import { appendFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { archiveSlotPattern } from '#core/model/names.ts';
+import { query } from '#testing/query.pg.ts';
+import { startServers, type TestNode } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { baseBackup, identityOf, promote } from '../../identity/scene.ts';
+import type { Choice } from '../choice.ts';
+import { surely, type Fault, type Target } from '../run.ts';
+
+export const sessionsEnded: Fault<'server'> = async ({ server }) => {
+  const sql = `select pg_terminate_backend(pid) from pg_stat_activity where application_name ~ '^pgquorum'`;
+  await eventually('sessions are ended', async () => (await query(server, sql)).length > 0);
+  return () => undefined;
+};
+
+/** Drops a slot of the change log, unless the node has none at the moment. Returns whether it has. */
+export async function dropSlot(node: TestNode, choice: Choice): Promise<boolean> {
+  const sql = `select slot_name as slot from pg_replication_slots
+    where database = current_database() and not temporary and slot_name !~ '${archiveSlotPattern}' order by 1`;
+  const slots = await query<{ slot: string }>(node, sql);
+  if (slots.length === 0) return false;
+  const where = `from pg_replication_slots where slot_name = '${choice.of(slots).slot}'`;
+  const drop = `select pg_terminate_backend(active_pid, 2000) ${where};
+    select pg_drop_replication_slot(slot_name) ${where}`;
+  // The reader may have connected again first.
+  await surely('the slot is dropped', () => query(node, drop), '55006');
+  return true;
+}
+
+/** The fault ends when a resync has been reported, and all edges are ready again. */
+const withResync =
+  (damage: (target: Target) => Promise<unknown>): Fault =>
+  async (target) => {
+    const { run, cluster } = target;
+    const sql = `select max(at)::text from pgquorum.event where type = 'resync'`;
+    const lastResyncs = async () => JSON.stringify(await cluster.everywhere(sql));
+    const before = await lastResyncs();
+    run.isCopying = true;
+    await damage(target);
+    return async () => {
+      await eventually('a resync is reported', async () => (await lastResyncs()) !== before);
+      await cluster.caughtUp();
+      await cluster.ready();
+      run.isCopying = false;
+    };
+  };
+
+export const slotDropped = withResync(({ server, choice }) =>
+  eventually('a slot is dropped', () => dropSlot(server, choice)),
+);
+
+export const publicationRemade = withResync(({ server }) => {
+  const sql = `drop publication pgquorum;
+    create publication pgquorum for table pgquorum.heartbeat with (publish = 'insert')`;
+  return surely('the publication is made again', () => query(server, sql));
+});
+
+/** Gives the node a synchronous standby. At its end, the fault kills the node, and the standby takes its address. */
+export const failsOverAtEnd: Fault<'server'> = async ({ server }) => {
+  const asSuper = <R extends object>(sql: string) => query<R>({ url: server.superUrl }, sql);
+  const before = await identityOf(server);
+  const others = await startServers({ count: 1 });
+  const standby = others.nodes[0]!;
+  await standby.stop('immediate');
+  await baseBackup(server, standby.dataDir, ['--write-recovery-conf', '--no-sync']);
+  appendFileSync(join(standby.dataDir, 'postgresql.auto.conf'), `cluster_name = 'standby'\n`);
+  await standby.start();
+  await asSuper(`alter system set synchronous_standby_names = 'standby'`);
+  await asSuper('select pg_reload_conf()');
+  const [now] = await asSuper<{ lsn: string }>('select pg_current_wal_lsn()::text as lsn');
+  const sql = `select from pg_stat_replication where sync_state = 'sync' and flush_lsn >= '${now!.lsn}'`;
+  await eventually('the standby is synchronous', async () => (await asSuper(sql)).length === 1);
+  return async () => {
+    await using _ = others;
+    await server.kill9();
+    await standby.stop();
+    rmSync(server.dataDir, { recursive: true });
+    renameSync(standby.dataDir, server.dataDir);
+    writeFileSync(join(server.dataDir, 'postgresql.auto.conf'), '');
+    await server.start();
+    await promote(server);
+    await eventually(
+      'the node has a new number',
+      async () => (await identityOf(server)).number !== before.number,
+    );
+  };
+};

@@ -1,0 +1,94 @@
+/** Faults of the links between programs and nodes. */
+import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { eventually } from '#testing/wait.ts';
+import type { Choice } from '../choice.ts';
+import type { Cluster } from '../cluster.ts';
+import type { Fault, Heal } from '../run.ts';
+import { freeze } from './processes.ts';
+
+/** Links from one program to each node, and the addresses of the nodes through them. They end with the cluster. */
+export async function ownLinks(cluster: Cluster, { hidesClose = false } = {}) {
+  const links: FaultProxy[] = [];
+  for (const { url } of cluster.members)
+    links.push(Object.assign(cluster.outlasting(await FaultProxy.beforeUrl(url)), { hidesClose }));
+  return {
+    links,
+    nodes: cluster.addresses().map((node, at) => ({ ...node, url: links[at]!.through(node.url) })),
+  };
+}
+
+/** Returns a function that gives the links the delays that they have now. */
+function remember(links: readonly FaultProxy[]): Heal {
+  const before = links.map(({ toServer, toClient }) => [{ ...toServer }, { ...toClient }]);
+  return () =>
+    links.forEach((link, at) => {
+      link.refuse = false;
+      Object.assign(link.toServer, before[at]![0]);
+      Object.assign(link.toClient, before[at]![1]);
+    });
+}
+
+/** Makes these links silent. */
+export function partition(links: readonly FaultProxy[]): Heal {
+  const restore = remember(links);
+  for (const link of links) link.blackHole();
+  return () => {
+    restore();
+    // The proxy cannot send lost data again, as TCP would.
+    for (const link of links) link.reset();
+  };
+}
+
+export const regionCutOff: Fault = ({ run, cluster, place }) => {
+  const region = cluster.regionOf(place);
+  const at = [...new Set(cluster.places.map((one) => cluster.regionOf(one)))].indexOf(region);
+  const heals = [partition(cluster.regions.linksOf(region))];
+  // Brokers reach each other directly. For the others, a frozen one is the same as one that is cut off.
+  if (cluster.ownBrokers.length > 1) heals.push(freeze(cluster.ownBrokers[at]!));
+  const gateway = cluster.gateways[at];
+  if (gateway !== undefined) run.avoided.add(gateway);
+  return () => [heals.map((heal) => heal()), run.avoided.delete(gateway!)];
+};
+
+export const regionsFarApart: Fault<'cluster'> = ({ cluster }) => {
+  const restore = remember(
+    cluster.places.flatMap((place) => cluster.regions.linksOf(cluster.regionOf(place))),
+  );
+  cluster.regions.shape({ roundTripMs: 150, jitterMs: 4 });
+  return restore;
+};
+
+export const connectionsReset: Fault<'cluster' | 'place'> = ({ cluster, place }) => {
+  for (const link of cluster.regions.linksOf(cluster.regionOf(place))) link.reset();
+  return () => undefined;
+};
+
+const afflictions: readonly ((link: FaultProxy, choice: Choice) => unknown)[] = [
+  ({ toServer, toClient }) =>
+    [toServer, toClient].map((one) => Object.assign(one, { delayMs: 150, jitterMs: 150 })),
+  ({ toServer, toClient }) => (toServer.bytesPerSecond = toClient.bytesPerSecond = 20_000),
+  (link) => link.reset(),
+  (link) => [(link.refuse = true), link.reset()],
+  // Connections are cut in the middle of an answer, or of a commit.
+  ({ toClient }, choice) => (toClient.cutWithin = () => choice.chance(2)),
+  ({ toServer }) => (toServer.cutWithin = (piece) => piece.includes('commit')),
+];
+
+/** Data arrives late, slowly, in part or not at all. The fault does not end before each link has had each of these. */
+export function afflict(links: readonly FaultProxy[], choice: Choice): Heal {
+  const restore = remember(links);
+  let round = 0;
+  const timer = setInterval(() => {
+    restore();
+    round += 1;
+    for (const [at, link] of links.entries()) afflictions[(round + at) % afflictions.length]!(link, choice);
+  }, 1000).unref();
+  return async () => {
+    await eventually('each link has had each fault', () => round > afflictions.length);
+    clearInterval(timer);
+    restore();
+  };
+}
+
+export const linksAfflicted: Fault<'cluster' | 'place' | 'choice'> = ({ cluster, place, choice }) =>
+  afflict(cluster.regions.linksOf(cluster.regionOf(place)), choice.fork('links'));

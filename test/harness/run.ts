@@ -1,0 +1,300 @@
+/**
+ * Runs workloads on a cluster while the caller injects faults, and then runs the checkers. See
+ * docs/internals/chaos.md. A new subject brings one of the three types below.
+ *
+ *     await using run = await Run.start(cluster, [bank('parts', 'single')]);
+ *     await run.under([serverKilled], 1, () => run.goesOn());
+ *     await run.finish([nodesAreEqual]);
+ *
+ * Something wrong is a finding. It is printed at once, and fails the run at its end, because the rest may show more.
+ */
+import { appendFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { inspect } from 'node:util';
+import { expect } from '@jest/globals';
+import { isKind, isUnreachable } from '#core/postgres/classify.ts';
+import { sqlStateOf } from '#core/postgres/sqlstate.ts';
+import type { TestServer } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { PgquorumClient, PgquorumError } from '../../libs/client/index.ts';
+import { Choice, seed } from './choice.ts';
+import type { Cluster } from './cluster.ts';
+import type { Program } from './program.ts';
+
+/** Begins a fault, and returns the function that ends it. */
+export type Fault<Needs extends keyof Target = keyof Target> = (
+  target: Pick<Target, Needs>,
+) => Heal | Promise<Heal>;
+/** Prepares its data, and returns its clients. */
+export type Workload = (run: Run) => Promise<Load>;
+/** Throws if the cluster is not as it must be when nobody writes any more. */
+export type Checker = (run: Run) => Promise<unknown>;
+
+export type Heal = () => unknown;
+
+/** Faults that happen together hit the same node, so that the others keep their majority. */
+export interface Target {
+  readonly run: Run;
+  readonly cluster: Cluster;
+  readonly place: number;
+  readonly server: TestServer;
+  readonly replicator: Program;
+  readonly choice: Choice;
+}
+
+export interface Load {
+  /**
+   * For each kind of work, one step of a client. It returns whether it got its work done. If it throws an error that a
+   * fault explains, it counts as not done. Any other error is a finding.
+   */
+  readonly steps: Readonly<Record<string, (client: Client) => Promise<boolean>>>;
+  /** The mean pause between two steps of a client. */
+  readonly pauseMs: number;
+  /** The number of clients for each kind of work. Default: 1. */
+  readonly clients?: number;
+  /** Faults that only this workload can cause or check, by name. */
+  readonly faults?: Readonly<Record<string, Fault>>;
+  /** Throws unless the data agrees with what the clients were told. */
+  check(): Promise<unknown>;
+}
+
+export interface Client {
+  /** Unique within the run. */
+  readonly id: number;
+  readonly api: PgquorumClient;
+  readonly fetch: typeof fetch;
+  readonly choice: Choice;
+}
+
+/** The collections that the workloads share. Each workload has keys of its own. */
+const layouts = {
+  everywhere: { index: undefined }, // the default index
+  parts: { replicationFactor: 3, shards: 4 },
+  leased: { replicationFactor: 3, shards: 2, writes: 'leased' },
+  single: { replicationFactor: 1, shards: 4 },
+  counted: {
+    conflicts: { strategy: 'crdt', crdt: { views: 'g-counter', stock: 'pn-counter', tags: 'or-set' } },
+  },
+} as const;
+export type Layout = keyof typeof layouts;
+
+/** Options for a request that is repeated until it has an answer. */
+export const patient = {
+  consistency: 'quorum',
+  timeoutMs: 10_000,
+  retries: 1000,
+  deadlineMs: 300_000,
+} as const;
+
+export const hasCode = (cause: unknown, ...codes: string[]): boolean =>
+  cause instanceof PgquorumError && codes.includes(cause.code);
+
+/** Whether a fault explains this error of a request or a statement. It never explains status 500. */
+export const isExplained = (cause: unknown): boolean =>
+  cause instanceof PgquorumError
+    ? [503, 504].includes(cause.status) ||
+      hasCode(cause, 'connection_failed', 'deadline_exceeded', 'write_outcome_unknown') ||
+      hasCode(cause, 'transaction_aborted', 'transaction_not_found')
+    : isUnreachable(cause) || isKind(cause, 'deadlock');
+
+/** Repeats work while it fails with an error that a fault explains, or with one of the codes. */
+export async function surely<T>(what: string, work: () => Promise<T>, ...codes: string[]): Promise<T> {
+  const attempt = () =>
+    work().then(
+      (value) => ({ value }),
+      (cause: unknown) => {
+        if (isExplained(cause) || codes.includes((cause as { code: string }).code)) throw cause;
+        return { cause };
+      },
+    );
+  const outcome = await eventually(what, attempt, { everyMs: 500 });
+  if ('cause' in outcome) throw outcome.cause;
+  return outcome.value;
+}
+
+export interface RunOptions {
+  /** Multiplies the pauses of all clients. */
+  readonly slowdown?: number;
+  /** Whether tombstones are purged during the run. */
+  readonly purges?: boolean;
+}
+
+const printedOfOneKind = 3;
+let runs = 0;
+
+export class Run implements AsyncDisposable {
+  readonly cluster: Cluster;
+  readonly options: RunOptions;
+  readonly choice = new Choice(seed);
+  /** The places of the nodes that stay for the whole run. */
+  readonly founders: readonly number[];
+  /** The faults of the workloads. */
+  readonly faults: Record<string, Fault> = {};
+  /** Gateways that are frozen or cut off. Only loyal clients still use them. */
+  readonly avoided = new Set<Program>();
+  /** True while a fault makes nodes copy rows. Copied rows arrive apart from their transactions. */
+  isCopying = false;
+  readonly #number = (runs += 1);
+  readonly #beganMs = performance.now();
+  readonly #collections = new Set<string>();
+  readonly #loads = new Map<string, Load>();
+  /** For each kind of work, how often it was done, and how often it failed with each code. */
+  readonly #work = new Map<string, { done: number; [code: string]: number }>();
+  readonly #findings: Record<string, number> = {};
+  readonly #end = new AbortController();
+  readonly #loops: Promise<void>[] = [];
+  #clients = 0;
+
+  private constructor(cluster: Cluster, options: RunOptions) {
+    [this.cluster, this.options, this.founders] = [cluster, options, cluster.places];
+  }
+
+  /** Resolves when each kind of work has been done once. */
+  static async start(
+    cluster: Cluster,
+    workloads: readonly Workload[],
+    options: RunOptions = {},
+  ): Promise<Run> {
+    const run = cluster.use(new Run(cluster, options));
+    run.say(`PGQUORUM_TEST_SEED=${seed}; the logs are in ${cluster.folder}`);
+    for (const workload of workloads) {
+      const load = await workload(run);
+      run.#loads.set(Object.keys(load.steps).join(', '), load);
+      Object.assign(run.faults, load.faults);
+    }
+    for (const { steps, pauseMs, clients = 1 } of run.#loads.values())
+      for (const [kind, step] of Object.entries(steps)) {
+        run.#work.set(kind, { done: 0 });
+        for (let at = 0; at < clients; at++)
+          run.#loops.push(run.#loop(run.client(at > 0), kind, step, pauseMs));
+      }
+    await run.goesOn();
+    return run;
+  }
+
+  get seconds(): number {
+    return (performance.now() - this.#beganMs) / 1000;
+  }
+
+  /** Returns the name of the collection with this layout, and creates it for the first caller. */
+  async collection(layout: Layout): Promise<string> {
+    const name = `${layout}_${this.#number}`;
+    if (!this.#collections.has(name)) await this.create(name, layouts[layout]);
+    return name;
+  }
+
+  /** Creates a collection through a gateway. A field that is undefined gets the default of the product. */
+  async create(name: string, more: object): Promise<void> {
+    const definition = { dimension: 3, shards: 4, index: { type: 'none' as const }, ...more };
+    await surely(`${name} is created`, () => this.client().api.collections.put(name, definition));
+    this.#collections.add(name);
+  }
+
+  /**
+   * A client behind a load balancer. Most requests go to one gateway, and a retry goes to any. A loyal client stays
+   * with its gateway also while that is frozen or cut off.
+   */
+  client(isLoyal = false): Client {
+    const id = this.#clients++;
+    const choice = this.choice.fork(`client ${id}`);
+    const { gateways } = this.cluster;
+    const url = 'http://balancer';
+    const balanced: typeof fetch = (input, init) => {
+      const home = gateways[id % gateways.length]!;
+      const usable = gateways.filter((one) => one.isAwake && !this.avoided.has(one));
+      const isRetry = new Headers(init?.headers).get('idempotency-retry') === 'true';
+      const staysHome = (this.avoided.has(home) ? isLoyal : home.isAwake) && !isRetry && choice.chance(90);
+      const gateway = staysHome || usable.length === 0 ? home : choice.of(usable);
+      return fetch((input as string).replace(url, gateway.url), init);
+    };
+    return {
+      id,
+      choice,
+      fetch: balanced,
+      api: new PgquorumClient({ url, fetch: balanced, deadlineMs: 15_000 }),
+    };
+  }
+
+  /** Waits until each of these kinds of work has been done `count` more times. */
+  async goesOn(kinds: readonly string[] = [...this.#work.keys()], count = 1): Promise<void> {
+    const wanted = kinds.map((kind) => this.#work.get(kind)!.done + count);
+    await eventually('the clients go on', () => {
+      const stalled = kinds.filter((kind, at) => this.#work.get(kind)!.done < wanted[at]!);
+      if (stalled.length > 0) throw new Error(inspect(stalled.map((kind) => [kind, this.#work.get(kind)])));
+      return true;
+    });
+  }
+
+  /** Begins the faults in their order at one node, runs `meanwhile`, and ends them in the opposite order. */
+  async under(faults: readonly Fault[], place: number, meanwhile?: () => Promise<unknown>): Promise<void> {
+    const { cluster } = this;
+    const heals: Heal[] = [];
+    for (const fault of faults) {
+      const [server, replicator] = [cluster.servers[place]!, cluster.replicators[place]!];
+      heals.unshift(await fault({ run: this, cluster, place, server, replicator, choice: this.choice }));
+    }
+    await meanwhile?.();
+    for (const heal of heals) await heal();
+  }
+
+  /** Stops the clients, runs the checkers and the checks of the workloads, and fails if there is any finding. */
+  async finish(checkers: readonly Checker[], last: readonly Checker[] = []): Promise<void> {
+    await this[Symbol.asyncDispose]();
+    for (const [kind, counts] of this.#work) this.say(`${kind}: ${JSON.stringify(counts)}`);
+    for (const checker of checkers) await this.guard(checker.name, () => checker(this));
+    this.say('the nodes are idle');
+    await Promise.all([...this.#loads].map(([kinds, load]) => this.guard(kinds, () => load.check())));
+    for (const checker of last) await this.guard(checker.name, () => checker(this));
+    this.say('the checks have ended');
+    expect({ seed, findings: this.#findings }).toEqual({ seed, findings: {} });
+  }
+
+  say(text: string): void {
+    const line = `${new Date().toISOString().slice(11, 19)} ${this.seconds.toFixed(0).padStart(4)} s  ${text}\n`;
+    process.stderr.write(line);
+    appendFileSync(join(this.cluster.folder, 'run.log'), line);
+  }
+
+  /** Runs `work`, and takes what it throws as a finding. */
+  async guard(kind: string, work: () => Promise<unknown>): Promise<void> {
+    try {
+      await work();
+    } catch (cause) {
+      this.#findings[kind] = (this.#findings[kind] ?? 0) + 1;
+      if (this.#findings[kind] > printedOfOneKind) return;
+      // The errors of `expect` have their whole text twice.
+      const text = Object.hasOwn(cause as object, 'matcherResult') ? (cause as Error).stack : inspect(cause);
+      this.say(`WRONG ${kind}: ${text!.slice(0, 6000)}`);
+    }
+  }
+
+  /** Stops the clients after their present steps. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#end.abort();
+    await Promise.all(this.#loops);
+  }
+
+  async #loop(client: Client, kind: string, step: Load['steps'][string], pauseMs: number): Promise<void> {
+    const [counts, { signal }] = [this.#work.get(kind)!, this.#end];
+    while (!signal.aborted) {
+      const beganMs = performance.now();
+      await this.guard(kind, async () => {
+        const outcome = await step(client).then(
+          (isDone) => (isDone ? 'done' : 'not done'),
+          (cause: unknown) => {
+            if (!isExplained(cause)) throw cause;
+            return cause instanceof PgquorumError ? cause.code : (sqlStateOf(cause) ?? 'unreachable');
+          },
+        );
+        counts[outcome] = (counts[outcome] ?? 0) + 1;
+      });
+      // After a slow step the pause is longer. So a slow machine gets less load.
+      const meanMs =
+        pauseMs * (this.options.slowdown ?? 1) + Math.min(2 * (performance.now() - beganMs), 3000);
+      await sleep((meanMs * client.choice.between(50, 150)) / 100, undefined, { signal }).catch(
+        () => undefined,
+      ); // aborted
+    }
+  }
+}

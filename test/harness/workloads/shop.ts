@@ -1,0 +1,116 @@
+/**
+ * Transactions by SQL on each node (shop-schema.ts). Readers check that each snapshot of each node has them whole and
+ * in order. Users lock rows of other nodes, so that transactions are parked.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { expect } from '@jest/globals';
+import { query } from '#testing/query.pg.ts';
+import { withClient } from '../../guarantees/convergence/states.ts';
+import { surely, type Client, type Workload } from '../run.ts';
+import { attach } from './contended.ts';
+import * as schema from './shop-schema.ts';
+
+export const shop: Workload = async (run) => {
+  const { cluster, founders: homes } = run;
+  const nodes = cluster.nodes.map(({ url }) => {
+    const inStore = new URL(url);
+    inStore.searchParams.set('options', '-csearch_path=store,public');
+    return { url: inStore.href };
+  });
+  for (const node of nodes)
+    await query(
+      node,
+      `create schema if not exists store; ${schema.createTables}; ${schema.createFunctions}; ${schema.createIndexes}`,
+    );
+  const jobs = [];
+  for (const table of schema.tables) jobs.push(await attach(run, table));
+  for (const done of jobs) await done();
+  for (const home of homes) await query(nodes[home]!, 'select open_accounts($1)', [home]);
+
+  const acknowledged = new Map<number, number>();
+  /** After rows were copied: writers with one transfer each, and the nodes that have applied all up to them. */
+  let barrier: { readonly writers: Promise<number[]>; readonly passed: Set<number> } | null = null;
+  let [nextWriter, wasCopied] = [1_000_000, false];
+
+  async function transfer(home: number, writer: number, { choice }: Client): Promise<number> {
+    const own = Array.from({ length: schema.accountsPerNode }, (_, at) => home * schema.accountsPerNode + at);
+    const call = `transfer(${writer}, ${choice.some(own, 2).join()}, ${choice.between(1, 99)}, ${choice.chance(12)})`;
+    await query(nodes[home]!, `select ${call}`);
+    acknowledged.set(writer, (acknowledged.get(writer) ?? 0) + 1);
+    return writer;
+  }
+
+  async function write(client: Client): Promise<boolean> {
+    const { id, choice } = client;
+    const home = choice.of(homes);
+    const writer = await transfer(home, 10 * id + home, client);
+    const calls = [
+      `place_order(${writer}, ${choice.below(4)})`,
+      `add_line(${writer}, ${choice.of([0, 7])})`,
+      `delete_oldest_order(${writer})`,
+    ];
+    await query(nodes[home]!, `select ${choice.of(calls)}`);
+    return true;
+  }
+
+  /** Returns null while the node may have copied rows that are ahead of its change logs. */
+  async function read(place: number, client: Client): Promise<schema.Snapshot | null> {
+    const snapshot = (await query<schema.Snapshot>(nodes[place]!, schema.readSnapshot))[0]!;
+    if (run.isCopying) {
+      [wasCopied, barrier] = [true, null];
+      return null;
+    }
+    if (wasCopied && barrier?.passed.has(place) !== true) {
+      const mark = (home: number) => surely('a transfer commits', () => transfer(home, nextWriter++, client));
+      const { writers, passed } = (barrier ??= { writers: Promise.all(homes.map(mark)), passed: new Set() });
+      if (snapshot.parked > 0 || (await writers).some((writer) => !(writer in snapshot.transfers)))
+        return null;
+      passed.add(place);
+    }
+    expect({ node: place + 1, faults: snapshot.faults.slice(0, 10) }).toEqual({
+      node: place + 1,
+      faults: [],
+    });
+    return snapshot;
+  }
+
+  /** Locks rows of another node until a transaction is parked, and reads a snapshot beside that. */
+  async function lock(client: Client): Promise<boolean> {
+    const { choice } = client;
+    const [place, home] = choice.some(homes, 2) as [number, number];
+    const rows = choice.chance(70) ? `accounts where home = ${home}` : `orders where writer % 10 = ${home}`;
+    const isParked = await withClient(nodes[place]!, async (session) => {
+      await session.query(
+        `begin; select from ${rows} order by ctid for ${choice.of(['share', 'update', 'no key update'])}`,
+      );
+      for (let looks = 0; looks < 20; looks++, await sleep(200))
+        if ((await session.query('select from pgquorum.parked limit 1')).rowCount! > 0)
+          return ((await read(place, client))?.parked ?? 0) > 0;
+      return false;
+    });
+    // The nodes must also be read while they apply changes in the usual way.
+    if (isParked) await sleep(2000);
+    return isParked;
+  }
+
+  return {
+    steps: {
+      'transactions by SQL': write,
+      snapshots: async (client) => (await read(client.choice.of(homes), client)) !== null,
+      'snapshots beside parked transactions': lock,
+    },
+    pauseMs: 250,
+    check: async () => {
+      for (const place of cluster.places) {
+        const { faults, transfers } = (await query<schema.Snapshot>(nodes[place]!, schema.readSnapshot))[0]!;
+        const lost = [...acknowledged].filter(([writer, count]) => (transfers[writer] ?? 0) < count);
+        const conflicts = await cluster.query(
+          place,
+          'select key from pgquorum.conflict where collection = any ($1)',
+          [schema.tables],
+        );
+        expect({ faults, lost, conflicts }).toEqual({ faults: [], lost: [], conflicts: [] });
+      }
+    },
+  };
+};
