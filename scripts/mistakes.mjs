@@ -167,12 +167,12 @@ export const mistakes = [
   },
   {
     guarantee: 'Atomic',
-    name: 'parts-commit-despite-an-abort',
+    name: 'two-nodes-commit-in-one-phase',
     file: `${core}/data/transactions/commit.pg.ts`,
-    text: 'if (!verdict.isCommitted) return this.#abort(verdict.reason!);',
-    replacement: '',
+    text: 'if (others.length > 0 ||',
+    replacement: 'if (others.length > 1 ||',
     testFile: 'test/transactions/coordinator.test.ts',
-    test: 'a process that was told that the transaction has not committed can rely on that',
+    test: 'if one node cannot prepare, the others roll back',
   },
   {
     guarantee: 'No lost update',
