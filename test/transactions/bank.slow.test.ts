@@ -1,72 +1,57 @@
-/**
- * Bank transfers over four nodes with collections that are held in parts (proof/bank.ts), while processes die and
- * shards move. The long form has more rounds, and each fault at more steps of the protocol. PGQUORUM_TEST_ROUNDS sets
- * another number of rounds.
- */
-import { afterAll, beforeAll, describe, test } from '@jest/globals';
-import type { Failpoint } from '#core/platform/faults/failpoint.ts';
-import { Bank } from './proof/bank.ts';
-import { failOver, handOver, moveShards, restartParticipant } from './proof/faults.ts';
-import { coordinatorPoints, isLong, rounds, Scene } from './proof/scene.ts';
+/** Transactions under the faults that the chaos run has only by chance, or not at all. */
+import { afterAll, beforeAll, test } from '@jest/globals';
+import { nothingIsLeft, programsStopInOrder, replicasAreEqual } from '../harness/checkers/cluster.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { failsOverAtEnd } from '../harness/faults/database.ts';
+import { regionsFarApart } from '../harness/faults/network.ts';
+import { coordinatorPoints } from '../harness/faults/processes.ts';
+import { Run } from '../harness/run.ts';
+import { bank } from '../harness/workloads/bank.ts';
+import { lists } from '../harness/workloads/lists.ts';
 
-const inDoubt: readonly Failpoint[] = [
-  'transaction-part-committed',
-  'transaction-decided',
-  'transaction-prepared',
-];
-
-let scene: Scene;
+let cluster: Cluster;
 beforeAll(async () => {
-  scene = await Scene.start();
+  // A busy machine must not move the transactions to another node.
+  const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '120000', PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '300' };
+  cluster = await startCluster({
+    servers: true,
+    regions: true,
+    gateways: 2,
+    children: 'all',
+    ownSessions: true,
+    env,
+  });
+  await cluster.ready();
 });
-afterAll(() => scene?.[Symbol.asyncDispose]());
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-const pointOf = (round: number, fault: number): Failpoint => inDoubt[(round + fault) % inDoubt.length]!;
-const eachKill = coordinatorPoints.map((point) => () => scene.killCoordinatorAt(point));
-
-/** For the short form. The faults of the nodes have the other failpoints. */
-async function allKills(): Promise<void> {
-  for (const point of coordinatorPoints) if (!inDoubt.includes(point)) await scene.killCoordinatorAt(point);
-}
-
-async function inRounds(bank: Bank, faults: (round: number) => (() => Promise<unknown>)[]): Promise<void> {
-  for (let round = 0; round < rounds; round++) for (const fault of faults(round)) await bank.survives(fault);
-  await scene.expectClean();
-  process.stderr.write(`  ${bank.accounts}: ${JSON.stringify(bank.counts)}\n`);
-}
-
-describe('money is constant, and the ledger has exactly the acknowledged transfers', () => {
-  test('with one replica, while coordinators and servers die, a node fails over, and shards move', async () => {
-    const bank = await Bank.open(scene, 'one replica', 'one');
-    await inRounds(bank, (round) => [
-      ...(isLong ? eachKill : [allKills]),
-      () => failOver(scene, pointOf(round, 0), { server: scene.servers[round % 4]!, standby: 'synchronous' }),
-      () =>
-        restartParticipant(scene, pointOf(round, 1), async () => isLong && scene.killReplicator(round % 4)),
-      () => moveShards(scene, pointOf(round, 2), [bank.accounts, ...(isLong ? [bank.ledger] : [])]),
-    ]);
-  });
-
-  test('with three replicas, while coordinators die and shards move', async () => {
-    const bank = await Bank.open(scene, 'three replicas', 'quorum');
-    await inRounds(bank, (round) => [
-      ...(isLong ? eachKill : []),
-      () => moveShards(scene, pointOf(round, 0), [bank.accounts]),
-    ]);
-  });
-
-  test('with leased shards, while coordinators and servers die, and the writers change', async () => {
-    const bank = await Bank.open(scene, 'three replicas, leased', 'quorum');
-    await inRounds(bank, (round) => [
-      ...(isLong ? eachKill : []),
-      () => handOver(scene, pointOf(round, 1), bank.accounts),
-      ...(isLong ? [() => restartParticipant(scene, pointOf(round, 0))] : []),
-      ...(isLong ? [() => moveShards(scene, pointOf(round, 2), [bank.accounts])] : []),
-    ]);
-  });
+test('no snapshot of any node has a part of a transfer, at any level, near and far', async () => {
+  const levels = ['one', 'quorum', 'all'] as const;
+  const options = { accounts: 'everywhere', ledger: 'everywhere', snapshots: true } as const;
+  const run = await Run.start(
+    cluster,
+    levels.map((level) => bank({ ...options, level })),
+  );
+  await run.goesOn(undefined, 15);
+  await run.under([regionsFarApart], 0, () => run.goesOn(undefined, 5));
+  await run.finish([replicasAreEqual], [nothingIsLeft]);
 });
 
-test('the processes stop in order, and leave no connection', async () => {
-  await scene.stop();
-  process.stderr.write(`  faults: ${JSON.stringify(scene.faults)}\n`);
+test('nothing is lost or done in part if the coordinator dies at any step, or a node fails over', async () => {
+  const run = await Run.start(
+    cluster,
+    [
+      bank({ accounts: 'single', ledger: 'single', level: 'one', clients: 4 }),
+      lists({ layouts: ['single', 'single'], level: 'one' }),
+    ],
+    { slowdown: 0.2 },
+  );
+  const gateway = cluster.gateways[1]!;
+  for (const point of coordinatorPoints)
+    if (point !== 'transaction-part-committed') await gateway.dies(point);
+  await run.under([failsOverAtEnd], 1, () => gateway.dies('transaction-part-committed'));
+  await gateway.start();
+  await cluster.ready();
+  await run.goesOn(undefined, 10);
+  await run.finish([replicasAreEqual], [nothingIsLeft, programsStopInOrder]);
 });

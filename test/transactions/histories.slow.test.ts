@@ -1,12 +1,14 @@
 /**
- * Histories of transactions that append to lists (proof/lists.ts), checked by adya. That program is young, so the tests
- * also plant anomalies that it must find.
+ * adya checks the histories of transactions in the chaos run. That program is young, so these tests plant anomalies
+ * that it must find. They also check what transactions without locking reads promise.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { eventually } from '#testing/wait.ts';
 import { available, check, type HistoryEvent, type Model, type Step } from '../harness/checkers/adya.ts';
-import { failOver, moveShards, restartParticipant } from './proof/faults.ts';
-import { Lists } from './proof/lists.ts';
-import { coordinatorPoints, isLong, rounds, Scene, type Layout } from './proof/scene.ts';
+import { nothingIsLeft, replicasAreEqual } from '../harness/checkers/cluster.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { Run } from '../harness/run.ts';
+import { lists, type ListsOptions } from '../harness/workloads/lists.ts';
 
 const withAdya = available ? describe : describe.skip;
 
@@ -39,65 +41,37 @@ withAdya('histories that are written by hand', () => {
   });
 });
 
-withAdya('histories of four nodes', () => {
-  let scene: Scene;
+withAdya('histories of three nodes', () => {
+  let cluster: Cluster;
   beforeAll(async () => {
-    scene = await Scene.start();
+    cluster = await startCluster({ env: { PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '300' } });
   });
-  afterAll(() => scene?.[Symbol.asyncDispose]());
-
-  async function expectValid(lists: Lists, model: Model): Promise<void> {
-    expect(await lists.readAll()).toEqual([]);
-    expect(await check(lists.history, model)).toEqual({ valid: true, anomalies: {} });
-    await scene.expectClean();
-    process.stderr.write(`  ${lists.collections[0]}, ${model}: ${JSON.stringify(lists.counts)}\n`);
-  }
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
 
   /** Anomalies need luck, so the clients go on until there is one. */
-  async function runUntilNot(lists: Lists, model: Model): Promise<void> {
-    for (let turn = 0; turn < 50; turn++) {
-      await lists.during(() => Promise.resolve(), { clients: 6, commits: 30 * rounds });
-      const { valid, anomalies } = await check(lists.history, model);
-      if (valid === false) return void process.stderr.write(`  not ${model}: ${JSON.stringify(anomalies)}\n`);
-    }
-    throw new Error(`the history is still ${model}`);
+  async function runUntilNot(model: Model, locks: ListsOptions['locks']): Promise<Run> {
+    const history: HistoryEvent[] = [];
+    const options = {
+      level: 'one',
+      model: 'read-committed',
+      clients: 6,
+      pauseMs: 5,
+      locks,
+      history,
+    } as const;
+    const run = await Run.start(cluster, [lists({ layouts: ['single', 'single'], ...options })]);
+    await eventually(`the history is not ${model}`, async () => {
+      await run.goesOn(undefined, 30);
+      return (await check(history, model)).valid === false;
+    });
+    return run;
   }
 
-  const layouts: Layout[] = isLong
-    ? ['one replica', 'three replicas', 'three replicas, leased', 'all nodes']
-    : ['one replica'];
-
-  test.each(layouts)('with locking reads they are strictly serializable: %s', async (layout) => {
-    const lists = await Lists.open(scene, layout, layout === 'one replica' ? 'one' : 'quorum', 'all reads');
-    const faults = async (round: number): Promise<void> => {
-      if (layout === 'all nodes') return scene.killCoordinatorAt('transaction-committed');
-      for (const point of isLong ? coordinatorPoints : []) await scene.killCoordinatorAt(point);
-      if (isLong) await moveShards(scene, 'transaction-decided', lists.collections);
-      if (layout !== 'three replicas') await restartParticipant(scene, 'transaction-part-committed');
-      if (isLong && layout === 'one replica')
-        await failOver(scene, 'transaction-decided', {
-          server: scene.servers[round % 4]!,
-          standby: 'synchronous',
-        });
-    };
-    for (let round = 0; round < rounds; round++) await lists.during(() => faults(round), { commits: 40 });
-    await expectValid(lists, 'strict-serializable');
-  });
-
   test('with plain reads they are read committed, and not serializable', async () => {
-    const lists = await Lists.open(scene, 'one replica', 'one', 'appends');
-    if (isLong) await lists.during(() => restartParticipant(scene, 'transaction-part-committed'));
-    await runUntilNot(lists, 'serializable');
-    await expectValid(lists, 'read-committed');
+    await (await runUntilNot('serializable', 'appends')).finish([replicasAreEqual], [nothingIsLeft]);
   });
 
   test('if appends leave out their locks, adya finds the lost ones', async () => {
-    await runUntilNot(await Lists.open(scene, 'one replica', 'one', 'none'), 'read-committed');
-    await scene.expectClean();
-  });
-
-  test('the processes stop in order, and leave no connection', async () => {
-    await scene.stop();
-    process.stderr.write(`  faults: ${JSON.stringify(scene.faults)}\n`);
+    await using _ = await runUntilNot('read-committed', 'none');
   });
 });

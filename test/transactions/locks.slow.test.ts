@@ -5,13 +5,10 @@ import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type Transaction } from '../../libs/client/index.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
 import { withClient } from '../guarantees/convergence/states.ts';
-import { clusterName, FaultyCluster, partition, stopLog } from '../leases/holders/cluster.ts';
+import { clusterName, FaultyCluster, stopLog } from '../leases/holders/cluster.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { Bank } from './proof/bank.ts';
-import type { Stage } from './proof/load.ts';
 
 let cluster: FaultyCluster;
-/** This gateway stays with n1 when that is cut off. */
 let beside: TestGateway;
 let clients: PgquorumClient[];
 let client: PgquorumClient;
@@ -148,57 +145,6 @@ test('an unfinished part of a node that is up stops no transaction that only wri
   await check(false, 'number');
   await expect(check(true, 'number')).rejects.toThrow('may still lack');
   await expect(check(false, 'number - 1')).rejects.toThrow('may still lack');
-});
-
-describe('transfers keep the money constant, and the ledger has exactly the acknowledged ones', () => {
-  const stage = (more: object, suffix: string): Stage => ({
-    client: (at?: number) => clients[at ?? 0]!,
-    create: (prefix) => create(`${prefix}_${suffix}`, more),
-  });
-  const commits = (bank: Bank) => {
-    const wanted = bank.counts.committed + 5;
-    return eventually('transfers commit', () => bank.counts.committed >= wanted);
-  };
-
-  test('while their node restarts, is killed, and is cut off with a gateway', async () => {
-    const bank = await Bank.open(stage({}, 'all'), 'all nodes', 'quorum');
-    const isBeside = (name: string): boolean => name === 'n1' || name === 'beside';
-    await bank.survives(async () => {
-      for (const how of ['stop', 'kill9'] as const) {
-        await commits(bank);
-        await withoutN1(how, () => commits(bank));
-        await isRunBy(0);
-      }
-      await commits(bank);
-      const heal = partition(cluster.proxies((from, to) => isBeside(from) !== isBeside(to)));
-      await isRunBy(1, 2)
-        .then(() => commits(bank))
-        .finally(heal);
-      await cluster.isWhole();
-    });
-    await convergedServers(cluster.nodes, bank.accounts);
-    const lost = 'select key from pgquorum.conflict where collection = $1';
-    expect(await query(n1(), lost, [bank.accounts])).toEqual([]);
-  });
-
-  test('while their shard moves away from its node and back', async () => {
-    const bank = await Bank.open(stage({ shards: 1, replicationFactor: 2 }, 'parts'), 'all nodes', 'quorum');
-    const mapSql = 'select replicas from pgquorum.shard_map where collection = $1';
-    const { replicas } = (await query<{ replicas: string[] }>(n1(), mapSql, [bank.accounts]))[0]!;
-    const oldest = replicas.toSorted()[0]!;
-    const other = cluster.nodes.find(({ name }) => !replicas.includes(name))!.name;
-    await bank.survives(async () => {
-      for (const move of [
-        { from: oldest, to: other },
-        { from: other, to: oldest },
-      ]) {
-        await commits(bank);
-        await client.jobs.wait(await client.cluster.moveShard(bank.accounts, 0, move), {
-          deadlineMs: 300_000,
-        });
-      }
-    });
-  });
 });
 
 describe('if the node fails with a commit that no other node has', () => {
