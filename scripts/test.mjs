@@ -4,11 +4,12 @@
  *
  *   npm test                 the daily run: under ten minutes on two cores
  *   npm run test:all         every test, once; searches are tested with 100,000 rows
- *   npm run test:rest        the files named *.slow.test.ts, without the endurance tests and those of test:delayed
+ *   npm run test:rest        the files named *.slow.test.ts, without those of test:delayed
  *   npm run test:long        every test; random ones go on for hours and try all combinations
  *   npm run test:delayed     capture and apply, with random pauses before each statement
  *   npm test ddl kafka/      the test files whose path has one of these words
  *
+ * `npm run test:rest -- --part=2/4` runs one of four parts of these files (jest/sequencer.mjs), and the chaos run.
  * `npm test -- --watch ddl` runs them again when a source changes. `--coverage` writes to coverage/ what has run.
  */
 import { spawnSync } from 'node:child_process';
@@ -30,39 +31,11 @@ import { runWatching } from './watch.mjs';
 const daily = '.*(?<!\\.slow)\\.test\\.ts$';
 /** The laws of the model run again, with five times as many histories. */
 const slow = '.*\\.(slow|property)\\.test\\.ts$';
-/**
- * On two slow cores, these slow files take more than a minute: under load, with random faults, or because they start
- * many clusters, build images or type whole tutorials. Only `test:all` and `test:long` include them.
- */
-const endurance = `
-  api/fuzzer api/malformed-requests apply/replicator-standby apply/sqlstates apply/throttle apply/trouble
-  attach/detach attach/foreign-clients attach/key-changes attach/whole-schema backup/archive-faults backup/moments
-  backup/restore-procedure backup/s3-target backup/schedule backup/take cli/commands cluster/control-plane
-  cluster/control-routes cluster/liveness cluster/unwritable-node cluster/witness collections/ddl
-  collections/half-dropped collections/schema-drift conflicts/custom-resolvers conflicts/vector-clock
-  console/collections console/frame console/operations console/overview containers/cluster containers/services
-  crdt/crdt deploy/running deployment/package documents/client documents/library documents/new-model
-  documents/readme-python documents/ten-minutes documents/whole-database fuzz/fuzz gateway/breaker gateway/far-nodes
-  gateway/locked-table gateway/starvation guarantees/bank guarantees/convergence guarantees/failpoints-membership
-  guarantees/failpoints-replication guarantees/history guarantees/mixed guarantees/network-faults guarantees/regions
-  health/causes health/control identity/identity identity/restored-collections imports/index imports/trouble
-  kafka/broker kafka/change-formats kafka/gaps kafka/identity kafka/outage leases/commands leases/leased-collections
-  leases/leases leases/refusals leases/takeovers leases/writes membership/add-node membership/cancel-removal
-  membership/joining membership/lost-node membership/managed membership/open-cluster membership/remove-node
-  membership/waits postgres/footprint python/package regions/bytes regions/control regions/idle regions/quorum-writes
-  regions/reads-and-patches resync/resync rows/rows schemas/applications schemas/clashes schemas/fuzz
-  schemas/operation schemas/origin schemas/partitions schemas/replay schemas/restore schemas/tables search/filters
-  search/quantization security/tenants servers/application servers/cases servers/failover shards/cleaning
-  shards/failpoints shards/filling shards/membership shards/moves shards/rebalance shards/rebalance-automatic
-  shards/rebalance-kills shards/removal simulation/leases simulation/simulation soak/soak transactions/backup
-  transactions/bank transactions/recovery transactions/servers transactions/snapshots transactions/topology
-  transactions/topology-failures upgrade/rolling upgrade/too-old verify/continuous verify/verify
-`
-  .trim()
-  .split(/\s+/);
 /** `test:delayed` runs these files with random pauses before each statement. The long form does so with more. */
 const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|changelog/feed)\\.test\\.ts$';
-const rest = `(?!test/(${endurance.join('|')})\\.slow|${delayed})${slow}`;
+/** The chaos run needs all cores, so nothing runs beside it. Its long form has its own command. */
+const chaos = 'test/guarantees/chaos\\.slow\\.test\\.ts$';
+const rest = `(?!${delayed}|${chaos}|test/soak/)${slow}`;
 const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|tidy)';
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
@@ -80,8 +53,13 @@ const options = process.argv.slice(2).filter((argument) => argument.startsWith('
 const words = process.argv.slice(2).filter((argument) => !argument.startsWith('--'));
 const isLong = options.includes('--long');
 const isDaily = words.length === 0 && options.every((one) => one === '--coverage');
+const partOption = options.includes('--rest')
+  ? options.find((one) => /^--part=\d+\/\d+$/.test(one))
+  : undefined;
+const part = partOption?.slice('--part='.length);
 const unknown = options.filter(
-  (one) => !['--all', '--rest', '--long', '--delayed', '--watch', '--coverage'].includes(one),
+  (one) =>
+    one !== partOption && !['--all', '--rest', '--long', '--delayed', '--watch', '--coverage'].includes(one),
 );
 if (unknown.length > 0) {
   process.stderr.write(`there is no option ${unknown.join(', ')}\n`);
@@ -117,9 +95,9 @@ function runsOf() {
     isDelayed: true,
   };
   if (options.includes('--delayed')) return [again];
-  const of = (name) => ({ name, patterns: [{ daily, slow, rest }[name]] });
-  if (options.includes('--rest')) return [of('rest')];
-  return options.includes('--all') || isLong ? [of('daily'), of('slow'), again] : [of('daily')];
+  const of = (name) => ({ name, patterns: [{ daily, rest, chaos }[name]] });
+  if (options.includes('--rest')) return [{ ...of('rest'), part }, of('chaos')];
+  return options.includes('--all') || isLong ? [of('daily'), of('rest'), of('chaos'), again] : [of('daily')];
 }
 
 /**
@@ -187,14 +165,15 @@ function runFiles(run) {
   const coverage = options.includes('--coverage')
     ? ['--coverage', `--coverageDirectory=coverage/${run.name}`]
     : [];
-  return runJest(run, [`--maxWorkers=${workers}`, ...coverage, '--testPathPatterns', ...paths]);
+  const shard = run.part === undefined ? [] : [`--shard=${run.part}`];
+  return runJest(run, [`--maxWorkers=${workers}`, ...coverage, ...shard, '--testPathPatterns', ...paths]);
 }
 
 async function runJest({ name, isDelayed }, selection) {
   process.stderr.write(`\n=== ${name}\n`);
   const output = join(results, 'results.json');
   rmSync(output, { force: true });
-  const sequencer = '--testSequencer=./scripts/jest/longest-first.mjs';
+  const sequencer = '--testSequencer=./scripts/jest/sequencer.mjs';
   const jest = ['node_modules/jest/bin/jest.js', sequencer, '--json', `--outputFile=${output}`];
   const env = {
     ...process.env,
@@ -285,8 +264,7 @@ function report() {
   for (const what of tooLong) out(`too long: ${what}`);
   for (const name of all('failed')) out(`failed: ${name}`);
   if (isDaily) out('left for npm run test:rest: the files named *.slow.test.ts');
-  if (options.includes('--rest'))
-    out(`left out: ${endurance.length} files of endurance tests, which npm run test:all runs`);
+  if (part !== undefined) out(`left out: the slow files that are not in part ${part} of the rotation`);
   const passed = files.reduce((sum, file) => sum + file.passed, 0);
   out(`${passed} passed, ${all('failed').length} failed, ${all('skipped').length} skipped`);
   process.exitCode = all('failed').length > 0 ? 1 : 0;

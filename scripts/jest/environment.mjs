@@ -5,7 +5,7 @@
 import { rmSync } from 'node:fs';
 import { flushCompileCache } from 'node:module';
 import { ModuleMocker } from 'jest-mock';
-import { isWarm } from './longest-first.mjs';
+import { isWarm } from './sequencer.mjs';
 
 const { console } = globalThis;
 const exit = process.exit.bind(process);

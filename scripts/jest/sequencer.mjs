@@ -1,10 +1,13 @@
 /**
- * Sets the order in which Jest runs the test files. Tests that need no server come first, because they fail fast. Then
- * come all that share the warm cluster. Then come the longest ones, so that no worker still has a long test at the end.
- * Jest's default order uses the times of the last run, which a new clone does not have. If a long test is missing in
- * this list, the run only takes longer.
+ * Sets the order in which Jest runs the test files, and divides them into the parts of the rotation.
+ *
+ * Tests that need no server come first, because they fail fast. Then come all that share the warm cluster. Then come
+ * the longest ones, so that no worker still has a long test at the end. Jest's default order uses the times of the last
+ * run, which a new clone does not have. If a long test is missing in this list, the run only takes longer, and the
+ * parts are less even.
  */
 import { readFileSync } from 'node:fs';
+import { mistakes } from '../mistakes.mjs';
 
 const longest = `
   containers/cluster guarantees/mixed leases/takeovers shards/membership simulation/leases guarantees/convergence
@@ -28,7 +31,7 @@ const placeOf = (path) => {
   return place < 0 ? longest.length : place;
 };
 
-export default class LongestFirst {
+export default class Sequencer {
   sort(tests) {
     const known = [...tests].map((test) => ({
       test,
@@ -37,6 +40,13 @@ export default class LongestFirst {
     }));
     known.sort((a, b) => a.place - b.place || b.size - a.size || (a.test.path < b.test.path ? -1 : 1));
     return known.map(({ test }) => test);
+  }
+
+  /** Deals the files like cards, the longest first. Those that catch a planted mistake belong to every part. */
+  shard(tests, { shardIndex, shardCount }) {
+    const isAlways = ({ path }) => mistakes.some(({ testFile }) => path.endsWith(`/${testFile}`));
+    const others = this.sort(tests.filter((test) => !isAlways(test)));
+    return [...tests.filter(isAlways), ...others.filter((_, at) => at % shardCount === shardIndex - 1)];
   }
 
   /** Jest reports how long each file took. The order does not depend on it. */
