@@ -1,8 +1,12 @@
-/** Transactions arrive whole, and in the order of their origin. bank.slow.test.ts adds crashes, distance and Kafka. */
+/** Transactions arrive whole, and in the order of their origin. The chaos run has these tables under load. */
 import { expect, test } from '@jest/globals';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Bank, createBank, snapshotOf } from './bank/bank.ts';
+import { attach } from '../attach/attaching.ts';
+import * as schema from '../harness/workloads/shop-schema.ts';
+
+const snapshotOf = async (cluster: TestCluster, place: number): Promise<schema.Snapshot> =>
+  (await cluster.query<schema.Snapshot>(place, schema.readSnapshot))[0]!;
 
 /** Runs each call in its own transaction on the first node. */
 async function write(cluster: TestCluster, ...calls: string[]): Promise<void> {
@@ -12,7 +16,8 @@ async function write(cluster: TestCluster, ...calls: string[]): Promise<void> {
 
 test('a row lock holds back its whole transaction, and the later ones of the same or linked tables', async () => {
   await using cluster = await foundTestCluster({ count: 2, originPrivileges: true });
-  await createBank(cluster, { hnsw: false });
+  await cluster.everywhere(`${schema.createTables}; ${schema.createFunctions}`);
+  for (const table of schema.tables) await attach(cluster, table, { table: `public.${table}` });
   cluster.edge(0, 1);
   await write(cluster, 'open_accounts(0)', 'place_order(0, 1)');
   const holder = await cluster.client(1);
@@ -34,14 +39,4 @@ test('a row lock holds back its whole transaction, and the later ones of the sam
   await holder.query('commit');
   await eventually('nothing is parked', async () => (await snapshotOf(cluster, 1)).parked === 0);
   expect(await shown()).toEqual({ faults: [], transfers: 2, lines: 4 });
-});
-
-test('no snapshot has a wrong sum, an orphan or a gap while both nodes write and lock rows', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
-  await createBank(cluster, { hnsw: false });
-  cluster.replicate();
-  await using bank = await Bank.open(cluster, { homes: [0, 1] });
-  await bank.advance(40);
-  await bank.close();
-  expect(cluster.edges.flatMap(({ failures }) => failures)).toEqual([]);
 });
