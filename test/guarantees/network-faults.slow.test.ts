@@ -1,82 +1,132 @@
 /**
- * Network faults on every replication connection between processes and nodes, while users write through SQL and a
- * gateway. Data arrives late, slowly, in part or not at all, and connections are reset. No acknowledged write may be
- * lost or duplicated. Edges must recover automatically, and lag and health must report the problem meanwhile. A
- * connection that stops answering must be noticed within a limited time, and the number of connections must not grow.
+ * Faults of the links that the chaos run leaves alone: those of a replicator to its own node, and to the broker. A link
+ * that falls silent is never reset here. The programs must notice that within a limited time, health must report it
+ * meanwhile, and no connection may be left over.
  */
+import { readFileSync } from 'node:fs';
 import { expect, test } from '@jest/globals';
-import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { freePorts } from '#embedded/ports.ts';
+import { startKafka } from '#testing/broker.kafka.ts';
+import { changeLogs } from '#testing/change-logs.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import { definition } from './failpoints/scene.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { collection, lagReadyMaxMs, Network, silenceNoticedMs } from './network-faults/network.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
-import { healthOf, isReplicating } from '../health/health-fixture.ts';
+import { healthHasNoProblem, replicasAreEqual } from '../harness/checkers/cluster.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { afflict, ownLinks } from '../harness/faults/network.ts';
+import type { Program } from '../harness/program.ts';
+import { Run } from '../harness/run.ts';
+import { contended } from '../harness/workloads/contended.ts';
+import { metricIn, metricsAt } from '../support/metric-lines.ts';
 
-interface Lag {
-  readonly edges: readonly { readonly state: string; readonly ms: number | null }[];
+const lagReadyMaxMs = 4000;
+const env = { PGQUORUM_LAG_READY_MAX_MS: String(lagReadyMaxMs) };
+/** Twice the time in docs/operating/health.md, because a busy machine may take longer. */
+const noticed = { withinMs: 80_000, everyMs: 200 };
+
+const portOf = ({ log }: Program): number => Number(/"port":(\d+),"msg":"metrics are served"/.exec(log)![1]);
+const waitingLoops = async (replicator: Program): Promise<string[]> =>
+  ((await (await fetch(`http://127.0.0.1:${portOf(replicator)}/readyz`)).json()) as { waiting: string[] })
+    .waiting;
+
+async function stuckEdges(replicator: Program): Promise<number> {
+  const text = await metricsAt(portOf(replicator));
+  const codes = ['edge_down', 'edge_starting', 'edge_lagging', 'edge_resync'];
+  return codes.reduce((sum, code) => sum + metricIn(text, 'pgquorum_problems', { code })!, 0);
 }
 
-/** Whether everything that an observer of both nodes can read reports that the edges between them are stuck. */
-async function allStand(onlooker: TestGateway): Promise<boolean> {
-  const { edges } = (await onlooker.send('GET', '/v1/replication/lag')).body as Lag;
-  return (
-    edges.every(({ state, ms }) => state !== 'active' && (ms ?? 0) > lagReadyMaxMs) &&
-    !isReplicating(await healthOf(onlooker))
-  );
-}
-
-/**
- * Three connections stop answering: that of the first replicator to its own node, that of the second replicator to its
- * origin, and one of the gateway.
- */
-async function fallSilent(network: Network, onlooker: TestGateway): Promise<void> {
-  const holes = ['n1 to n1', 'n2 to n1', 'gateway to n1'];
-  for (const name of holes) network.proxy(name).blackHole();
-  const startedAt = performance.now();
-  await eventually('lag and health tell of it', () => allStand(onlooker), { withinMs: silenceNoticedMs });
-  for (const [place, edge] of ['edge n2 n1', 'edge n1 n2'].entries()) {
-    await eventually(
-      `the silence under ${edge} is noticed`,
-      async () => (await network.waitingLoops(place)).includes(edge),
-      { withinMs: silenceNoticedMs, everyMs: 100 },
-    );
-    const tookMs = performance.now() - startedAt;
-    process.stderr.write(`${edge}: silence noticed within ${Math.round(tookMs / 1000)} s\n`);
+/** Starts the programs, each with its own links to the nodes. Returns the links of each, the replicators first. */
+async function startPrograms(cluster: Cluster): Promise<FaultProxy[][]> {
+  await cluster.initialize();
+  const all = [];
+  for (const program of [...cluster.replicators, cluster.gateways[1]!]) {
+    const { nodes, links } = await ownLinks(cluster);
+    await program.start({ PGQUORUM_NODES: JSON.stringify(nodes), PGQUORUM_METRICS_PORT: '0' });
+    all.push(links);
   }
-  for (const name of holes) network.proxy(name).heal();
+  await cluster.gateways[0]!.start();
+  return all;
 }
 
-test('link faults between replicators, gateway and nodes lose and double nothing', async () => {
-  await using fresh = await freshNodes({ count: 2 });
-  const { cluster } = fresh;
-  await using network = new Network(fresh.nodes);
-  const nodes = await foundCluster({ nodes: network.nodes, cluster, log: 'wal' });
-  await createCollection({ nodes: network.nodes, name: collection, definition });
-  for (const { name } of network.nodes)
-    await network.start(name, {
-      PGQUORUM_NODES: JSON.stringify(await network.through(name)),
-      PGQUORUM_CLUSTER: cluster,
-    });
-  await using gateway = await startGateway({ nodes: await network.through('gateway'), cluster });
-  await using onlooker = await startGateway({
-    nodes: network.nodes,
-    cluster,
-    env: { PGQUORUM_LAG_READY_MAX_MS: String(lagReadyMaxMs) },
+async function survives(
+  cluster: Cluster,
+  links: readonly FaultProxy[],
+  silence: () => Promise<void>,
+): Promise<void> {
+  const run = await Run.start(cluster, [contended({ truncates: true })], { slowdown: 0.2 });
+  const recovers = async (): Promise<void> => {
+    await cluster.caughtUp();
+    for (const replicator of cluster.replicators)
+      await eventually(`${replicator.name} works`, async () => {
+        expect([await waitingLoops(replicator), await stuckEdges(replicator)]).toEqual([[], 0]);
+        return true;
+      });
+    await run.goesOn();
+  };
+  await recovers();
+  const before = links.map(({ open }) => open);
+  await afflict(links, run.choice)();
+  await recovers();
+  await silence();
+  for (const link of links) link.heal();
+  await recovers();
+  // A few connections may just be opened.
+  await eventually('no connection is left over', () => {
+    expect(links.map(({ open }, at) => open - before[at]!).filter((more) => more > 3)).toEqual([]);
+    return true;
   });
-  network.write(nodes, `http://127.0.0.1:${gateway.gateway.httpPort}`);
-  await network.flows('healthy');
-  network.count();
-  await network.afflict();
-  await network.flows('afflicted');
-  await fallSilent(network, onlooker);
-  await network.flows('silent');
-  await eventually('the edges are active again', async () => {
-    const { edges } = (await onlooker.send('GET', '/v1/replication/lag')).body as Lag;
-    return edges.every(({ state }) => state === 'active');
+  for (const { process } of cluster.replicators) {
+    const residentKb = Number(/VmRSS:\s+(\d+)/.exec(readFileSync(`/proc/${process.pid}/status`, 'utf8'))![1]);
+    expect(residentKb).toBeLessThan(512 * 1024);
+  }
+  await run.finish([healthHasNoProblem, replicasAreEqual]);
+}
+
+const options = {
+  count: 2,
+  replicators: 'each',
+  gateways: 2,
+  children: 'replicators',
+  ownSessions: true,
+  started: false,
+  env,
+} as const;
+
+test('faults of the links to the nodes lose and double nothing, and silence is noticed', async () => {
+  await using cluster = await startCluster(options);
+  const links = await startPrograms(cluster);
+  await survives(cluster, links.flat(), async () => {
+    for (const [toFirst] of links) toFirst!.blackHole();
+    const areStuck = async (): Promise<boolean> => {
+      const { edges } = await cluster.client().replication.lag();
+      const isReported = (await cluster.client().cluster.health()).problems.some(({ code }) =>
+        code.startsWith('edge_'),
+      );
+      return isReported && edges.every(({ state, ms }) => state !== 'active' && (ms ?? 0) > lagReadyMaxMs);
+    };
+    await eventually('lag and health report it', areStuck, noticed);
+    for (const [place, edge] of ['edge n2 n1', 'edge n1 n2'].entries())
+      await eventually(
+        `${edge} notices it`,
+        async () => (await waitingLoops(cluster.replicators[place]!)).includes(edge),
+        noticed,
+      );
   });
-  await network.noneLeftOver();
-  await network.converged();
-  expect((await gateway.send('GET', '/healthz')).status).toBe(200);
+});
+
+const available = (await changeLogs(['wal'])).includes('kafka');
+const withKafka = available ? test : test.skip;
+withKafka('in the long form, the same holds for the links to the broker', async () => {
+  const [port] = await freePorts(1);
+  await using link = await FaultProxy.before({ host: '127.0.0.1', port: port! });
+  await using _broker = await startKafka({ through: { port: port!, advertisedPort: link.port } });
+  await using cluster = await startCluster({ ...options, brokers: [`127.0.0.1:${link.port}`] });
+  await startPrograms(cluster);
+  await survives(cluster, [link], async () => {
+    link.blackHole();
+    for (const replicator of cluster.replicators)
+      await eventually('the metrics report it', async () => (await stuckEdges(replicator)) > 0, noticed);
+    // Connections without an answer are closed, and the new ones get no answer either.
+    const before = link.opened;
+    await eventually('the silence is noticed', () => link.opened > before, noticed);
+  });
 });
