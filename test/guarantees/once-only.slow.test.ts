@@ -8,7 +8,7 @@ import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
-import { stopLog } from '../leases/holders/cluster.ts';
+import { stopLog } from '../harness/faults/database.ts';
 import { settingsFor, startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 
 const cluster = 'once';
@@ -276,7 +276,7 @@ test('while the only node that has a commit is down, its key is refused and othe
     });
   const [name] = (await committed('order', 'before')).nodes;
   const node = servers.nodes.find((one) => one.name === name)!;
-  for (const other of servers.nodes) if (other !== node) await stopLog(servers, node, other);
+  for (const other of servers.nodes) if (other !== node) await stopLog(node, other);
   const first = (await insert('order', 'once', '?timeoutMs=3000')).body as { transaction: string };
   expect(first).toMatchObject({ code: 'consistency_not_met', committed: true });
   await node.kill9();

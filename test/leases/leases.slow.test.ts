@@ -8,12 +8,15 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import type { FaultProxy } from '#embedded/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { ownLinks, partition } from '../harness/faults/network.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
-import { clusterName, FaultyCluster, partition } from './holders/cluster.ts';
+import { createCollection, isWhole, startLeaseCluster } from './holders/cluster.ts';
 import type { Grant, HolderOptions, Write } from './holders/holder.ts';
 import { nowMs, Times } from './holders/times.ts';
 
@@ -23,7 +26,7 @@ const rounds = Number(process.env['PGQUORUM_TEST_ROUNDS'] ?? (long ? 200 : 14));
 const ttlMs = long ? 2000 : 6000;
 const resource = 'counting';
 
-let cluster: FaultyCluster;
+let cluster: Cluster;
 const holders = new Map<string, Holder>();
 const grants: Grant[] = [];
 const writes: Write[] = [];
@@ -33,15 +36,13 @@ const takeovers = new Times();
 const began: { readonly fault: string; readonly atMs: number }[] = [];
 
 class Holder {
+  readonly proxies: readonly FaultProxy[];
   readonly #options: HolderOptions;
   #child!: ChildProcess;
 
-  constructor(options: HolderOptions) {
+  constructor(options: HolderOptions, proxies: readonly FaultProxy[]) {
     this.#options = options;
-  }
-
-  get proxies() {
-    return cluster.proxies((from) => from === this.#options.holder);
+    this.proxies = proxies;
   }
 
   start(): void {
@@ -71,18 +72,20 @@ class Holder {
 }
 
 beforeAll(async () => {
-  cluster = await FaultyCluster.start();
-  await cluster.create('counters', { shards: 4 });
-  const ids = ['gateway', ...cluster.nodes.map(({ name }) => name)];
+  cluster = await startLeaseCluster();
+  await createCollection(cluster, 'counters', { shards: 4 });
+  const ids = ['gateway', ...cluster.servers.map(({ name }) => name)];
   const body = { vectors: ids.map((id) => ({ id, embedding: [1, 2], metadata: { count: 0 } })) };
   const path = '/v1/collections/counters';
   expect(
     await cluster.gateway.send('POST', `${path}/vectors?consistency=all&timeoutMs=60000`, { body }),
   ).toMatchObject({ status: 200 });
   const counters = `http://127.0.0.1:${cluster.gateway.gateway.httpPort}${path}`;
-  const common = { cluster: clusterName, resource, ttlMs, nodes: cluster.addresses, counters };
-  for (const holder of ['h1', 'h2', 'h3'])
-    holders.set(holder, new Holder({ ...common, holder, leaseNodes: await cluster.through(holder) }));
+  const common = { cluster: cluster.name, resource, ttlMs, nodes: cluster.addresses(), counters };
+  for (const holder of ['h1', 'h2', 'h3']) {
+    const { nodes, links } = await ownLinks(cluster, { hidesClose: true });
+    holders.set(holder, new Holder({ ...common, holder, leaseNodes: nodes }, links));
+  }
   for (const holder of holders.values()) holder.start();
 });
 
@@ -154,7 +157,7 @@ const faults: readonly Fault[] = [
     name: 'a replicator is frozen, and the connections are reset',
     holder: 'goes on',
     begin: async (holder, node) => {
-      const replicator = cluster.replicators.get(node.name)!;
+      const replicator = cluster.replicators[cluster.servers.indexOf(node)]!;
       replicator.signal('SIGSTOP');
       await reset.begin(holder, node);
       return () => replicator.signal('SIGCONT');
@@ -174,10 +177,10 @@ const countsAfter = (atMs: number): Promise<Write> =>
   );
 
 async function allInLine(): Promise<void> {
-  await cluster.isWhole();
+  await isWhole(cluster);
   await eventually('one holds the lease, and the others wait', async () => {
     const found = await query(
-      cluster.nodes[0]!,
+      cluster.servers[0]!,
       `select from pgquorum.lease where resource = $1 and epoch = $2 and jsonb_array_length(details -> 'waiting') = $3`,
       [resource, newest().epoch, holders.size - 1],
     );
@@ -202,7 +205,7 @@ async function round(fault: Fault, node: TestServer): Promise<void> {
     await mend();
   }
   if (fault.holder !== 'goes on') return;
-  for (const through of ['gateway', ...cluster.nodes.map(({ name }) => name)])
+  for (const through of ['gateway', ...cluster.servers.map(({ name }) => name)])
     await eventually(`the old holder is refused by ${through}`, () =>
       writes.some(
         (write) =>
@@ -223,7 +226,7 @@ function outOfOrder(through: string): Write[][] {
 }
 
 function printLateSql(): void {
-  const late = cluster.nodes.flatMap(({ name }) => acknowledged(name)).filter(isLate);
+  const late = cluster.servers.flatMap(({ name }) => acknowledged(name)).filter(isLate);
   const lateness = new Times();
   for (const { epoch, beganMs } of late)
     lateness.add(
@@ -236,7 +239,7 @@ function printLateSql(): void {
 test(`in ${rounds} rounds of faults, no write of an old holder is acknowledged`, async () => {
   const all = async (): Promise<void> => {
     for (let at = 0; at < rounds; at += 1)
-      await round(faults[at % faults.length]!, cluster.nodes[at % cluster.nodes.length]!);
+      await round(faults[at % faults.length]!, cluster.servers[at % cluster.servers.length]!);
     await allInLine();
   };
   await Promise.race([all(), broken.promise]);
@@ -250,14 +253,14 @@ test(`in ${rounds} rounds of faults, no write of an old holder is acknowledged`,
 
   expect(acknowledged('gateway').filter(isLate)).toEqual([]);
   // SQL asks only its own node. So it may commit late, but not when that node has the end of the lease.
-  for (const { name } of cluster.nodes)
+  for (const { name } of cluster.servers)
     expect(acknowledged(name).filter(({ epoch, known }) => known! > epoch)).toEqual([]);
-  await convergedServers(cluster.nodes, 'counters');
+  await convergedServers(cluster.servers, 'counters');
   const counters = await query<{ id: string; count: number }>(
-    cluster.nodes[0]!,
+    cluster.servers[0]!,
     `select id, (metadata ->> 'count')::int as count from counters`,
   );
-  expect(counters).toHaveLength(1 + cluster.nodes.length);
+  expect(counters).toHaveLength(1 + cluster.servers.length);
   for (const { id, count } of counters) {
     expect(outOfOrder(id)).toEqual([]);
     expect(acknowledged(id).filter((write) => write.count! > count)).toEqual([]);

@@ -1,5 +1,5 @@
 /**
- * Leased collections on real servers while clients write (leases/load.ts): planned hand-overs, and faults of the node
+ * Leased collections on real servers while clients write (holders/load.ts): planned hand-overs, and faults of the node
  * that writes. PGQUORUM_TEST_ROUNDS sets the number of hand-overs. The long form has 100 of them, all faults on each
  * node, and the removal of a node.
  */
@@ -7,12 +7,18 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
+import type { FaultProxy } from '#embedded/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
+import type { Cluster, ClusterOptions } from '../harness/cluster.ts';
+import { stopLog } from '../harness/faults/database.ts';
+import { ownLinks, partition } from '../harness/faults/network.ts';
+import * as processes from '../harness/faults/processes.ts';
+import type { Fault } from '../harness/run.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { clusterName, FaultyCluster, partition, stopLog } from './holders/cluster.ts';
+import { createCollection, isWhole, startLeaseCluster } from './holders/cluster.ts';
 import { Load, losersOn } from './holders/load.ts';
 import { Registers } from './holders/registers.ts';
 import { nowMs, Times } from './holders/times.ts';
@@ -25,12 +31,19 @@ const shards = 64;
 /** The default of PGQUORUM_FAILURE_TIMEOUT_MS. */
 const writerTtlMs = 5000;
 const times = new Times();
-let cluster: FaultyCluster;
+let cluster: Cluster;
 let writers: Writers;
+/** The links from each gateway to each node. A gateway is in no region, so it reaches both sides. */
+const gatewayLinks: FaultProxy[][] = [];
 
-function withCluster(options: Parameters<typeof FaultyCluster.start>[0]): void {
+function withCluster(options: ClusterOptions): void {
   beforeAll(async () => {
-    cluster = await FaultyCluster.start(options);
+    cluster = await startLeaseCluster({ ...options, gateways: 0 });
+    const { nodes, links } = await ownLinks(cluster, { hidesClose: true });
+    gatewayLinks[0] = links;
+    cluster.gateways.push(cluster.program('gateway', { env: { PGQUORUM_NODES: JSON.stringify(nodes) } }));
+    await cluster.gateways[0]!.start();
+    await isWhole(cluster);
     writers = new Writers(cluster);
   });
   afterAll(async () => {
@@ -41,8 +54,8 @@ function withCluster(options: Parameters<typeof FaultyCluster.start>[0]): void {
 afterAll(() => times.print('Leased collections'));
 
 async function create(name: string, writer: TestNode, more: object = {}): Promise<void> {
-  await cluster.isWhole();
-  await cluster.create(name, { shards, writes: 'leased', ...more });
+  await isWhole(cluster);
+  await createCollection(cluster, name, { shards, writes: 'leased', ...more });
   await writers.handTo(name, writer.name);
 }
 
@@ -80,55 +93,39 @@ const openSql = `select o.shard from pgquorum.shard_writer o join pgquorum.lease
 const openOn = async (node: TestNode, name: string): Promise<number[]> =>
   (await query<{ shard: number }>(node, openSql, [name])).map(({ shard }) => shard);
 
-type Mend = () => unknown;
-const replicatorOf = ({ name }: TestNode) => cluster.replicators.get(name)!;
-const faults: [string, (node: TestServer) => Promise<Mend> | Mend][] = [
-  ['its server is killed', (node) => node.kill9().then(() => () => node.start())],
-  [
-    'its server is frozen',
-    (node) => {
-      node.signal('SIGSTOP');
-      return () => node.signal('SIGCONT');
-    },
-  ],
-  [
-    // Clients still reach both sides.
-    'it is cut off from the other nodes',
-    ({ name }) => partition(cluster.proxies((from, to) => from !== 'gateway' && [from, to].includes(name))),
-  ],
-  ['its server is shut down', (node) => node.stop().then(() => () => node.start())],
-  [
-    'its replicator is killed',
-    async (node) => {
-      await replicatorOf(node).kill('SIGKILL');
-      return () => replicatorOf(node).start();
-    },
-  ],
-  [
-    'its replicator is frozen',
-    (node) => {
-      replicatorOf(node).signal('SIGSTOP');
-      return () => replicatorOf(node).signal('SIGCONT');
-    },
-  ],
+const placeOf = (node: TestNode): number => cluster.nodes.indexOf(node);
+const replicatorOf = (node: TestNode) => cluster.replicators[placeOf(node)]!;
+const faults: [string, Fault<'server' | 'replicator'>][] = [
+  ['its server is killed', processes.serverKilled],
+  ['its server is frozen', processes.serverFrozen],
+  ['it is cut off from the other nodes', ({ server }) => partition(cluster.regions.linksOf(server.name))],
+  ['its server is shut down', processes.serverStopped],
+  ['its replicator is killed', processes.replicatorKilled],
+  ['its replicator is frozen', processes.replicatorFrozen],
 ];
 
-const secondGateway = async (): Promise<TestGateway> =>
-  startGateway({ nodes: await cluster.through('second'), cluster: clusterName });
+async function secondGateway(): Promise<TestGateway> {
+  const { nodes, links } = await ownLinks(cluster, { hidesClose: true });
+  gatewayLinks[1] = links;
+  return startGateway({ nodes, cluster: cluster.name });
+}
 
 /** The connections between a node with the first gateway, and the other nodes with the second gateway. */
-const around = ({ name }: TestNode) =>
-  cluster.proxies((from, to) => ['gateway', name].includes(from) !== (to === name));
+const around = (node: TestNode): FaultProxy[] => [
+  ...cluster.regions.linksOf(node.name),
+  ...gatewayLinks[0]!.toSpliced(placeOf(node), 1),
+  gatewayLinks[1]![placeOf(node)]!,
+];
 
 describe('on three nodes', () => {
-  withCluster({ proxied: true });
+  withCluster({ regions: true });
 
   test(`${handOvers} planned hand-overs fail no request and make no conflict`, async () => {
-    await create('handed', cluster.nodes[0]!);
+    await create('handed', cluster.servers[0]!);
     await using load = new Load(cluster, 'handed');
     await load.goesOn();
     for (let round = 1; round <= handOvers; round += 1) {
-      const to = cluster.nodes[round % cluster.nodes.length]!;
+      const to = cluster.servers[round % cluster.servers.length]!;
       const beganMs = nowMs();
       await writers.handTo('handed', to.name);
       times.add('a hand-over, from the wish until all shards are open', nowMs() - beganMs);
@@ -137,9 +134,9 @@ describe('on three nodes', () => {
     }
     await load.stop();
     expect(load.failures).toEqual([]);
-    await convergedServers(cluster.nodes, 'handed');
-    await load.checkFinal(cluster.nodes[0]!);
-    for (const node of cluster.nodes) expect(await losersOn(node, 'handed')).toEqual([]);
+    await convergedServers(cluster.servers, 'handed');
+    await load.checkFinal(cluster.servers[0]!);
+    for (const node of cluster.servers) expect(await losersOn(node, 'handed')).toEqual([]);
     await drop('handed');
   });
 
@@ -154,14 +151,14 @@ describe('on three nodes', () => {
   );
   test.each(cases)('when $how, others take over from node $place, and give back', async (fault) => {
     const { how, fail, place, name } = fault;
-    const old = cluster.nodes[place]!;
+    const old = cluster.servers[place]!;
     await create(name, old);
     await using load = new Load(cluster, name);
     await load.goesOn();
     const beganMs = nowMs();
-    const mend = await fail(old);
+    const mend = await fail({ server: old, replicator: replicatorOf(old) });
     try {
-      const others = cluster.nodes.filter((node) => node !== old);
+      const others = cluster.servers.filter((node) => node !== old);
       await takenOver(others, (node) => load.checkOpen(node));
       times.add(`takeover when ${how}`, nowMs() - beganMs);
       if (long) expect(nowMs() - beganMs).toBeLessThan(2 * writerTtlMs);
@@ -178,22 +175,22 @@ describe('on three nodes', () => {
     await load.stop();
     const codeOf = (body: unknown): unknown => (body as { code?: string }).code;
     expect(load.failures.filter(({ body }) => codeOf(body) !== 'write_outcome_unknown')).toEqual([]);
-    await convergedServers(cluster.nodes, name);
+    await convergedServers(cluster.servers, name);
     await load.checkFinal(old);
     await drop(name);
   });
 
   test('a new writer opens with what only the third node had, and what nobody had comes back later', async () => {
-    const [old, behind, third] = cluster.nodes as [TestServer, TestServer, TestServer];
+    const [old, behind, third] = cluster.servers as [TestServer, TestServer, TestServer];
     await create('merged', old);
     const ids = Array.from({ length: 3 * shards }, (_, at) => `k${at}`);
-    const [toBehind] = cluster.proxies((from, to) => from === 'gateway' && to === behind.name);
+    const toBehind = gatewayLinks[0]![placeOf(behind)]!;
     try {
-      await stopLog(cluster, old, behind);
-      toBehind!.refuse = true;
-      toBehind!.reset();
+      await stopLog(old, behind);
+      toBehind.refuse = true;
+      toBehind.reset();
       expect(await upsert('merged', ids, 1)).toMatchObject({ status: 200 });
-      await stopLog(cluster, old, third);
+      await stopLog(old, third);
       for (const id of ['alone', 'contested']) await upsertBySql(old, 'merged', id, 2);
       expect(await countsOn(behind, 'merged')).toEqual({});
     } finally {
@@ -208,27 +205,27 @@ describe('on three nodes', () => {
         // On a busy machine the third node may take all shards first. It then hands some of them over.
         return node === third && found!.open.length === shards ? [] : found!.open;
       });
-      toBehind!.heal();
+      toBehind.heal();
       await eventually(
         'a new writer writes',
         async () => (await upsert('merged', ['contested'], 3)).status === 200,
       );
     } finally {
-      toBehind!.heal();
+      toBehind.heal();
       await old.start();
     }
     await writers.areOn('merged', old.name);
-    await convergedServers(cluster.nodes, 'merged');
+    await convergedServers(cluster.servers, 'merged');
     expect(await countsOn(old, 'merged')).toMatchObject({ alone: 2, contested: 3 });
     expect(await losersOn(old, 'merged')).toContainEqual({ key: 'contested', count: 2 });
     await drop('merged');
   });
 
   test('late writes of an old writer lose to the new writer, although their clock is later', async () => {
-    const [old, ...others] = cluster.nodes as [TestServer, TestServer, TestServer];
+    const [old, ...others] = cluster.servers as [TestServer, TestServer, TestServer];
     await create('late', old);
     // The node does not learn that its leases have ended.
-    await replicatorOf(old).kill('SIGKILL');
+    await replicatorOf(old).kill();
     try {
       await takenOver(others, (node) => openOn(node, 'late'));
       // For a moment the gateway may still write on the old node. At QUORUM that is not acknowledged.
@@ -243,10 +240,10 @@ describe('on three nodes', () => {
       // A write that has seen the row of the new writer could not lose to it.
       await expect(upsertBySql(old, 'late', 'seen', 2)).rejects.toMatchObject({ code: 'PQ022' });
     } finally {
-      replicatorOf(old).start();
+      await replicatorOf(old).start();
     }
     await writers.areOn('late', old.name);
-    await convergedServers(cluster.nodes, 'late');
+    await convergedServers(cluster.servers, 'late');
     expect(await countsOn(old, 'late')).toEqual({ probe: 1, seen: 1, unseen: 1 });
     const losers = (await losersOn(old, 'late')).filter(({ key }) => key !== 'probe');
     expect(losers).toEqual([{ key: 'unseen', count: 2 }]);
@@ -254,7 +251,7 @@ describe('on three nodes', () => {
   });
 
   test('a repeated request is not told that its write was done if that has lost against the new writer', async () => {
-    const [old, ...others] = cluster.nodes as [TestServer, TestServer, TestServer];
+    const [old, ...others] = cluster.servers as [TestServer, TestServer, TestServer];
     await create('repeated', old, { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
     await using second = await secondGateway();
     const vectors = '/v1/collections/repeated/vectors';
@@ -286,7 +283,7 @@ describe('on three nodes', () => {
       (answer.body as { version: { text: string } }).version.text;
 
     // The old writer does not learn that its leases have ended.
-    await replicatorOf(old).kill('SIGKILL');
+    await replicatorOf(old).kill();
     const heal = partition(around(old));
     try {
       await takenOver(others, (node) => openOn(node, 'repeated'));
@@ -302,17 +299,18 @@ describe('on three nodes', () => {
       expect(await patch(second, 'ahead', ahead)).toMatchObject({ body: { code: 'write_outcome_unknown' } });
     } finally {
       heal();
-      replicatorOf(old).start();
+      await replicatorOf(old).start();
     }
     await writers.areOn('repeated', old.name);
-    await cluster.isWhole();
-    await convergedServers(cluster.nodes, 'repeated');
+    await isWhole(cluster);
+    await convergedServers(cluster.servers, 'repeated');
     // These writes have seen winner and loser alike, and the records of their conflicts expire.
     expect(await upsert('repeated', ['buried', 'replaced'], 4, 'all&timeoutMs=60000')).toMatchObject({
       status: 200,
     });
-    await convergedServers(cluster.nodes, 'repeated');
-    for (const node of cluster.nodes) await query(node, `delete from pgquorum.conflict where key = 'buried'`);
+    await convergedServers(cluster.servers, 'repeated');
+    for (const node of cluster.servers)
+      await query(node, `delete from pgquorum.conflict where key = 'buried'`);
     const repeatAll = async () => {
       const answers = await Promise.all(ids.map((id) => send(id, 'quorum')));
       const refused = ids.filter((_, at) => answers[at]!.status !== 200);
@@ -335,13 +333,13 @@ describe('on three nodes', () => {
   const linearizable = 'compare-and-set with repeats and partitions is linearizable';
   if (hasGo)
     test(linearizable, async () => {
-      await create('compared', cluster.nodes[1]!, { shards: 4, conflicts: { strategy: 'lww' } });
+      await create('compared', cluster.servers[1]!, { shards: 4, conflicts: { strategy: 'lww' } });
       await using second = await secondGateway();
       await using registers = new Registers('compared', [cluster.gateway, second]);
       expect(await upsert('compared', registers.ids, 0)).toMatchObject({ status: 200 });
       await registers.start();
       for (let round = 1; round <= (long ? 12 : 1); round += 1) {
-        const old = cluster.nodes[round % cluster.nodes.length]!;
+        const old = cluster.servers[round % cluster.servers.length]!;
         await writers.handTo('compared', old.name);
         await registers.goOn();
         // The lock makes sure that the writer is cut off just before it commits.
@@ -362,7 +360,7 @@ describe('on three nodes', () => {
         } finally {
           heal();
         }
-        await cluster.isWhole();
+        await isWhole(cluster);
         await registers.goOn();
       }
       const histories = await registers.stop();
@@ -380,7 +378,7 @@ describe('on three nodes', () => {
   else test.skip(`${linearizable}: Go is not available`, () => {});
 
   test('without a majority nobody takes over, and the gateway says so', async () => {
-    const [alone, ...failed] = cluster.nodes as [TestServer, TestServer, TestServer];
+    const [alone, ...failed] = cluster.servers as [TestServer, TestServer, TestServer];
     await create('stuck', failed[0]);
     expect(await upsert('stuck', ['before'], 1, 'all&timeoutMs=60000')).toMatchObject({ status: 200 });
     await Promise.all(failed.map((node) => node.kill9()));
@@ -393,9 +391,9 @@ describe('on three nodes', () => {
     } finally {
       await Promise.all(failed.map((node) => node.start()));
     }
-    await cluster.isWhole();
+    await isWhole(cluster);
     expect(await upsert('stuck', ['after'], 1)).toMatchObject({ status: 200 });
-    await convergedServers(cluster.nodes, 'stuck');
+    await convergedServers(cluster.servers, 'stuck');
     expect(await countsOn(alone, 'stuck')).toEqual({ before: 1, after: 1 });
   });
 });
@@ -421,13 +419,13 @@ describe('with each shard on three of four nodes', () => {
   }
 
   test(`${long ? 'a shard moves and its writer is removed' : 'a shard moves'} without a failed request`, async () => {
-    const leaving = cluster.nodes[3]!;
+    const leaving = cluster.servers[3]!;
     await create('parts', leaving, { shards: few, replicationFactor: 3 });
     await using load = new Load(cluster, 'parts');
     await load.goesOn();
     const shard = (await writers.of('parts')).indexOf(leaving.name);
     const before = (await replicas())[shard]!;
-    const to = cluster.nodes.find(({ name }) => !before.includes(name))!.name;
+    const to = cluster.servers.find(({ name }) => !before.includes(name))!.name;
     await runJob('POST', `/v1/cluster/shards/parts/${shard}/move`, { from: leaving.name, to });
     await eventually('the shard has another writer', async () => (await writers.of('parts'))[shard] !== 'n4');
     times.add('a move, the slowest request', await load.goesOn());
@@ -440,7 +438,7 @@ describe('with each shard on three of four nodes', () => {
     await load.stop();
     expect(load.failures).toEqual([]);
     const placed = await replicas();
-    for (const node of long ? cluster.nodes.filter((one) => one !== leaving) : cluster.nodes) {
+    for (const node of long ? cluster.servers.filter((one) => one !== leaving) : cluster.servers) {
       const isHeld = (id: string) => placed[shardOf(id, { shards: few })]!.includes(node.name);
       await eventually(`${node.name} has the last rows`, () =>
         load.checkFinal(node, isHeld).then(() => true),

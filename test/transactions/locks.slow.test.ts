@@ -2,35 +2,28 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { PgquorumClient, type Transaction } from '../../libs/client/index.ts';
+import type { PgquorumClient, Transaction } from '../../libs/client/index.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
 import { withClient } from '../guarantees/convergence/states.ts';
-import { clusterName, FaultyCluster, stopLog } from '../leases/holders/cluster.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { stopLog } from '../harness/faults/database.ts';
+import { createCollection, isWhole, startLeaseCluster } from '../leases/holders/cluster.ts';
 
-let cluster: FaultyCluster;
-let beside: TestGateway;
+let cluster: Cluster;
 let clients: PgquorumClient[];
 let client: PgquorumClient;
 beforeAll(async () => {
-  cluster = await FaultyCluster.start({ proxied: true });
-  const nodes = await cluster.through('beside');
-  beside = await eventually('the gateway starts', () => startGateway({ nodes, cluster: clusterName }));
-  clients = [cluster.gateway, beside].map(
-    ({ gateway }) => new PgquorumClient({ url: `http://127.0.0.1:${gateway.httpPort}`, deadlineMs: 120_000 }),
-  );
+  cluster = await startLeaseCluster({ gateways: 2 });
+  clients = [0, 1].map((at) => cluster.client(at, { deadlineMs: 120_000 }));
   client = clients[0]!;
 });
-afterAll(async () => {
-  await beside?.[Symbol.asyncDispose]();
-  await cluster?.[Symbol.asyncDispose]();
-});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const patient = { consistency: 'quorum', timeoutMs: 120_000, retryForMs: 120_000 } as const;
-const n1 = () => cluster.nodes[0]!;
+const n1 = () => cluster.servers[0]!;
 
 async function create(name: string, more: object = {}): Promise<string> {
-  await cluster.create(name, { dimension: 3, shards: 2, conflicts: { strategy: 'lww' }, ...more });
+  await createCollection(cluster, name, { dimension: 3, shards: 2, conflicts: { strategy: 'lww' }, ...more });
   return name;
 }
 
@@ -52,7 +45,7 @@ const deposit = (name: string, id: string, amount: number) =>
   client.transaction((transaction) => add(transaction, name, id, amount), patient);
 
 async function balances(name: string): Promise<unknown[]> {
-  await convergedServers(cluster.nodes, name);
+  await convergedServers(cluster.servers, name);
   const rows = await query<{ one: number }>(
     n1(),
     `select metadata -> 'balance' as one from ${name} order by id`,
@@ -65,7 +58,7 @@ const isRunBy = (...places: number[]) =>
   eventually(`the lease is open on one of ${places.join()}`, async () => {
     const sql = `select from pgquorum.shard_writer o join pgquorum.lease l using (resource, epoch)
       where o.collection = 'transactions.shared' and o.started = pg_postmaster_start_time()`;
-    return (await Promise.all(places.map((at) => query(cluster.nodes[at]!, sql)))).flat().length > 0;
+    return (await Promise.all(places.map((at) => query(cluster.servers[at]!, sql)))).flat().length > 0;
   });
 
 /** Stops n1, and starts it again when another node has the lease and `meanwhile` is done. */
@@ -77,7 +70,7 @@ async function withoutN1(how: 'stop' | 'kill9', meanwhile?: () => Promise<unknow
   } finally {
     await n1().start();
   }
-  await cluster.isWhole();
+  await isWhole(cluster);
 }
 
 test('transactions that only write need no lease, and the first locking read may follow a write', async () => {
@@ -153,7 +146,7 @@ describe('if the node fails with a commit that no other node has', () => {
     await isRunBy(0);
     await deposit(name, 'a', 1);
     await balances(name);
-    for (const node of cluster.nodes.slice(1)) await stopLog(cluster, n1(), node);
+    for (const node of cluster.servers.slice(1)) await stopLog(n1(), node);
     await withClient(n1(), (session) =>
       session.query(`set pgquorum.least_hlc = ${BigInt(Date.now() + 30_000) << 16n};
         update ${name} set metadata = metadata where id = 'a'`),
@@ -187,7 +180,7 @@ describe('if the node fails with a commit that no other node has', () => {
   test('and could not prepare it, the commit loses against later ones, and is never acknowledged', async () => {
     const name = await create('notifying');
     await openAccounts(name, 'a', 'b', 'c');
-    for (const node of cluster.nodes)
+    for (const node of cluster.servers)
       await query(
         node,
         `create function notify() returns trigger language plpgsql as $$ begin notify changed; return null; end $$;

@@ -2,14 +2,15 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { PgquorumClient } from '../../libs/client/index.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
-import { FaultyCluster, stopLog } from '../leases/holders/cluster.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { stopLog } from '../harness/faults/database.ts';
+import { createCollection, isWhole, startLeaseCluster } from '../leases/holders/cluster.ts';
 import { Writers } from '../leases/holders/writers.ts';
 
-let cluster: FaultyCluster;
+let cluster: Cluster;
 beforeAll(async () => {
-  cluster = await FaultyCluster.start();
+  cluster = await startLeaseCluster();
 });
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
@@ -17,13 +18,10 @@ const put = (collection: string) => ({ op: 'upsert', collection, vectors: [{ id:
 
 test('a transfer that only the failed writer has committed is not torn by the next writer', async () => {
   const name = 'money';
-  const [old, ...others] = cluster.nodes;
-  const client = new PgquorumClient({
-    url: `http://127.0.0.1:${cluster.gateway.gateway.httpPort}`,
-    deadlineMs: 120_000,
-  });
+  const [old, ...others] = cluster.servers;
+  const client = cluster.client(0, { deadlineMs: 120_000 });
   await using writers = new Writers(cluster);
-  await cluster.create(name, { shards: 1, writes: 'leased', conflicts: { strategy: 'lww' } });
+  await createCollection(cluster, name, { shards: 1, writes: 'leased', conflicts: { strategy: 'lww' } });
   await writers.handTo(name, 'n1');
   const vectors = ['a', 'b', 'c'].map((id) => ({ id, embedding: [1, 2], metadata: { balance: 100 } }));
   const patient = { consistency: 'quorum', timeoutMs: 60_000, retryForMs: 120_000 } as const;
@@ -42,7 +40,7 @@ test('a transfer that only the failed writer has committed is not torn by the ne
     (await query<{ one: number }>(old!, `select metadata -> 'balance' as one from ${name} order by id`)).map(
       ({ one }) => one,
     );
-  for (const node of others) await stopLog(cluster, old!, node);
+  for (const node of others) await stopLog(old!, node);
   const first = transfer('a', 'b', 10).catch((cause: unknown) => cause);
   await eventually('the writer has committed', async () => (await balances())[0] === 90);
   await old!.kill9();
@@ -51,17 +49,17 @@ test('a transfer that only the failed writer has committed is not torn by the ne
   } finally {
     await old!.start();
   }
-  await cluster.isWhole();
-  await convergedServers(cluster.nodes, name);
+  await isWhole(cluster);
+  await convergedServers(cluster.servers, name);
   expect([await balances(), await first]).toEqual([[85, 110, 105], undefined]);
 });
 
 test('the next writer has the part before it opens the shard, and the node can then be declared lost', async () => {
   const { gateway } = cluster;
-  const [old, ...others] = cluster.nodes;
+  const [old, ...others] = cluster.servers;
   await using writers = new Writers(cluster);
   for (const [name, writer] of Object.entries({ led: 'n1', other: 'n2' })) {
-    await cluster.create(name, { shards: 1, writes: 'leased' });
+    await createCollection(cluster, name, { shards: 1, writes: 'leased' });
     await writers.handTo(name, writer);
   }
   const post = (path: string, options: object = {}) =>
@@ -72,7 +70,7 @@ test('the next writer has the part before it opens the shard, and the node can t
     await post(`/${id}/execute`, { body: put('everywhere') });
     return post(`/${id}/commit?timeoutMs=60000`, { headers: { 'idempotency-key': `key-${key}` } });
   };
-  await cluster.create('everywhere', { shards: 1 });
+  await createCollection(cluster, 'everywhere', { shards: 1 });
   const once = await eventually('n1 commits', async () => {
     key += 1;
     const answer = (await commitOnce()).body as { id: string; nodes?: string[] };
@@ -88,7 +86,7 @@ test('the next writer has the part before it opens the shard, and the node can t
        create trigger note after insert on pgquorum.shard_writer
          for each row when (new.collection = 'led') execute function public.note()`,
     );
-    await stopLog(cluster, old!, node);
+    await stopLog(old!, node);
   }
   const body = {
     operations: [{ op: 'get', collection: 'led', ids: ['a'], forUpdate: true }, put('led'), put('other')],

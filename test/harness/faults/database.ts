@@ -1,9 +1,10 @@
 /** What an administrator or an accident does to one database. */
 import { appendFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { archiveSlotPattern } from '#core/model/names.ts';
 import { query } from '#testing/query.pg.ts';
-import { startServers, type TestNode } from '#testing/servers.pg.ts';
+import { startServers, type TestNode, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { baseBackup, identityOf, promote } from '../../identity/scene.ts';
 import type { Choice } from '../choice.ts';
@@ -92,3 +93,21 @@ export const failsOverAtEnd: Fault<'server'> = async ({ server }) => {
     );
   };
 };
+
+/** Freezes the process that sends the change log of one of the first nodes to another one. It ends with its server. */
+export async function stopLog(from: TestServer, to: TestServer): Promise<void> {
+  const edge = [from, to].map(({ name }) => name.slice(1)).join('_');
+  const { pid } = await eventually('the change log is read', async () => {
+    const sql = `select active_pid as pid from pg_replication_slots where active and slot_name ~ '_${edge}$'`;
+    return (await query<{ pid: number }>(from, sql))[0];
+  });
+  // A process that waits for WAL holds no lock that others need.
+  await eventually('it is frozen while it waits', async () => {
+    process.kill(pid, 'SIGSTOP');
+    const sql = `select from pg_stat_activity where pid = $1 and wait_event ~* '^WalSenderWaitForWal$'`;
+    const waiting = query({ url: from.superUrl }, sql, [pid]).then(({ length }) => length === 1);
+    if (await Promise.race([waiting, sleep(5000, false, { ref: false })])) return true;
+    process.kill(pid, 'SIGCONT');
+    return false;
+  });
+}

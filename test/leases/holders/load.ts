@@ -9,8 +9,8 @@ import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import type { Cluster } from '../../harness/cluster.ts';
 import type { Answer } from '../../support/gateway-fixture.ts';
-import type { FaultyCluster } from './cluster.ts';
 import { nowMs } from './times.ts';
 
 interface Write {
@@ -30,7 +30,7 @@ const resultOf = ({ kind, count }: Write): number | null => (kind === 'delete' ?
 export class Load implements AsyncDisposable {
   /** The answers of the gateway that were not successful. */
   readonly failures: Pick<Answer, 'status' | 'body'>[] = [];
-  readonly #cluster: FaultyCluster;
+  readonly #cluster: Cluster;
   readonly #collection: string;
   readonly #atQuorum = new Map<string, Write[]>();
   readonly #bySql = new Map<string, Write[]>();
@@ -39,7 +39,7 @@ export class Load implements AsyncDisposable {
   #count = 0;
   #isOver = false;
 
-  constructor(cluster: FaultyCluster, collection: string) {
+  constructor(cluster: Cluster, collection: string) {
     this.#cluster = cluster;
     this.#collection = collection;
     const clients = Array.from({ length: gatewayClients }, (_, at) =>

@@ -4,15 +4,15 @@ import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { readWriters, wishWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { clusterName, type FaultyCluster } from './cluster.ts';
+import type { Cluster } from '../../harness/cluster.ts';
 
 export class Writers implements AsyncDisposable {
-  readonly #cluster: FaultyCluster;
+  readonly #cluster: Cluster;
   readonly #leases: RenewedLeases;
 
-  constructor(cluster: FaultyCluster) {
+  constructor(cluster: Cluster) {
     this.#cluster = cluster;
-    this.#leases = new RenewedLeases(new PostgresLeaseNetwork(clusterName, cluster.addresses));
+    this.#leases = new RenewedLeases(new PostgresLeaseNetwork(cluster.name, cluster.addresses()));
   }
 
   /** Hands over all shards that the node holds. */
@@ -39,7 +39,7 @@ export class Writers implements AsyncDisposable {
   }
 
   #about(collection: string): WriterRequest {
-    const nodes = this.#cluster.addresses.map((address) => ({ name: address.name, address }));
+    const nodes = this.#cluster.addresses().map((address) => ({ name: address.name, address }));
     return { nodes, reader: this.#leases.reader, collection, waitMs: 120_000 };
   }
 }
