@@ -4,7 +4,7 @@ import { settled } from '#core/postgres/settled.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { distances, startScene, type Place, type Scene } from '../regions/scene.ts';
+import { distances, scale, startRegions, scale, type Site, type RegionalCluster } from '../regions/distances.ts';
 
 const found = findFakeClock();
 const missing = 'missing' in found ? found.missing : undefined;
@@ -15,21 +15,21 @@ const behind = [20, 10, 0];
 
 (missing === undefined ? describe : describe.skip)('three regions with slow clocks', () => {
   const stack = new AsyncDisposableStack();
-  let scene: Scene;
+  let cluster: RegionalCluster;
 
   beforeAll(async () => {
     if ('missing' in found) throw new Error(found.missing);
     const clocks = behind.map(() => stack.use(new FakeClock(found.library)));
     const servers = stack.use(await startServers({ count: 3, environment: (at) => clocks[at]!.environment }));
-    scene = stack.use(await startScene({ nodes: servers.nodes, collections: { docs: {} } }));
+    cluster = stack.use(await startRegions({ nodes: servers.nodes, collections: { docs: {} } }));
     for (const [at, clock] of clocks.entries()) clock.set(-behind[at]!);
-    scene.scale(1);
+    scale(cluster, 1);
   });
   afterAll(() => stack.disposeAsync());
 
   const linksBetween = ([one, other]: readonly [string, string]) => [
-    scene.regions.link(one, other),
-    scene.regions.link(other, one),
+    cluster.regions.link(one, other),
+    cluster.regions.link(other, one),
   ];
 
   /** Cuts these pairs of regions apart while `during` runs. */
@@ -39,7 +39,7 @@ const behind = [20, 10, 0];
     try {
       await during();
     } finally {
-      scene.regions.reconnect();
+      cluster.regions.reconnect();
       // Connections that have lost data would stay silent for half a minute.
       for (const link of links) link.reset();
     }
@@ -51,16 +51,16 @@ const behind = [20, 10, 0];
   const untilAlike = () =>
     eventually('all nodes have the same rows', async () => {
       const rows = await Promise.all(
-        [0, 1, 2].map((at) => scene.cluster.query(at, 'select id, metadata from docs order by id')),
+        [0, 1, 2].map((at) => cluster.query(at, 'select id, metadata from docs order by id')),
       );
       expect(rows).toEqual([rows[0], rows[0], rows[0]]);
       return true;
     });
 
   test('no try of a repeated request undoes a later write when a partition ends', async () => {
-    const [slow, other, apart] = scene.places;
+    const [slow, other, apart] = cluster.sites;
     const vectors = '/v1/collections/docs/vectors';
-    const upsert = (through: Place, id: string, isRetry: boolean, timeoutMs = 60_000) =>
+    const upsert = (through: Site, id: string, isRetry: boolean, timeoutMs = 60_000) =>
       through.gateway.send('POST', `${vectors}?consistency=quorum&timeoutMs=${timeoutMs}`, {
         body: { vectors: [{ id, embedding: null }] },
         headers: { 'idempotency-key': id, 'idempotency-retry': String(isRetry) },
@@ -85,8 +85,8 @@ const behind = [20, 10, 0];
       expect((await upsert(apart, 'retried-apart', true, 8000)).status).toBeGreaterThan(500);
     };
     const inbound = [slow, other].flatMap(({ name }) => [
-      scene.regions.link(apart.name, name).toClient,
-      scene.regions.link(name, apart.name).toServer,
+      cluster.regions.link(apart.name, name).toClient,
+      cluster.regions.link(name, apart.name).toServer,
     ]);
     try {
       for (const faults of inbound) faults.swallowFrom = (piece) => piece.includes('retried-apart');
@@ -100,6 +100,6 @@ const behind = [20, 10, 0];
     }
     await parted(around(apart.name), () => settled([firstTryApart(), retryApart()]));
     await untilAlike();
-    expect(await scene.cluster.query(0, `select id from docs where id like '%-apart'`)).toEqual([]);
+    expect(await cluster.query(0, `select id from docs where id like '%-apart'`)).toEqual([]);
   });
 });

@@ -5,10 +5,10 @@ import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { eventually } from '#testing/wait.ts';
 import type { PgquorumClient } from '../../libs/client/client.ts';
-import { startScene, type Scene } from './scene.ts';
+import { startRegions, roundTrips, scale, type RegionalCluster } from './distances.ts';
 
 const farthestMs = 150;
-let scene: Scene;
+let cluster: RegionalCluster;
 let client: PgquorumClient;
 
 /** Notes for each proposal whether a session locks out the readers of a table. A row in `held` delays it. */
@@ -29,20 +29,21 @@ const watchProposalsSql = `create table proposed (kind text, blocks_readers bool
 beforeAll(async () => {
   // No distance of these tests may cause an election.
   const env = { PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '5000', PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '6000' };
-  scene = await startScene({ env, scale: 0.5, collections: { altered: {}, dropped: {}, busy: {} } });
-  ({ client } = scene.places[0]);
-  await scene.cluster.everywhere(watchProposalsSql);
+  cluster = await startRegions({ env, collections: { altered: {}, dropped: {}, busy: {} } }, 0.5);
+  ({ client } = cluster.sites[0]);
+  await cluster.everywhere(watchProposalsSql);
 });
 afterEach(() => {
-  scene.scale(0);
-  for (const from of ['n1', 'n2']) scene.regions.link(from, 'n3').toServer.swallowFrom = null;
+  scale(cluster, 0);
+  for (const from of ['n1', 'n2']) cluster.regions.link(from, 'n3').toServer.swallowFrom = null;
 });
-afterAll(async () => scene[Symbol.asyncDispose]());
+afterAll(async () => cluster[Symbol.asyncDispose]());
 
-const farTrips = (application: RegExp): number => scene.regions.traffic({ to: 'n3', application }).roundTrips;
+const farTrips = (application: RegExp): number =>
+  cluster.regions.traffic({ to: 'n3', application }).roundTrips;
 
 const onAll = async (sql: string): Promise<object[]> =>
-  (await Promise.all([0, 1, 2].map((place) => scene.cluster.query(place, sql)))).flat();
+  (await Promise.all([0, 1, 2].map((place) => cluster.query(place, sql)))).flat();
 
 interface Flight {
   readonly text: string;
@@ -53,14 +54,14 @@ interface Flight {
 /** Returns what the other regions send to the farthest node during `work`, and the proposals of that time. */
 async function watch(application: RegExp, work: () => Promise<unknown>) {
   const flights: Flight[] = [];
-  await scene.cluster.everywhere('delete from proposed');
+  await cluster.everywhere('delete from proposed');
   for (const from of ['n1', 'n2'])
-    scene.regions.link(from, 'n3').toServer.swallowFrom = (piece) => {
+    cluster.regions.link(from, 'n3').toServer.swallowFrom = (piece) => {
       flights.push({ text: piece.toString('latin1'), after: farTrips(application) });
       return false;
     };
-  scene.scale(0.1);
-  scene.regions.clearTraffic();
+  scale(cluster, 0.1);
+  cluster.regions.clearTraffic();
   await work();
   const trips = farTrips(application);
   const sql = `select distinct * from proposed where kind like '%-collection' or kind = 'alter-table'`;
@@ -85,27 +86,31 @@ test('creating a collection takes three round trips to the farthest node, and th
   let made = 0;
   const create = () => client.collections.put(`made_${++made}`, { dimension: 3 });
   let opened = 0;
-  scene.regions.link('n1', 'n3').toServer.swallowFrom = (piece) => {
+  cluster.regions.link('n1', 'n3').toServer.swallowFrom = (piece) => {
     if (/application_name\0pgquorum (change|control)/.test(piece.toString('latin1'))) opened += 1;
     return false;
   };
   // The gateway must have found that the node is far, and other work adds to the counts now and then.
   await eventually('a creation opens no connection', async () => {
     opened = 0;
-    scene.regions.clearTraffic();
+    cluster.regions.clearTraffic();
     await create();
-    const { roundTrips } = scene.regions.traffic({ from: 'n1', to: 'n3', application: /^pgquorum gateway$/ });
+    const { roundTrips } = cluster.regions.traffic({
+      from: 'n1',
+      to: 'n3',
+      application: /^pgquorum gateway$/,
+    });
     expect({ opened, roundTrips }).toEqual({ opened: 0, roundTrips: 3 });
     return true;
   });
-  await scene.cluster.everywhere(`select from made_${made}`);
+  await cluster.everywhere(`select from made_${made}`);
   const row = { id: 'first', embedding: [1, 2, 3] };
-  for (const place of scene.places)
+  for (const place of cluster.sites)
     await place.client.vectors.upsert(`made_${made}`, [row], { consistency: 'all' });
 
   // The links alone take 7.4. One more round trip to the farthest node is above the limit.
   await lead('n1');
-  expect(await scene.roundTrips(create, { atMost: 9.5, scale: 2 })).toBeLessThanOrEqual(9.5);
+  expect(await roundTrips(cluster, create, { atMost: 9.5, scale: 2 })).toBeLessThanOrEqual(9.5);
 });
 
 test('add column is decided while the table is free, and then locks out readers for one round trip', async () => {
@@ -118,7 +123,7 @@ test('add column is decided while the table is free, and then locks out readers 
   expect(run!.text).toContain('add n integer');
   const commit = sent(/^Q.{4}commit\0$/s).find(({ after }) => after > run!.after);
   expect(commit!.after - run!.after).toBe(1);
-  await scene.cluster.everywhere('select n from altered');
+  await cluster.everywhere('select n from altered');
 });
 
 test('a statement that rows can refuse keeps the table locked until it is decided', async () => {
@@ -141,25 +146,25 @@ test('a check that is added as not valid and then validated is decided while the
 });
 
 test('a reader that begins after the trial delays the statement on all nodes', async () => {
-  const reader = new pg.Client(scene.cluster.nodes[2]!.address.url);
+  const reader = new pg.Client(cluster.nodes[2]!.url);
   await reader.connect();
   try {
     // The proposal waits for this row, so the trial is over when it does.
-    await scene.cluster.everywhere('insert into held values (true)');
+    await cluster.everywhere('insert into held values (true)');
     const altering = alter('busy', 'add n integer');
     const sessions = (where: string) =>
       onAll(`select from pg_stat_activity where datname = current_database() and ${where}`);
     await eventually('the proposal waits', async () => (await sessions(`wait_event = 'PgSleep'`)).length > 0);
     await reader.query('begin; select from busy');
-    await scene.cluster.everywhere('delete from held');
+    await cluster.everywhere('delete from held');
     const isWaiting = `application_name = 'pgquorum ddl' and wait_event = 'relation'`;
     await eventually('the statement waits', async () => (await sessions(isWaiting)).length > 0);
-    await expect(scene.cluster.query(0, 'select n from busy')).rejects.toMatchObject({ code: '42703' });
+    await expect(cluster.query(0, 'select n from busy')).rejects.toMatchObject({ code: '42703' });
     await reader.query('commit');
     await altering;
-    await scene.cluster.everywhere('select n from busy');
+    await cluster.everywhere('select n from busy');
   } finally {
-    await scene.cluster.everywhere('delete from held');
+    await cluster.everywhere('delete from held');
     await reader.end();
   }
 });
@@ -172,11 +177,11 @@ test('a drop locks out readers for no round trip', async () => {
   );
   expect(ends).toEqual(['rollback to', ';commit']);
   expect(trips).toBeLessThanOrEqual(7);
-  await expect(scene.cluster.query(2, 'select from dropped')).rejects.toMatchObject({ code: '42P01' });
+  await expect(cluster.query(2, 'select from dropped')).rejects.toMatchObject({ code: '42P01' });
 });
 
 test('attach needs few round trips, and the wait for other changes grows with the distance', async () => {
-  await scene.cluster.everywhere('create table items (id text primary key, embedding vector(3))');
+  await cluster.everywhere('create table items (id text primary key, embedding vector(3))');
   const attach = await watch(/^pgquorum change/, () =>
     client.collections.attach('items', { table: 'public.items' }),
   );
@@ -205,7 +210,7 @@ test('a detach locks out readers for no round trip', async () => {
 });
 
 test('an attach that keeps the rows of one node admits the readers of that node', async () => {
-  await scene.cluster.everywhere(`insert into items values (current_database(), '[1,2,3]')`);
+  await cluster.everywhere(`insert into items values (current_database(), '[1,2,3]')`);
   const { sent } = await watch(/^pgquorum change/, () =>
     client.collections.attach('items', { table: 'public.items', merge: 'only:n3' }),
   );
@@ -215,7 +220,7 @@ test('an attach that keeps the rows of one node admits the readers of that node'
 
 test('a forced detach does not wait for a reader, and the triggers are dropped after it', async () => {
   await untilAttached();
-  const reader = new pg.Client(scene.cluster.nodes[2]!.address.url);
+  const reader = new pg.Client(cluster.nodes[2]!.url);
   await reader.connect();
   try {
     await reader.query('begin; select from items');
@@ -224,7 +229,7 @@ test('a forced detach does not wait for a reader, and the triggers are dropped a
     );
     expect(proposed).toContainEqual({ kind: 'drop-collection', blocks_readers: false });
     expect(proposed).not.toContainEqual({ kind: 'drop-collection', blocks_readers: true });
-    expect(await scene.cluster.query(2, triggersSql)).not.toEqual([]);
+    expect(await cluster.query(2, triggersSql)).not.toEqual([]);
     await reader.query(`insert into items values ('own', '[1,2,3]'); commit`);
   } finally {
     await reader.end();
@@ -241,25 +246,25 @@ test.each(['n1', 'n3'])('acquiring a lease takes at most four round trips if %s 
     const headers = { 'idempotency-key': `the key of request ${to} ${turn}` };
     const options = { body: { holder: 'one', ttlMs: 60_000 }, headers };
     expect(
-      (await scene.places[0].gateway.send('POST', `/v1/leases/${to}-${turn}`, options)).body,
+      (await cluster.sites[0].gateway.send('POST', `/v1/leases/${to}-${turn}`, options)).body,
     ).toMatchObject({
       holder: 'one',
     });
   };
   await acquire(1000);
-  expect(await scene.roundTrips(acquire, { atMost })).toBeLessThanOrEqual(atMost);
+  expect(await roundTrips(cluster, acquire, { atMost })).toBeLessThanOrEqual(atMost);
 });
 
 test('the first lease of a process takes four round trips more, of which two open the connections', async () => {
   await lead('n1');
-  const nodes = scene.regions.seenFrom('n1').map(({ name, zone, url }) => ({ name, zone, url, weight: 1 }));
+  const nodes = cluster.addresses(0);
   await using stack = new AsyncDisposableStack();
   const acquire = async (turn: number): Promise<void> => {
-    const leases = new RenewedLeases(new PostgresLeaseNetwork(scene.cluster.cluster, nodes));
+    const leases = new RenewedLeases(new PostgresLeaseNetwork(cluster.name, nodes));
     stack.defer(() => leases.close());
     const wish = { holder: 'one', ttlMs: 60_000, waitMs: 0, request: `request ${turn}` };
     expect(await leases.acquire(`first-${turn}`, wish)).toMatchObject({ kind: 'granted' });
   };
   // The links alone take 6, because the farthest node does not take part yet.
-  expect(await scene.roundTrips(acquire, { atMost: 6.9 })).toBeLessThanOrEqual(6.9);
+  expect(await roundTrips(cluster, acquire, { atMost: 6.9 })).toBeLessThanOrEqual(6.9);
 });

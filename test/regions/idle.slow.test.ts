@@ -6,40 +6,32 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, jest, test } from '@jest/globals';
 import pg from 'pg';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import type { Cluster } from '../harness/cluster.ts';
 import { needOnPage } from '../postgres/footprint-page.ts';
-import { startScene, type Scene } from './scene.ts';
+import { startRegions, type RegionalCluster } from './distances.ts';
 
 /** For each second, on all links and of all processes. The bytes are 0.3 GB a day. */
 const idleMax = { bytes: 0.3e9 / 86_400, statements: 64, tableChecks: 5 };
 /** All regular work happens at least once in this time. */
 const windowMs = 10_000;
 
-let servers: Servers;
-let scene: Scene;
+let cluster: RegionalCluster;
 
-const startIdle = ({ nodes }: Servers): Promise<Scene> =>
-  startScene({
-    nodes,
-    collections: { docs: { dimension: 3 } },
-    // Verification compares each collection once an hour, and would begin during a measurement.
-    env: { PGQUORUM_VERIFY_ROWS_PER_S: '0' },
-    scale: 0.4,
-  });
+// Verification compares each collection once an hour, and would begin during a measurement.
+const startIdle = (count: number): Promise<RegionalCluster> =>
+  startRegions(
+    { count, servers: true, collections: { docs: {} }, env: { PGQUORUM_VERIFY_ROWS_PER_S: '0' } },
+    0.4,
+  );
 
 beforeAll(async () => {
-  servers = await startServers({ count: 3 });
-  scene = await startIdle(servers);
+  cluster = await startIdle(3);
 });
+afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-afterAll(async () => {
-  await scene?.[Symbol.asyncDispose]();
-  await servers?.[Symbol.asyncDispose]();
-});
-
-const sessionsOn = (place: number, pattern: string, { cluster } = scene) =>
-  cluster.query<{ pid: number; name: string }>(
+const sessionsOn = (place: number, pattern: string, of: Cluster = cluster) =>
+  of.query<{ pid: number; name: string }>(
     place,
     'select pid, application_name as name from pg_stat_activity where application_name ~ $1 order by 2, 1',
     [pattern],
@@ -49,11 +41,11 @@ const sessionsOn = (place: number, pattern: string, { cluster } = scene) =>
 async function expectIdle(): Promise<void> {
   await eventually('the cluster is idle', async () => {
     using query = jest.spyOn(pg.Client.prototype, 'query');
-    scene.regions.clearTraffic();
+    cluster.regions.clearTraffic();
     const beganMs = performance.now();
     await sleep(windowMs);
     const perSecond = (count: number): number => (1000 * count) / (performance.now() - beganMs);
-    const bytes = [...scene.regions.wireBytes().values()].reduce((sum, one) => sum + one, 0);
+    const bytes = [...cluster.regions.wireBytes().values()].reduce((sum, one) => sum + one, 0);
     expect(perSecond(bytes)).toBeLessThanOrEqual(idleMax.bytes);
     expect(perSecond(query.mock.calls.length)).toBeLessThanOrEqual(idleMax.statements);
     // These statements look up each table in the catalog. Only the probes of the gateways need that.
@@ -68,8 +60,7 @@ async function expectIdle(): Promise<void> {
 test('an idle cluster sends few bytes and statements', expectIdle);
 
 /** Waits until no node has had more than its connections for a while. */
-async function expectFewConnections(of: Scene): Promise<void> {
-  const { cluster } = of;
+async function expectFewConnections(cluster: Cluster): Promise<void> {
   const connectionsMax = needOnPage('connections while idle', cluster.nodes.length);
   // A gateway closes these after 30 s without use.
   const unused = `select pg_terminate_backend(pid) from pg_stat_activity where state = 'idle'
@@ -80,7 +71,7 @@ async function expectFewConnections(of: Scene): Promise<void> {
       'no more sessions are open than needed',
       async () => {
         await cluster.query(place, unused);
-        const names = (await sessionsOn(place, '^pgquorum', of)).map(({ name }) => name);
+        const names = (await sessionsOn(place, '^pgquorum', cluster)).map(({ name }) => name);
         if (names.length <= connectionsMax) return performance.now() - fewSinceMs > windowMs / 2;
         fewSinceMs = performance.now();
         throw new Error(names.join(', '));
@@ -91,16 +82,15 @@ async function expectFewConnections(of: Scene): Promise<void> {
   await Promise.all(cluster.nodes.map((_, place) => check(place)));
 }
 
-test('an idle node has few connections', () => expectFewConnections(scene));
+test('an idle node has few connections', () => expectFewConnections(cluster));
 
 test('a statement for status that waits for a lock does not hold up the messages of Raft', async () => {
-  const { cluster } = scene;
   await eventually(
     'peers ask on the connections of Raft',
     async () => (await sessionsOn(1, 'watch status')).length === 1,
   );
   const before = await sessionsOn(1, 'control');
-  const user = await cluster.client(1);
+  const user = await cluster.session(1);
   await user.query('begin; lock pgquorum.dead_letter');
   try {
     const waiting = `select from pg_stat_activity where application_name ~ 'watch status' and wait_event = 'relation'`;
@@ -126,20 +116,19 @@ test('a statement for status that waits for a lock does not hold up the messages
 });
 
 test('it sends no more bytes and statements with many collections', async () => {
-  for (let at = 0; at < 12; at++) await scene.cluster.create(`many_${at}`, { shards: 1 });
+  for (let at = 0; at < 12; at++) await cluster.create(`many_${at}`, { shards: 1 });
   await expectIdle();
 });
 
 /** Collects what the processes of the first region send to n2. */
 function listen(): Disposable & { readonly pieces: Buffer[] } {
-  const { toServer } = scene.regions.link('n1', 'n2');
+  const { toServer } = cluster.regions.link('n1', 'n2');
   const pieces: Buffer[] = [];
   toServer.swallowFrom = (piece) => pieces.push(piece) < 0;
   return { pieces, [Symbol.dispose]: () => void (toServer.swallowFrom = null) };
 }
 
 test('the first change after a pause does not wait for a new connection to its origin', async () => {
-  const { cluster } = scene;
   await eventually('the readers rest', async () => (await sessionsOn(1, 're-read')).length === 0);
   using sent = listen();
   await cluster.query(1, `insert into many_0 (id) values ('first')`);
@@ -150,7 +139,7 @@ test('the first change after a pause does not wait for a new connection to its o
 });
 
 test('the first request after a pause finds a connection to a far node', async () => {
-  const link = scene.regions.link('n1', 'n2');
+  const link = cluster.regions.link('n1', 'n2');
   // On a busy machine a probe may fail, and its connection is closed then.
   await eventually('a request opens no connection', async () => {
     link.clearTraffic();
@@ -160,14 +149,14 @@ test('the first request after a pause finds a connection to a far node', async (
     );
     using sent = listen();
     const path = '/v1/collections/many_0/vectors/first?consistency=all';
-    expect(await scene.places[0].gateway.send('GET', path)).toMatchObject({ status: 200 });
+    expect(await cluster.sites[0].gateway.send('GET', path)).toMatchObject({ status: 200 });
     return !sent.pieces.some((piece) => piece.includes('application_name\0pgquorum gateway\0'));
   });
 });
 
 test('a process whose far nodes rest still sees that a node has caught up', async () => {
-  const seen = scene.regions.seenFrom('n1');
-  const far = scene.cluster.nodes.map((node, at) => ({
+  const seen = cluster.regions.seenFrom('n1');
+  const far = cluster.numbered.map((node, at) => ({
     ...node,
     address: { ...node.address, url: seen[at]!.url },
   }));
@@ -181,17 +170,13 @@ test('a process whose far nodes rest still sees that a node has caught up', asyn
 });
 
 test('G5: a reader that rests notices that a table of pgquorum has left the publication', async () => {
-  const { cluster, places } = scene;
   await eventually('the readers rest', async () => (await sessionsOn(2, 're-read')).length === 0);
   await cluster.query(2, 'alter publication pgquorum drop table pgquorum.gap');
   const problem = /does not get the changes of pgquorum.gap|did not get the changes of pgquorum.gap/;
-  await eventually('a reader reports it', () =>
-    problem.test(JSON.stringify(places.map((one) => one.replicatorLog))),
-  );
+  await eventually('a reader reports it', () => problem.test(cluster.log));
 });
 
 test('a peer that has the token of another database is noticed, although the rounds are short', async () => {
-  const { cluster, places } = scene;
   await eventually(
     'peers keep no sessions for it',
     async () => (await sessionsOn(1, 'identity')).length === 1,
@@ -202,18 +187,18 @@ test('a peer that has the token of another database is noticed, although the rou
       1,
       `update pgquorum.remembered set token = gen_random_uuid(), at = clock_timestamp() where name = 'n1'`,
     );
-    return problem.test(JSON.stringify(places[0].replicatorLog));
+    return problem.test(cluster.replicator.log);
   });
 });
 
 test('a far node that falls silent is noticed without a request', async () => {
-  const link = scene.regions.link('n2', 'n3');
+  const link = cluster.regions.link('n2', 'n3');
   link.clearTraffic();
   await eventually('a probe uses the connection for requests', () => link.traffic.has('pgquorum gateway'));
   link.blackHole();
   try {
     await eventually('its breaker is open', async () => {
-      const { body } = await scene.places[1].gateway.send('GET', '/v1/cluster/nodes');
+      const { body } = await cluster.sites[1].gateway.send('GET', '/v1/cluster/nodes');
       const { items } = body as { items: { id: string; breaker: string }[] };
       return items.find(({ id }) => id === 'n3')!.breaker === 'open';
     });
@@ -224,7 +209,6 @@ test('a far node that falls silent is noticed without a request', async () => {
 });
 
 test('a fourth region adds few connections', async () => {
-  await using four = await startServers({ count: 4 });
-  await using larger = await startIdle(four);
+  await using larger = await startIdle(4);
   await expectFewConnections(larger);
 });

@@ -5,7 +5,7 @@ import type { WriteOptions } from '../../libs/client/vectors.ts';
 import type { WrittenItem } from '../../libs/client/types.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
-import { startScene, type Place, type Scene } from './scene.ts';
+import { startRegions, roundTrips, type Site, type RegionalCluster } from './distances.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const embedding = [1, 2, 3];
@@ -17,7 +17,7 @@ const here = { coordinator: 'nearest' } as const;
 const increment = { crdt: { n: { increment: 1 } } };
 
 async function upsert(
-  { client }: Place,
+  { client }: Site,
   ids: readonly string[],
   { collection = 'docs', n = 0, ...options }: WriteOptions & { collection?: string; n?: number } = {},
 ): Promise<WrittenItem[]> {
@@ -29,14 +29,14 @@ const coordinatorsOf = (results: readonly WrittenItem[]): string[] =>
   [...new Set(results.map(({ coordinator }) => coordinator))].toSorted();
 
 describe('with replication', () => {
-  let scene: Scene;
+  let cluster: RegionalCluster;
   beforeAll(async () => {
-    scene = await startScene({ collections: { docs: {}, counted } });
+    cluster = await startRegions({ collections: { docs: {}, counted } });
   });
-  afterAll(async () => scene?.[Symbol.asyncDispose]());
+  afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
   /** Each uses enough keys that some have their primary in another region. */
-  function requestsOf(place: Place): Record<string, (name: string) => Promise<unknown>> {
+  function requestsOf(place: Site): Record<string, (name: string) => Promise<unknown>> {
     const { vectors } = place.client;
     const each = (name: string, work: (id: string) => Promise<unknown>) =>
       Promise.all(idsOf(name, 6).map(work));
@@ -77,8 +77,8 @@ describe('with replication', () => {
   }
 
   test('requests at ONE take no round trip between regions', async () => {
-    for (const [at, [what, request]] of Object.entries(requestsOf(scene.places[0])).entries()) {
-      const trips = await scene.roundTrips((turn) => request(`trips-${at}-${turn}`), {
+    for (const [at, [what, request]] of Object.entries(requestsOf(cluster.sites[0])).entries()) {
+      const trips = await roundTrips(cluster, (turn) => request(`trips-${at}-${turn}`), {
         atMost: 0.9,
         scale: 6,
       });
@@ -92,8 +92,8 @@ describe('with replication', () => {
     const name = `cut-${rounds++}`;
     const beganMs = performance.now();
     await Promise.all([
-      ...Object.values(requestsOf(scene.places[at])).map((request, kind) => request(`${name}-${kind}`)),
-      scene.cluster.query(
+      ...Object.values(requestsOf(cluster.sites[at])).map((request, kind) => request(`${name}-${kind}`)),
+      cluster.query(
         at,
         `insert into docs values ($1, '[1,2,3]'), ('both', '[1,2,3]')
         on conflict (id) do update set metadata = to_jsonb($1::text)`,
@@ -105,10 +105,10 @@ describe('with replication', () => {
 
   /** TCP would send again what was lost. The links cannot, so they end the connections that have lost something. */
   function reconnect(): void {
-    scene.regions.reconnect();
+    cluster.regions.reconnect();
     for (const other of ['n2', 'n3']) {
-      scene.regions.link('n1', other).reset();
-      scene.regions.link(other, 'n1').reset();
+      cluster.regions.link('n1', other).reset();
+      cluster.regions.link(other, 'n1').reset();
     }
   }
 
@@ -116,13 +116,13 @@ describe('with replication', () => {
     // A request that waits for another region cannot end before a probe gives up, which takes longer than this.
     const waitedMs = 1500;
     await eventually('the first requests after the cut do not wait', async () => {
-      for (const { gateway } of scene.places) {
+      for (const { gateway } of cluster.sites) {
         const { body } = await gateway.send('GET', '/v1/cluster/nodes');
         const { items } = body as { items: { breaker: string }[] };
         if (items.some(({ breaker }) => breaker !== 'closed')) return false;
       }
       const usualMs = await round(0);
-      scene.regions.cutOff('n1');
+      cluster.regions.cutOff('n1');
       if ((await round(0)) < Math.max(waitedMs, 3 * usualMs)) return true;
       reconnect(); // the machine may have been busy
       return false;
@@ -131,30 +131,25 @@ describe('with replication', () => {
       const tookMs = await Promise.all([round(0), round(1)]);
       if (isLong) expect(Math.max(...tookMs)).toBeLessThan(waitedMs);
     }
-    expect((await scene.places[0].gateway.send('GET', '/readyz')).status).toBe(200);
-    if (isLong) scene.regions.reconnect();
+    expect((await cluster.sites[0].gateway.send('GET', '/readyz')).status).toBe(200);
+    if (isLong) cluster.regions.reconnect();
     else reconnect();
-    for (const collection of ['docs', 'counted'])
-      await eventually(
-        `all nodes have the same ${collection}`,
-        async () => new Set((await scene.cluster.states(collection)).map(String)).size === 1,
-        { everyMs: 500 },
-      );
+    for (const collection of ['docs', 'counted']) await cluster.converged(collection);
   });
 });
 
 describe('while nothing is replicated', () => {
-  let scene: Scene;
-  let [first, second, third] = [] as Place[] as [Place, Place, Place];
+  let cluster: RegionalCluster;
+  let [first, second, third] = [] as Site[] as [Site, Site, Site];
   beforeAll(async () => {
-    scene = await startScene({ collections: { docs: {}, counted }, replicators: false });
-    [first, second, third] = scene.places;
+    cluster = await startRegions({ collections: { docs: {}, counted }, replicators: 'none' });
+    [first, second, third] = cluster.sites;
   });
-  afterAll(async () => scene?.[Symbol.asyncDispose]());
+  afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
   const requestsOn = async (at: number, id: string): Promise<string[]> => {
     const sql = 'select request from pgquorum.version_docs where id = $1';
-    return (await scene.cluster.query<{ request: string }>(at, sql, [id])).map(({ request }) => request);
+    return (await cluster.query<{ request: string }>(at, sql, [id])).map(({ request }) => request);
   };
 
   test('a collection can ask for the primary, and a request for either', async () => {
@@ -183,9 +178,9 @@ describe('while nothing is replicated', () => {
   });
 
   test('a gateway warns if no node is in its zone', async () => {
-    const { cluster, servers: nodes } = scene.cluster;
+    const { name, nodes } = cluster;
     const warning = 'no node is in the zone';
-    await using lost = await startGateway({ cluster, nodes, env: { PGQUORUM_ZONE: 'nowhere' } });
+    await using lost = await startGateway({ cluster: name, nodes, env: { PGQUORUM_ZONE: 'nowhere' } });
     expect(lost.log.join()).toContain(`${warning} nowhere`);
     expect(lost.log.join()).toContain(nodes.map(({ zone }) => zone).join(', '));
     expect(first.gateway.log.join()).not.toContain(warning);
@@ -208,7 +203,7 @@ describe('while nothing is replicated', () => {
   });
 
   test('gRPC has the mark too', async () => {
-    const write = async ({ gateway }: Place, more: object) => {
+    const write = async ({ gateway }: Site, more: object) => {
       using client = new GrpcClient(gateway.gateway.grpcPort);
       const vectors = [{ id: 'grpc', embedding: { values: embedding } }];
       const options = { idempotencyKey: 'grpc', ...more };
@@ -220,7 +215,7 @@ describe('while nothing is replicated', () => {
   });
 
   test('two bodies under one key are refused by a node that sees both, and are two writes otherwise', async () => {
-    const write = (place: Place, n: number, isRetry = false) =>
+    const write = (place: Site, n: number, isRetry = false) =>
       upsert(place, ['two'], { idempotencyKey: 'two', n, isRetry });
     const reused = { code: 'idempotency_key_reused' };
     const one = await write(first, 1);
@@ -234,11 +229,11 @@ describe('while nothing is replicated', () => {
   test('the gateway asks all nodes before it repeats a write whose commit was not answered', async () => {
     const { body } = await first.gateway.send('GET', '/v1/cluster/shards/docs/of/unanswered');
     const [primary, next, last] = (body as { replicas: string[] }).replicas.map((name) =>
-      scene.places.find((place) => place.name === name)!,
-    ) as [Place, Place, Place];
+      cluster.sites.find((place) => place.name === name)!,
+    ) as [Site, Site, Site];
     const options = { idempotencyKey: 'unanswered' };
     await upsert(last, ['unanswered'], options);
-    const link = scene.regions.link(next.name, primary.name);
+    const link = cluster.regions.link(next.name, primary.name);
     link.toClient.cutWithin = (piece) => piece.includes('unanswered');
     try {
       const repeated = await upsert(next, ['unanswered'], { ...options, coordinator: 'primary' });
@@ -250,13 +245,13 @@ describe('while nothing is replicated', () => {
 
   test('an increment counts once, whatever its mark says', async () => {
     await upsert(first, ['a'], { collection: 'counted', consistency: 'all', retries: 10 });
-    const add = async ({ client }: Place, isRetry?: boolean) =>
+    const add = async ({ client }: Site, isRetry?: boolean) =>
       (await client.vectors.patch('counted', 'a', increment, { ...here, idempotencyKey: 'add', isRetry }))
         .coordinator;
     expect([await add(first), await add(second), await add(third, false)]).toEqual(['n1', 'n1', 'n3']);
-    scene.cluster.replicate();
-    await scene.cluster.caughtUp();
-    for (const { client } of scene.places)
+    await cluster.program('replicator').start();
+    await cluster.caughtUp();
+    for (const { client } of cluster.sites)
       expect(await client.vectors.get('counted', 'a')).toMatchObject({ crdt: { n: 1 } });
   });
 });

@@ -8,7 +8,7 @@ import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { attachAll } from '../attach/attaching.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { startScene, type Scene } from './scene.ts';
+import { startRegions, roundTrips, scale, type RegionalCluster } from './distances.ts';
 
 describe('the cost, from the gateway beside the coordinator', () => {
   const dimension = 768;
@@ -16,16 +16,16 @@ describe('the cost, from the gateway beside the coordinator', () => {
   const rows = (name: string, count = 1) =>
     Array.from({ length: count }, (_, at) => ({ id: `${name} ${at}`, embedding }));
   const quorum = { consistency: 'quorum', coordinator: 'nearest' } as const;
-  let scene: Scene;
-  const client = () => scene.places[0].client;
+  let cluster: RegionalCluster;
+  const client = () => cluster.sites[0].client;
 
   beforeAll(async () => {
-    scene = await startScene({ collections: { docs: { dimension } } });
+    cluster = await startRegions({ collections: { docs: { dimension } } });
   });
-  afterAll(async () => scene?.[Symbol.asyncDispose]());
+  afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
   async function expectTrips(atMost: number, call: (turn: number) => Promise<unknown>): Promise<void> {
-    expect(await scene.roundTrips(call, { atMost })).toBeLessThanOrEqual(atMost);
+    expect(await roundTrips(cluster, call, { atMost })).toBeLessThanOrEqual(atMost);
   }
 
   test('an upsert at QUORUM takes one round trip, and so does a delete', async () => {
@@ -51,7 +51,7 @@ describe('the cost, from the gateway beside the coordinator', () => {
     let leastOpened = Infinity;
     // The last request begins after 50 ms, long before the first one has its answer.
     await expectTrips(1.6, async (turn) => {
-      const link = scene.regions.link('n1', 'n2');
+      const link = cluster.regions.link('n1', 'n2');
       const before = link.opened;
       await Promise.all(
         rows(`together ${turn}`, 11).map((row, at) =>
@@ -65,12 +65,12 @@ describe('the cost, from the gateway beside the coordinator', () => {
   });
 
   test('the gateway asks once, in few bytes, and does not send the row', async () => {
-    scene.scale(3);
+    scale(cluster, 3);
     const asked: number[] = [];
     await eventually('a write meets no other traffic of the gateway', async () => {
-      scene.regions.clearTraffic();
+      cluster.regions.clearTraffic();
       await client().vectors.upsert('docs', rows(`counted ${asked.length}`), quorum);
-      const sent = scene.regions.traffic({ from: 'n1', application: /^pgquorum gateway( replication)?$/ });
+      const sent = cluster.regions.traffic({ from: 'n1', application: /^pgquorum gateway( replication)?$/ });
       asked.push(sent.roundTrips);
       return sent.roundTrips <= 1 && sent.bytesToServer + sent.bytesToClient <= 250;
     });

@@ -1,21 +1,21 @@
 /** Counts the round trips of reads and patches beyond ONE, from the gateway beside n1. The unit is 70 ms. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { PgquorumClient } from '../../libs/client/client.ts';
-import { nearestMs, startScene, type Scene } from './scene.ts';
+import { nearestMs, startRegions, roundTrips, type RegionalCluster } from './distances.ts';
 
 const dimension = 2000;
 const embedding = Array.from({ length: dimension }, (_, at) => Math.sin(at));
 const farthest = 150 / nearestMs;
 const quorum = { consistency: 'quorum' } as const;
 
-let scene: Scene;
+let cluster: RegionalCluster;
 let vectors: PgquorumClient['vectors'];
 
 beforeAll(async () => {
-  scene = await startScene({ collections: { docs: { dimension } } });
-  ({ vectors } = scene.places[0].client);
+  cluster = await startRegions({ collections: { docs: { dimension } } });
+  ({ vectors } = cluster.sites[0].client);
 });
-afterAll(async () => scene?.[Symbol.asyncDispose]());
+afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
 /** Writes a row on all nodes, and returns its version. A recent row may not be on the disks of all replicas yet. */
 async function put(id: string): Promise<string> {
@@ -25,7 +25,7 @@ async function put(id: string): Promise<string> {
 
 async function idWithPrimary(name: string, primary: string): Promise<string> {
   for (let turn = 0; ; turn++) {
-    const { body } = await scene.places[0].gateway.send('GET', `/v1/cluster/shards/docs/of/${name}${turn}`);
+    const { body } = await cluster.sites[0].gateway.send('GET', `/v1/cluster/shards/docs/of/${name}${turn}`);
     if ((body as { primary: string }).primary === primary) return `${name}${turn}`;
   }
 }
@@ -36,7 +36,7 @@ async function expectTrips(
   call: (turn: number) => Promise<unknown>,
   more = 0.5,
 ): Promise<void> {
-  expect(await scene.roundTrips(call, { atMost: trips + more })).toBeLessThanOrEqual(trips + more);
+  expect(await roundTrips(cluster, call, { atMost: trips + more })).toBeLessThanOrEqual(trips + more);
 }
 
 test.each([
@@ -50,9 +50,9 @@ test.each([
 test('a read takes the vector from the near replica alone', async () => {
   await put('near');
   const reads = 10;
-  scene.regions.clearTraffic();
+  cluster.regions.clearTraffic();
   for (let turn = 0; turn < reads; turn++) await vectors.get('docs', 'near', { consistency: 'all' });
-  const { bytesToClient } = scene.regions.traffic({ from: 'n1', application: /^pgquorum gateway$/ });
+  const { bytesToClient } = cluster.regions.traffic({ from: 'n1', application: /^pgquorum gateway$/ });
   expect(bytesToClient).toBeGreaterThan(0);
   expect(bytesToClient / reads).toBeLessThan(2 * dimension);
 });
