@@ -8,141 +8,117 @@ import { join } from 'node:path';
 import { attachCollection } from '#core/schema/attach/attach.pg.ts';
 import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
-import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
-import { withServers } from '#testing/servers.pg.ts';
+import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import { AppProcess } from '../harness/processes.ts';
 import { copyFolder, identityOf } from './scene.ts';
-import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
+import { impatient } from './writers.ts';
+import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
 
 const logs = await changeLogs(['wal']);
 
 async function putBack(log: LogName): Promise<void> {
-  const cluster = `went-back-${Math.random().toString(36).slice(2, 8)}`;
-  const brokers = log === 'kafka' ? (await sharedKafka()).brokers : [];
-  await withServers({ count: 3 }, async (servers) => {
-    const [first, second, third] = servers.nodes as [
-      (typeof servers.nodes)[0],
-      (typeof servers.nodes)[0],
-      (typeof servers.nodes)[0],
-    ];
-    const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    await foundCluster({ nodes, cluster, log });
-    const create = (name: string, dimension = 3) =>
-      createCollection({ nodes, name, definition: { ...testDefinition, dimension } });
-    const write = (server: typeof first, table: string, prefix: string) =>
-      query(
-        server,
-        `insert into ${table} (id, embedding) select '${prefix}' || n, '[1,2,3]' from generate_series(1, 50) n`,
-      );
-    const rows = async (table: string): Promise<(number | null)[]> =>
-      Promise.all(
-        servers.nodes.map(
-          async (server) =>
-            (
-              await query<{ count: number }>(server, `select count(*)::int as count from ${table}`).catch(
-                () => [{ count: null }],
-              )
-            )[0]!.count,
-        ),
-      );
-    const settled = (table: string, count: number | null) =>
-      eventually(`${count} rows of ${table} everywhere`, async () =>
-        (await rows(table)).every((one) => one === count),
-      );
-    const replicator = new AppProcess(
-      'replicator',
-      {
-        PGQUORUM_NODES: JSON.stringify(nodes),
-        PGQUORUM_CLUSTER: cluster,
-        ...(log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: brokers.join(',') } : {}),
-        PGQUORUM_FAILURE_TIMEOUT_MS: '1500',
-        PGQUORUM_HEARTBEAT_INTERVAL_MS: '300',
-        PGQUORUM_VERIFY_INTERVAL_MS: '500',
-        PGQUORUM_TOMBSTONE_GRACE_MS: '0',
-      },
-      join(servers.folder, 'replicator.log'),
+  const env = { ...impatient, PGQUORUM_VERIFY_INTERVAL_MS: '500', PGQUORUM_TOMBSTONE_GRACE_MS: '0' };
+  await using cluster = await startCluster({ servers: true, log, gateways: 0, env });
+  const { replicator, servers } = cluster;
+  const [first, second, third] = servers as [TestServer, TestServer, TestServer];
+  const nodes = cluster.addresses();
+  const write = (server: typeof first, table: string, prefix: string) =>
+    query(
+      server,
+      `insert into ${table} (id, embedding) select '${prefix}' || n, '[1,2,3]' from generate_series(1, 50) n`,
     );
-    replicator.start();
-    for (const name of ['reborn', 'other', 'gone', 'thinned']) {
-      await create(name);
-      for (const server of servers.nodes) await write(server, name, `old-${server.name}-`);
-      await settled(name, 150);
-    }
-    for (const server of servers.nodes)
-      await query(server, 'create table mine (id bigint primary key, embedding vector(3))');
-    const request = parseAttach({ table: 'public.mine' }, { shards: 8, strategy: 'lww' });
-    await attachCollection({ nodes, name: 'mine', request });
-    await query(first, `insert into mine values (1, '[1,2,3]')`);
-    await settled('mine', 1);
-    const copy = join(servers.folder, 'copy');
-    await second.stop();
-    await copyFolder(second.dataDir, copy);
-    await second.start();
-    await query(first, `delete from thinned where id like 'old-n1-%'`);
+  const rows = async (table: string): Promise<(number | null)[]> =>
+    Promise.all(
+      servers.map(
+        async (server) =>
+          (
+            await query<{ count: number }>(server, `select count(*)::int as count from ${table}`).catch(
+              () => [{ count: null }],
+            )
+          )[0]!.count,
+      ),
+    );
+  const settled = (table: string, count: number | null) =>
+    eventually(`${count} rows of ${table} everywhere`, async () =>
+      (await rows(table)).every((one) => one === count),
+    );
+  for (const name of ['reborn', 'other', 'gone', 'thinned']) {
+    await cluster.create(name);
+    for (const server of servers) await write(server, name, `old-${server.name}-`);
+    await settled(name, 150);
+  }
+  for (const server of servers)
+    await query(server, 'create table mine (id bigint primary key, embedding vector(3))');
+  const request = parseAttach({ table: 'public.mine' }, { shards: 8, strategy: 'lww' });
+  await attachCollection({ nodes, name: 'mine', request });
+  await query(first, `insert into mine values (1, '[1,2,3]')`);
+  await settled('mine', 1);
+  const copy = join(cluster.folder, 'copy');
+  await second.stop();
+  await copyFolder(second.dataDir, copy);
+  await second.start();
+  await query(first, `delete from thinned where id like 'old-n1-%'`);
 
-    await eventually('collections can be dropped', async () => {
+  await eventually('collections can be dropped', async () => {
       await dropCollection({ nodes, name: 'reborn' });
       return true;
     }); // prettier-ignore
-    for (const name of ['other', 'gone']) await dropCollection({ nodes, name });
-    await detachCollection({ nodes, name: 'mine', waitMs: 200_000 });
-    await create('reborn');
-    await create('other', 2);
-    await create('fresh');
-    for (const name of ['reborn', 'fresh']) await write(first, name, 'new-');
-    await query(first, `insert into other (id, embedding) values ('new', '[1,2]')`);
-    for (const name of ['reborn', 'fresh']) await settled(name, 50);
-    await settled('other', 1);
-    await eventually('the tombstones are purged everywhere', async () =>
-      (await rows('pgquorum.version_thinned')).every((count) => count === 100),
+  for (const name of ['other', 'gone']) await dropCollection({ nodes, name });
+  await detachCollection({ nodes, name: 'mine', waitMs: 200_000 });
+  await cluster.create('reborn');
+  await cluster.create('other', { dimension: 2 });
+  await cluster.create('fresh');
+  for (const name of ['reborn', 'fresh']) await write(first, name, 'new-');
+  await query(first, `insert into other (id, embedding) values ('new', '[1,2]')`);
+  for (const name of ['reborn', 'fresh']) await settled(name, 50);
+  await settled('other', 1);
+  await eventually('the tombstones are purged everywhere', async () =>
+    (await rows('pgquorum.version_thinned')).every((count) => count === 100),
+  );
+  // The other nodes forget tokens after a minute. Deleting them makes the copy look older than that.
+  const before = await Promise.all([first, third].map(identityOf));
+  for (const server of [first, third])
+    await query(
+      server,
+      `delete from pgquorum.token t where t.at < (select max(at) from pgquorum.token) - interval '1 second'`,
     );
-    // The other nodes forget tokens after a minute. Deleting them makes the copy look older than that.
-    const before = await Promise.all([first, third].map(identityOf));
-    for (const server of [first, third])
-      await query(
-        server,
-        `delete from pgquorum.token t where t.at < (select max(at) from pgquorum.token) - interval '1 second'`,
-      );
 
-    await second.stop();
-    await copyFolder(copy, second.dataDir);
-    // A running replicator would replace the dropped collection before the next rows are written into it.
-    await replicator.kill('SIGTERM');
-    await second.start();
-    await write(second, 'reborn', 'late-');
-    replicator.start();
-    await eventually('it goes on under another number', async () => {
-      const { number, confirmed } = await identityOf(second);
-      return confirmed && number !== before[0]!.number && number > 3;
-    });
-    await settled('reborn', 50);
-    await settled('fresh', 50);
-    await settled('other', 1);
-    await settled('gone', null);
-    // After an update, only the remaining rows may be sent.
-    await query(second, `update thinned set embedding = '[4,5,6]'`);
-    await eventually('the update is everywhere', async () =>
-      (await rows(`thinned where embedding = '[4,5,6]'`)).every((count) => count === 100),
-    );
-    await settled('thinned', 100);
-    expect(await rows('pgquorum.conflict')).toEqual([0, 0, 0]);
-    // A user's table stays on the node, but is no longer a collection.
-    await settled('mine', 1);
-    expect(await query(second, `select name from pgquorum.collection where name = 'mine'`)).toEqual([]);
-    expect((await Promise.all([first, third].map(identityOf))).map(({ number }) => number)).toEqual(
-      before.map(({ number }) => number),
-    );
-    // Waits until no old changes are on their way.
-    for (const server of servers.nodes) await write(server, 'fresh', `end-${server.name}-`);
-    await settled('fresh', 200);
-    await settled('reborn', 50);
-    await replicator.kill('SIGTERM');
+  await second.stop();
+  await copyFolder(copy, second.dataDir);
+  // A running replicator would replace the dropped collection before the next rows are written into it.
+  await replicator.stop();
+  await second.start();
+  await write(second, 'reborn', 'late-');
+  await replicator.start();
+  await eventually('it goes on under another number', async () => {
+    const { number, confirmed } = await identityOf(second);
+    return confirmed && number !== before[0]!.number && number > 3;
   });
+  await settled('reborn', 50);
+  await settled('fresh', 50);
+  await settled('other', 1);
+  await settled('gone', null);
+  // After an update, only the remaining rows may be sent.
+  await query(second, `update thinned set embedding = '[4,5,6]'`);
+  await eventually('the update is everywhere', async () =>
+    (await rows(`thinned where embedding = '[4,5,6]'`)).every((count) => count === 100),
+  );
+  await settled('thinned', 100);
+  expect(await rows('pgquorum.conflict')).toEqual([0, 0, 0]);
+  // A user's table stays on the node, but is no longer a collection.
+  await settled('mine', 1);
+  expect(await query(second, `select name from pgquorum.collection where name = 'mine'`)).toEqual([]);
+  expect((await Promise.all([first, third].map(identityOf))).map(({ number }) => number)).toEqual(
+    before.map(({ number }) => number),
+  );
+  // Waits until no old changes are on their way.
+  for (const server of servers) await write(server, 'fresh', `end-${server.name}-`);
+  await settled('fresh', 200);
+  await settled('reborn', 50);
+  await replicator.stop();
 }
 
 test.each(logs)(

@@ -4,10 +4,10 @@
  * runs only in the long form, because it needs its own broker, which it starts three times.
  */
 import { describe, expect, test } from '@jest/globals';
-import { startKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { topicName } from '#core/model/names.ts';
-import { KafkaScene } from './gaps/scene.ts';
+import { arrives, has, written } from '../identity/writers.ts';
+import { allReady, finish, happened, showsAndRepairs, startWithKafka } from './gaps.ts';
 
 const availability = await kafkaAvailable();
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';
@@ -15,45 +15,47 @@ const describeLong = long && availability.kind === 'available' ? describe : desc
 
 describeLong('with Kafka as the change log', () => {
   test('a broker that returns with its data is no gap; lost data is noticed, shown and repaired', async () => {
-    await using broker = await startKafka();
-    await using scene = await KafkaScene.start(broker.brokers);
-    const { replicators } = scene;
-    const before = await scene.resyncs();
+    await using writing = await startWithKafka('own');
+    const { cluster, servers, writers } = writing;
+    const { replicators } = cluster;
+    const broker = cluster.ownBrokers[0]!;
+    const resyncs = () => Promise.all(servers.map((server) => happened(server, 'started')));
+    const before = await resyncs();
     await broker.kill9();
-    const meanwhile = await scene.written(1);
+    const meanwhile = await written(writers[1]!);
     await broker.start();
-    for (const at of [0, 2]) await scene.arrived(at, () => meanwhile);
-    expect(await scene.resyncs()).toEqual(before);
+    for (const at of [0, 2]) await arrives(servers[at]!, meanwhile);
+    expect(await resyncs()).toEqual(before);
 
     // A power failure: the last acknowledged messages are lost. One node has read them, another one has not.
-    await replicators[2]!.kill('SIGKILL');
-    const sizes = broker.logSizes(topicName(scene.cluster, 'n1'));
-    const cut = await scene.written(0);
-    await scene.arrived(1, () => cut);
+    await replicators[2]!.kill();
+    const sizes = broker.logSizes(topicName(cluster.name, 'n1'));
+    const cut = await written(writers[0]!);
+    await arrives(servers[1]!, cut);
     await broker.kill9();
     broker.loseSince(sizes);
     await broker.start();
-    replicators[2]!.start();
+    await replicators[2]!.start();
     for (const at of [1, 2]) {
-      await scene.arrived(at, () => cut);
-      const later = await scene.written(0);
-      await scene.arrived(at, () => later);
+      await arrives(servers[at]!, cut);
+      const later = await written(writers[0]!);
+      await arrives(servers[at]!, later);
     }
-    expect(await scene.happened(0, 'sent again')).toBeGreaterThan(0);
-    expect(await scene.resyncs()).toEqual(before);
+    expect(await happened(servers[0]!, 'sent again')).toBeGreaterThan(0);
+    expect(await resyncs()).toEqual(before);
 
     // Messages that were in the topics and not yet read by every node are lost.
-    await replicators[2]!.kill('SIGKILL');
-    const missed = await scene.written(0);
-    await scene.arrived(1, () => missed);
+    await replicators[2]!.kill();
+    const missed = await written(writers[0]!);
+    await arrives(servers[1]!, missed);
     await broker.kill9();
     await broker.loseData();
     const reason = /created again|has no partition|no longer has partition|ends before/;
-    await scene.showsAndMends({ from: 'n1', to: 1, reason }, () => broker.start());
-    expect(await scene.isThere(2, missed)).toBe(false);
-    replicators[2]!.start();
-    await scene.arrived(2, () => missed);
-    await scene.allReady();
-    await scene.finish();
+    await showsAndRepairs(writing, { from: 'n1', to: 1, reason }, () => broker.start());
+    expect(await has(servers[2]!, missed)).toBe(false);
+    await replicators[2]!.start();
+    await arrives(servers[2]!, missed);
+    await allReady(writing);
+    await finish(writing);
   });
 });

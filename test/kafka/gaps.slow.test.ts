@@ -8,14 +8,18 @@
  * that go back to an earlier state, see identity.slow.test.ts.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { sharedKafka } from '#testing/broker.kafka.ts';
+import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { logSlot, topicName } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import type { TestServer } from '#testing/servers.pg.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import type { Program } from '../harness/program.ts';
 import { identityOf } from '../identity/scene.ts';
-import { KafkaScene, patient } from './gaps/scene.ts';
+import { arrives, has, written, type Writer, type WrittenCluster } from '../identity/writers.ts';
+import { allReady, finish, happened, showsAndRepairs, sourceOn, startWithKafka } from './gaps.ts';
 
 const availability = await kafkaAvailable();
 if (availability.kind === 'unavailable')
@@ -23,101 +27,109 @@ if (availability.kind === 'unavailable')
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 /** If set, the expensive tests run too. */
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';
-let scene: KafkaScene;
+let admin: Admin;
+let writing: WrittenCluster;
+let cluster: Cluster;
+let servers: TestServer[];
+let writers: Writer[];
+let replicators: Program[];
+
+/** Removes everything from the topic of a node, as retention does after some time. */
+async function expire(name: string): Promise<void> {
+  const topic = topicName(cluster.name, name);
+  const partitions = (await admin.fetchTopicOffsets(topic)).map(({ partition }) => ({
+    partition,
+    offset: '-1',
+  }));
+  await admin.deleteTopicRecords({ topic, partitions });
+}
 
 describeWithKafka('with Kafka as the change log', () => {
   beforeAll(async () => {
-    scene = await KafkaScene.start((await sharedKafka()).brokers);
+    writing = await startWithKafka();
+    ({ cluster, servers, writers } = writing);
+    ({ replicators } = cluster);
+    admin = new Kafka({ brokers: [...cluster.brokers], logLevel: logLevel.NOTHING }).admin();
+    await admin.connect();
+    cluster.use({ [Symbol.asyncDispose]: () => admin.disconnect() });
   });
 
-  afterAll(() => scene?.[Symbol.asyncDispose]());
+  afterAll(async () => writing?.[Symbol.asyncDispose]());
 
   if (long)
     test('what expired while a reader was away is noticed, shown and copied', async () => {
-      const { servers, replicators } = scene;
-      await replicators[1]!.kill('SIGKILL');
-      const missed = await scene.written(0);
-      await scene.arrived(2, () => missed);
-      for (const { name } of servers) if (name !== 'n2') await scene.expire(name);
-      expect(await scene.isThere(1, missed)).toBe(false);
-      await scene.showsAndMends({ from: 'n1', to: 1, reason: /expired/ }, () => replicators[1]!.start());
-      await scene.arrived(1, () => missed);
-      await scene.allReady();
+      await replicators[1]!.kill();
+      const missed = await written(writers[0]!);
+      await arrives(servers[2]!, missed);
+      for (const { name } of servers) if (name !== 'n2') await expire(name);
+      expect(await has(servers[1]!, missed)).toBe(false);
+      await showsAndRepairs(writing, { from: 'n1', to: 1, reason: /expired/ }, () => replicators[1]!.start());
+      await arrives(servers[1]!, missed);
+      await allReady(writing);
     });
 
   test('a topic that was deleted is made again, and all who read it copy, the one that was away too', async () => {
-    const { replicators, cluster } = scene;
-    await replicators[2]!.kill('SIGKILL');
-    const missed = await scene.written(0);
-    await scene.arrived(1, () => missed);
-    const generation = await scene.generationAt(1, 'n1');
-    await scene.showsAndMends(
+    await replicators[2]!.kill();
+    const missed = await written(writers[0]!);
+    await arrives(servers[1]!, missed);
+    const generation = (await sourceOn(servers[1]!, 'n1')).generation;
+    await showsAndRepairs(
+      writing,
       { from: 'n1', to: 1, reason: /created again|has no partition|no longer has partition|ends before/ },
-      () => scene.admin.deleteTopics({ topics: [topicName(cluster, 'n1')] }),
+      () => admin.deleteTopics({ topics: [topicName(cluster.name, 'n1')] }),
     );
-    expect(await scene.generationAt(1, 'n1')).not.toBe(generation);
-    expect(await scene.isThere(2, missed)).toBe(false);
-    await scene.showsAndMends({ from: 'n1', to: 2, reason: /created again/ }, () => replicators[2]!.start());
-    await scene.arrived(2, () => missed);
-    await scene.allReady();
+    expect((await sourceOn(servers[1]!, 'n1')).generation).not.toBe(generation);
+    expect(await has(servers[2]!, missed)).toBe(false);
+    await showsAndRepairs(writing, { from: 'n1', to: 2, reason: /created again/ }, () =>
+      replicators[2]!.start(),
+    );
+    await arrives(servers[2]!, missed);
+    await allReady(writing);
   });
 
   if (long)
     test('what was committed while the slot of a feed was gone is copied by all who read its topic', async () => {
-      const { servers, replicators, cluster } = scene;
       const [first] = servers;
-      await replicators[0]!.kill('SIGKILL');
-      const slot = logSlot(cluster, (await identityOf(first!)).number as NodeNumber);
+      await replicators[0]!.kill();
+      const slot = logSlot(cluster.name, (await identityOf(first!)).number as NodeNumber);
       await eventually('the slot is dropped', async () => {
         await query(first!, 'select pg_drop_replication_slot($1)', [slot]);
         return true;
       });
-      const missed = await scene.written(0);
-      await scene.showsAndMends(
+      const missed = await written(writers[0]!);
+      await showsAndRepairs(
+        writing,
         { from: 'n1', to: 2, reason: /feeds the topic of n1 was created again/ },
         () => replicators[0]!.start(),
       );
-      expect(await scene.happened(0, 'slot remade')).toBeGreaterThan(0);
-      for (const at of [1, 2]) await scene.arrived(at, () => missed);
-      await scene.allReady();
+      expect(await happened(servers[0]!, 'slot remade')).toBeGreaterThan(0);
+      for (const at of [1, 2]) await arrives(servers[at]!, missed);
+      await allReady(writing);
     });
 
   if (long)
     test('an existing table is attached through the topics', async () => {
-      const { servers, gateway } = scene;
       await query(servers[0]!, 'create table notes (no bigint primary key, v vector(2), said text)');
       await query(
         servers[0]!,
         `insert into notes select i, '[1,2]', 'note ' || i from generate_series(1, 300) i`,
       );
-      const answer = await gateway.send('POST', '/v1/collections/notes/attach', {
+      const answer = await cluster.gateway.send('POST', '/v1/collections/notes/attach', {
         body: { table: 'public.notes' },
       });
       expect(answer).toMatchObject({ status: 202, body: { created: ['n2', 'n3'] } });
       const { job } = answer.body as { job: { id: string } };
       await query(servers[0]!, `update notes set said = 'changed' where no <= 20`);
-      await eventually(
-        'the job is done',
-        async () => {
-          const found = (await gateway.send('GET', `/v1/jobs/${job.id}`)).body as Record<string, unknown>;
-          if (found['state'] === 'failed') throw new Error(JSON.stringify(found['error']));
-          return found['state'] === 'done';
-        },
-        patient,
-      );
+      expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
       await query(servers[2]!, `delete from notes where no = 300`);
       const notes = (at: number) => query(servers[at]!, 'select * from notes order by no');
-      await eventually('the delete is everywhere', async () => (await notes(0)).length === 299, patient);
-      await eventually(
-        'all hold the same',
-        async () => {
-          const all = await Promise.all([0, 1, 2].map(notes));
-          return all.every((rows) => JSON.stringify(rows) === JSON.stringify(all[0]));
-        },
-        patient,
-      );
+      await eventually('the delete is everywhere', async () => (await notes(0)).length === 299);
+      await eventually('all hold the same', async () => {
+        const all = await Promise.all([0, 1, 2].map(notes));
+        return all.every((rows) => JSON.stringify(rows) === JSON.stringify(all[0]));
+      });
     });
 
   test('in the end all nodes hold the same, nothing is lost and nothing deleted is back', () =>
-    scene.finish());
+    finish(writing));
 });

@@ -1,12 +1,12 @@
 /** Upgrades and failovers with Kafka, one after the other, and when something is missing or goes wrong. */
 import { expect, test } from '@jest/globals';
 import { dirname, join } from 'node:path';
-import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { withClient } from '../guarantees/convergence/states.ts';
-import { copyFolder, drained, identityOf } from '../identity/scene.ts';
+import { copyFolder, identityOf } from '../identity/scene.ts';
+import { drained, replicates, written } from '../identity/writers.ts';
 import {
   configure,
   copiesOf,
@@ -14,14 +14,12 @@ import {
   failOverWithBacklog,
   onPrimary,
   onStandby,
-  replicates,
   standbyOf,
   startStandby,
   untilMirrored,
   withStage,
-  written,
   type Stage,
-} from './scene.ts';
+} from './stage.ts';
 
 const availability = await kafkaAvailable();
 if (availability.kind === 'unavailable')
@@ -40,7 +38,7 @@ async function upgrade({ first, cli }: Stage): Promise<void> {
 testWithKafka(
   'with Kafka, neither a failover nor the upgrade of the promoted server copies anything',
   async () =>
-    withStage({ major: [18, 18, 18, 18], brokers: (await sharedKafka()).brokers }, async (stage) => {
+    withStage({ log: 'kafka', spare: 1, children: 'replicators' }, async (stage) => {
       await startStandby(stage);
       await configure(standbyOf(stage), onStandby);
       await configure(stage.first, onPrimary);
@@ -56,10 +54,10 @@ testWithKafka(
 );
 
 test('pg_upgrade refuses a node that is not prepared; a preparation can fail, be repeated and be cancelled', () =>
-  withStage({ major: [18, 18, 18] }, async (stage) => {
+  withStage({ children: 'replicators' }, async (stage) => {
     const { first, replicator, cli } = stage;
-    await replicator.kill('SIGTERM');
-    await written(stage);
+    await replicator.stop();
+    for (const writer of stage.writers) await written(writer);
     expect(await cli('prepare-pg-upgrade', 'n1', '--wait-ms', '500')).toMatchObject({
       code: 1,
       stderr: expect.stringContaining('have reached n2 and n3'),
@@ -67,7 +65,7 @@ test('pg_upgrade refuses a node that is not prepared; a preparation can fail, be
     await first.stop();
     await expect(first.upgrade(18)).rejects.toThrow(/logical replication slots/);
     await first.start();
-    replicator.start();
+    await replicator.start();
     await replicates(stage);
 
     await withClient(first, async (client) => {
@@ -89,9 +87,9 @@ test('pg_upgrade refuses a node that is not prepared; a preparation can fail, be
     expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
     expect((await cli('status')).stdout).toMatch(/n1 is prepared for\s+pg_upgrade/);
     // A replicator that starts now must open the node too.
-    await replicator.kill('SIGKILL');
+    await replicator.kill();
     await first.restart();
-    replicator.start();
+    await replicator.start();
     expect(await cli('prepare-pg-upgrade', 'n1', '--cancel')).toMatchObject(done);
     await replicates(stage);
     expect(await copiesOf(stage)).toEqual([]);
@@ -136,14 +134,14 @@ test('a write that passes the closed node while its slots are created is copied 
   }));
 
 test('a peer that cannot write does not keep the node closed', () =>
-  withStage({ major: [18, 18, 18] }, async (stage) => {
+  withStage({}, async (stage) => {
     const { servers, writers, cli } = stage;
     const peer = servers[1]!;
     expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject(done);
     await writers[1]!.pause();
     await configure(peer, { default_transaction_read_only: 'on' });
     expect(await cli('prepare-pg-upgrade', 'n1', '--cancel')).toMatchObject(done);
-    await written({ servers, writers: writers.slice(0, 1) });
+    await written(writers[0]!);
     await configure(peer, { default_transaction_read_only: 'off' });
     writers[1]!.resume();
     await replicates(stage);
@@ -157,13 +155,13 @@ test('a cancel opens an upgraded node whose peers are gone, and they get its wri
     await first.upgrade(18);
     await first.start();
     expect(await cli('prepare-pg-upgrade', 'n1', '--cancel')).toMatchObject(done);
-    await written({ servers, writers: writers.slice(0, 1) });
+    await written(writers[0]!);
     await Promise.all(servers.slice(1).map((server) => server.start()));
     await replicates(stage);
   }));
 
 test('a node that goes back to its old server after the upgrade is opened by a cancel, and resynced', () =>
-  withStage({ major: [18, 18, 18] }, async (stage) => {
+  withStage({}, async (stage) => {
     const { first, writers, cli } = stage;
     await upgrade(stage);
     await replicates(stage);
@@ -178,7 +176,7 @@ test('a node that goes back to its old server after the upgrade is opened by a c
   }));
 
 test('doctor names each missing setting, and a standby that lacks what a peer has read is resynced', () =>
-  withStage({ major: [18, 18, 18, 18] }, async (stage) => {
+  withStage({ spare: 1, children: 'replicators' }, async (stage) => {
     const { first, standby, servers, writers, replicator, cli } = stage;
     const watched = [...Object.keys({ ...onPrimary, ...onStandby }), 'primary_slot_name', 'standby_absent'];
     const untilMissing = (...checks: string[]) =>
@@ -219,13 +217,13 @@ test('doctor names each missing setting, and a standby that lacks what a peer ha
     });
 
     // Neither a token nor the end of the WAL shows the loss, as if it were that of a moment.
-    await replicator.kill('SIGKILL');
+    await replicator.kill();
     for (const peer of servers.slice(1))
       await query(peer, `delete from pgquorum.remembered where name = 'n1'`);
     await failOver(stage, behind);
     await query(first, `select pg_logical_emit_message(true, 'filler', repeat('x', 32000000))`);
     writers[0]!.resume();
-    replicator.start();
+    await replicator.start();
     await replicates(stage);
     expect(await copiesOf(stage)).toContainEqual(expect.stringContaining('than the standby had received'));
   }));

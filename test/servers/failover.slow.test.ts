@@ -11,10 +11,10 @@ import {
   startStandby,
   untilMirrored,
   withStage,
-} from './scene.ts';
+} from './stage.ts';
 
 test('a promoted standby with failover slots continues where its primary was, and nothing is copied', () =>
-  withStage({ major: [18, 18, 18, 18] }, async (stage) => {
+  withStage({ spare: 1, children: 'replicators' }, async (stage) => {
     await startStandby(stage);
     await configure(standbyOf(stage), onStandby);
     await configure(stage.first, onPrimary);

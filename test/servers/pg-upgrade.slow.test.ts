@@ -1,11 +1,12 @@
 import { expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { identityOf } from '../identity/scene.ts';
-import { copiesOf, replicates, withStage, written } from './scene.ts';
+import { replicates, written } from '../identity/writers.ts';
+import { copiesOf, withStage } from './stage.ts';
 
 test('a prepared node goes from Postgres 16 to 18 while all nodes are written, and nothing is copied', () =>
   withStage({ major: [16, 16, 18] }, async (stage) => {
-    const { first, servers, writers, cli } = stage;
+    const { first, writers, cli } = stage;
     const { number } = await identityOf(first);
     expect(await cli('prepare-pg-upgrade', 'n1')).toMatchObject({ code: 0 });
     expect(await query(first, 'select slot_name from pg_replication_slots')).toEqual([]);
@@ -22,7 +23,7 @@ test('a prepared node goes from Postgres 16 to 18 while all nodes are written, a
 
     await first.stop();
     await first.upgrade(18);
-    await written({ servers, writers: writers.slice(1) });
+    for (const writer of writers.slice(1)) await written(writer);
     await first.start();
 
     await replicates(stage);

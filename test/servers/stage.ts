@@ -1,102 +1,49 @@
 /** Three servers with a replicator, and a writer on each. Nothing is verified, so no loss is repaired unnoticed. */
 import { expect } from '@jest/globals';
-import { appendFileSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { appendFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import type { NodeAddress } from '#core/platform/config/settings.ts';
-import { createCollection } from '#core/schema/create/change.pg.ts';
-import { testDefinition } from '#testing/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { withServers, type ServersOptions, type TestServer } from '#testing/servers.pg.ts';
+import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { runCli, type Ended } from '../cli/run.ts';
-import { AppProcess } from '../harness/processes.ts';
-import { audit, baseBackup, identityOf, promote, settled, Writer, type Scene } from '../identity/scene.ts';
+import type { ClusterOptions } from '../harness/cluster.ts';
+import type { Program } from '../harness/program.ts';
+import { baseBackup, identityOf, promote } from '../identity/scene.ts';
+import { audit, replicates, startWriting, written, type WrittenCluster } from '../identity/writers.ts';
 
-export interface Stage extends Scene {
-  readonly cluster: string;
-  readonly nodes: readonly NodeAddress[];
+export interface Stage extends WrittenCluster {
   /** The node that is upgraded or fails over. */
   readonly first: TestServer;
-  /** A further server that is no node, if `major` lists four. */
+  /** A further server that is no node, with `spare: 1`. */
   readonly standby: TestServer;
-  readonly replicator: AppProcess;
-  readonly logFile: string;
+  readonly replicator: Program;
   readonly cli: (...args: string[]) => Promise<Ended>;
 }
 
-interface StageOptions extends Pick<ServersOptions, 'major'> {
-  readonly brokers?: readonly string[];
-}
-
 /** Afterwards it checks that all nodes are equal, and have all acknowledged writes. */
-export const withStage = (
-  { major, brokers }: StageOptions,
+export async function withStage(
+  options: ClusterOptions,
   work: (stage: Stage) => Promise<void>,
-): Promise<void> =>
-  withServers({ major }, async ({ nodes: all, folder }) => {
-    const servers = all.slice(0, 3);
-    const nodes = servers.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    const cluster = `up-${Math.random().toString(36).slice(2, 8)}`;
-    await foundCluster({ nodes, cluster, log: brokers === undefined ? 'wal' : 'kafka' });
-    await createCollection({ nodes, name: 'docs', definition: { ...testDefinition, shards: 4 } });
-    const env = {
-      PGQUORUM_NODES: JSON.stringify(nodes),
-      PGQUORUM_CLUSTER: cluster,
-      PGQUORUM_VERIFY_ROWS_PER_S: '0',
-      ...(brokers === undefined ? {} : { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),
-    };
-    const logFile = join(folder, 'replicator.log');
-    const replicator = new AppProcess('replicator', env, logFile);
-    const writers = servers.map((server) => new Writer(server));
-    const cli = (...args: string[]) => runCli(args, { env });
-    const stage = {
-      cluster,
-      nodes,
-      servers,
-      writers,
-      first: all[0]!,
-      standby: all[3]!,
-      replicator,
-      logFile,
-      cli,
-    };
-    try {
-      replicator.start();
-      await replicates(stage);
-      await work(stage);
-      await Promise.all(writers.map((writer) => writer.stop()));
-      await audit(stage);
-      replicator.checkRunning();
-    } finally {
-      await Promise.all([...writers.map((writer) => writer.stop()), replicator.kill('SIGKILL')]);
-    }
+): Promise<void> {
+  await using writing = await startWriting({ ...options, env: { PGQUORUM_VERIFY_ROWS_PER_S: '0' } });
+  const { cluster } = writing;
+  const cli = (...args: string[]) => runCli(args, { env: cluster.env() });
+  await work({
+    ...writing,
+    first: cluster.servers[0]!,
+    standby: cluster.servers[3]!,
+    replicator: cluster.replicator,
+    cli,
   });
-
-/** Waits for new writes of each writer, and returns the last key of each. */
-export async function written({ writers }: Scene): Promise<string[]> {
-  const before = writers.map(({ kept }) => kept.length);
-  await eventually('all writers write', () => writers.every(({ kept }, at) => kept.length > before[at]! + 2));
-  return writers.map(({ kept }) => kept.at(-1)!);
-}
-
-/** Waits until new writes of each node are on all nodes. */
-export async function replicates(scene: Scene): Promise<void> {
-  const keys = await written(scene);
-  for (const server of scene.servers)
-    await eventually(
-      `${server.name} has ${keys.join(', ')}`,
-      async () => (await query(server, 'select from docs where id = any($1)', [keys])).length === keys.length,
-    );
-  await settled(scene);
+  await audit(writing);
 }
 
 /** All that has made a node copy: resyncs, new slots of feeds, and gaps of single collections. */
-export async function copiesOf({ servers, logFile }: Stage): Promise<string[]> {
+export async function copiesOf({ servers, cluster }: Stage): Promise<string[]> {
   const sql = `select body ->> 'reason' as reason from pgquorum.event
     where type = 'resync' and body ->> 'happened' <> 'renumbered'`;
   const found = await Promise.all(servers.map((server) => query<{ reason: string }>(server, sql)));
-  const gaps = readFileSync(logFile, 'utf8').match(/.*changes of a collection were missed.*/g) ?? [];
+  const gaps = cluster.log.match(/.*changes of a collection were missed.*/g) ?? [];
   return [...found.flat().map(({ reason }) => reason), ...gaps];
 }
 
@@ -152,12 +99,12 @@ export async function failOver({ first, standby }: Stage, dataDir = standby.data
 
 /** The replicator is frozen meanwhile, so the slots have changes that no peer has read. */
 export async function failOverWithBacklog(stage: Stage): Promise<void> {
-  const { first, replicator } = stage;
+  const { first, replicator, writers } = stage;
   const { spare } = await identityOf(first);
   replicator.signal('SIGSTOP');
-  await written(stage);
+  await Promise.all(writers.map((writer) => written(writer)));
   await failOver(stage);
-  await written(stage);
+  await Promise.all(writers.map((writer) => written(writer)));
   replicator.signal('SIGCONT');
   await eventually('the node has its spare number', async () => (await identityOf(first)).number === spare);
   await replicates(stage);
