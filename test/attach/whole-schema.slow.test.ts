@@ -3,7 +3,6 @@ import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job, JobRequest } from '#core/jobs/job.ts';
 import { runJob } from '#core/jobs/run-job.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
@@ -16,10 +15,11 @@ import type { TestNode } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { psql } from '../cli/administrator.ts';
+import { stoppedCluster } from '../guarantees/failpoints/killing.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
-import { Scene as Killing } from '../guarantees/failpoints/scene.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { Program } from '../harness/program.ts';
 import { followAdvice } from '../health/health-fixture.ts';
-import { Scene } from '../membership/scene.ts';
 import { rowsOf } from './attaching.ts';
 import { objectsOf } from './schema-dump.ts';
 
@@ -279,37 +279,35 @@ const manyTables = Array.from(
 ).join('\n');
 
 test('a job that is killed at each of its steps ends with all rows on all nodes', async () => {
-  await using scene = await Killing.open(2, { PGQUORUM_PG_BIN: pgBin });
-  await foundCluster({ nodes: scene.addresses(), cluster: scene.cluster, log: 'wal' });
-  await withClient(scene.servers[0]!.url, (client) => client.query(manyTables));
-  const [first, second] = [scene.replicator(0), scene.replicator(1)] as const;
-  second.start();
-  const job = await start(scene.servers[0]!, attachSchemaJob.request({ schemas: ['public'], defaults }));
-  await scene.dies(first, 'attach-schema-created');
-  await scene.dies(first, 'collections-committed');
-  await scene.dies(first, 'attach-schema-installed');
-  await scene.dies(first, 'backfill-committed', { time: 8 });
-  first.start();
+  await using cluster = await stoppedCluster(2, { env: { PGQUORUM_PG_BIN: pgBin } });
+  await cluster.initialize();
+  await withClient(cluster.nodes[0]!.url, (client) => client.query(manyTables));
+  const [first, second] = cluster.replicators as [Program, Program];
+  await second.start();
+  const job = await start(cluster.nodes[0]!, attachSchemaJob.request({ schemas: ['public'], defaults }));
+  await first.dies('attach-schema-created');
+  await first.dies('collections-committed');
+  await first.dies('attach-schema-installed');
+  await first.dies('backfill-committed', { time: 8 });
+  await first.start();
   const ended = await eventually('the job has ended', async () => {
-    const now = await read(scene.servers[0]!, job);
+    const now = await read(cluster.nodes[0]!, job);
     return ['done', 'failed'].includes(now.state) && now;
   });
   expect(ended).toMatchObject({ error: null, result: { collections: 24 } });
-  for (let at = 0; at < 24; at += 1) expect(await scene.query(1, `select from t${at}`)).toHaveLength(30);
-  expect([...scene.reached]).toEqual(expect.arrayContaining(failpointsOf('schema')));
+  for (let at = 0; at < 24; at += 1) expect(await cluster.query(1, `select from t${at}`)).toHaveLength(30);
+  expect(cluster.reached).toEqual(expect.arrayContaining(failpointsOf('schema')));
 });
 
 test('an empty database joins, health lists the tables that stay local, and sequences never collide', async () => {
-  await using scene = await Scene.start({
-    log: 'wal',
-    databases: 4,
-    members: 2,
+  await using cluster = await startCluster({
+    count: 2,
+    spare: 2,
     bare: true,
     originPrivileges: true,
     env: { PGQUORUM_PG_BIN: pgBin },
   });
-  scene.replicator.start();
-  await scene.query(
+  await cluster.query(
     0,
     `create sequence invoice; select nextval('invoice');
     create type mood as enum ('ok'); create table notes (id serial primary key, mood mood, embedding vector(3));
@@ -318,14 +316,14 @@ test('an empty database joins, health lists the tables that stay local, and sequ
     insert into notes (mood, embedding) select 'ok', '[1,2,3]' from generate_series(1, 50)`,
   );
   const finish = async (path: string, body: object) =>
-    scene.finished((await scene.call<{ job: { id: string } }>('POST', path, body)).job.id);
+    cluster.finished((await cluster.call<{ job: { id: string } }>('POST', path, body)).job.id);
   expect(await finish('/v1/attach', { schemas: ['public'] })).toMatchObject({
     error: { detail: expect.stringContaining('from 2 sequences') },
   });
   expect(await finish('/v1/attach', { schemas: ['public'], fix: true })).toMatchObject({ state: 'done' });
-  await scene.query(0, 'create table later (id int primary key)');
+  await cluster.query(0, 'create table later (id int primary key)');
   await eventually('health lists the new table', async () => {
-    expect(await scene.call('GET', '/v1/cluster/health')).toMatchObject({
+    expect(await cluster.call('GET', '/v1/cluster/health')).toMatchObject({
       status: 'healthy',
       localTables: [
         { table: 'public.alembic_version', nodes: ['n1', 'n2'] },
@@ -336,48 +334,48 @@ test('an empty database joins, health lists the tables that stay local, and sequ
   });
   // With the event triggers, the same request also switches on the replication of schema changes.
   const script = schemaChangeScript({ ownRole: 'pgquorum', migrationRole: 'pgquorum' });
-  for (const node of scene.fresh.nodes) await withClient(node.superUrl, (client) => client.query(script));
+  for (const node of cluster.nodes) await withClient(node.superUrl, (client) => client.query(script));
   expect(await finish('/v1/attach', { schemas: ['public'] })).toMatchObject({
     result: { collections: 3, local: [] },
   });
-  expect(await scene.call('GET', '/v1/schema-changes')).toMatchObject({ schemas: ['public'], node: 'n1' });
-  const { name, url, superUrl } = scene.fresh.nodes[2]!;
+  expect(await cluster.call('GET', '/v1/schema-changes')).toMatchObject({ schemas: ['public'], node: 'n1' });
+  const { name, url, superUrl } = cluster.nodes[2]!;
   expect(await finish('/v1/replication/replicas', { name, url })).toMatchObject({ state: 'done' });
-  expect(await objectsOf(superUrl)).toBe(await objectsOf(scene.fresh.nodes[0]!.superUrl));
-  expect(await scene.query(2, 'select * from alembic_version')).toEqual([{ version_num: '0007' }]);
+  expect(await objectsOf(superUrl)).toBe(await objectsOf(cluster.nodes[0]!.superUrl));
+  expect(await cluster.query(2, 'select * from alembic_version')).toEqual([{ version_num: '0007' }]);
   const drawn = await Promise.all(
-    [0, 1, 2].map((node) => scene.query(node, `select nextval('invoice')::int as n`)),
+    [0, 1, 2].map((node) => cluster.query(node, `select nextval('invoice')::int as n`)),
   );
   expect(drawn.flat()).toEqual([{ n: 21 }, { n: 22 }, { n: 23 }]);
-  for (const node of [0, 1, 2]) await scene.query(node, `insert into notes (mood) values ('ok')`);
+  for (const node of [0, 1, 2]) await cluster.query(node, `insert into notes (mood) values ('ok')`);
   await eventually(
     'each node has drawn its own key',
-    async () => (await scene.query(2, 'select from moods')).length === 53,
+    async () => (await cluster.query(2, 'select from moods')).length === 53,
   );
-  await replaceThirdNode(scene, finish);
-  await loadFixture(scene, [0, 1, 3]);
-  await useUpSequence(scene);
+  await replaceThirdNode(cluster, finish);
+  await loadFixture(cluster, [0, 1, 3]);
+  await useUpSequence(cluster);
 });
 
-const nextInvoice = async (scene: Scene, node: number): Promise<number> =>
-  (await scene.query<{ n: number }>(node, `select nextval('invoice')::int as n`))[0]!.n;
+const nextInvoice = async (cluster: Cluster, node: number): Promise<number> =>
+  (await cluster.query<{ n: number }>(node, `select nextval('invoice')::int as n`))[0]!.n;
 
 /** No table tells how far the removed node has drawn. */
 async function replaceThirdNode(
-  scene: Scene,
+  cluster: Cluster,
   finish: (path: string, body: object) => Promise<object>,
 ): Promise<void> {
-  await scene.query(2, `select nextval('invoice') from generate_series(1, 100)`);
-  const { job } = await scene.call<{ job: { id: string } }>('DELETE', '/v1/replication/replicas/n3');
-  expect(await scene.finished(job.id)).toMatchObject({ state: 'done' });
-  const { name, url } = scene.fresh.nodes[3]!;
+  await cluster.query(2, `select nextval('invoice') from generate_series(1, 100)`);
+  const { job } = await cluster.call<{ job: { id: string } }>('DELETE', '/v1/replication/replicas/n3');
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  const { name, url } = cluster.nodes[3]!;
   expect(await finish('/v1/replication/replicas', { name, url })).toMatchObject({ state: 'done' });
-  expect((await nextInvoice(scene, 3)) % 20).toBe(4);
+  expect((await nextInvoice(cluster, 3)) % 20).toBe(4);
 }
 
 /** As Django's loaddata does: rows with their numbers, and setval on the one node. */
-async function loadFixture(scene: Scene, nodes: readonly number[]): Promise<void> {
-  await scene.query(
+async function loadFixture(cluster: Cluster, nodes: readonly number[]): Promise<void> {
+  await cluster.query(
     0,
     `create table bills (id int generated by default as identity primary key, number serial);
     insert into bills select i, i from generate_series(100, 410) i union all select i, i from generate_series(5, 99) i;
@@ -388,39 +386,39 @@ async function loadFixture(scene: Scene, nodes: readonly number[]): Promise<void
   for (const node of nodes) {
     await eventually(
       'the sequences are corrected',
-      async () => (await scene.query(node, isBeyond)).length === 1,
+      async () => (await cluster.query(node, isBeyond)).length === 1,
     );
-    await scene.query(node, 'insert into bills select from generate_series(1, 30)');
+    await cluster.query(node, 'insert into bills select from generate_series(1, 30)');
   }
   await eventually(
     'all rows have arrived',
-    async () => (await scene.query(0, 'select from bills')).length === 496,
+    async () => (await cluster.query(0, 'select from bills')).length === 496,
   );
-  expect(await scene.query(0, 'select distinct number from bills')).toHaveLength(496);
-  expect(await nextInvoice(scene, 0)).toBe(421);
+  expect(await cluster.query(0, 'select distinct number from bills')).toHaveLength(496);
+  expect(await nextInvoice(cluster, 0)).toBe(421);
 }
 
-async function useUpSequence(scene: Scene): Promise<void> {
+async function useUpSequence(cluster: Cluster): Promise<void> {
   // The column ends long before its sequence.
-  await scene.query(
+  await cluster.query(
     0,
     `alter sequence bills_number_seq as bigint; select setval('bills_number_seq', 2000000001)`,
   );
-  await followAdvice(scene.gateway, { code: 'sequence_near_end', node: 'n1' }, async ({ says }) => {
+  await followAdvice(cluster.gateway, { code: 'sequence_near_end', node: 'n1' }, async ({ says }) => {
     says(/change its columns to bigint, .*bills_number_seq as bigint/);
-    const nodes = [0, 1, 3].map((at) => ({ ...scene.fresh.nodes[at]!, weight: 1 }));
+    const nodes = [0, 1, 3].map((at) => ({ ...cluster.nodes[at]!, weight: 1 }));
     await whileQuiet(nodes, { without: [], waitMs: 120_000 }, () =>
-      scene.query(0, 'alter table bills alter number type bigint'),
+      cluster.query(0, 'alter table bills alter number type bigint'),
     );
   });
   // Otherwise a superuser may not change the owner.
-  await scene.gateway.send('DELETE', '/v1/schema-changes');
+  await cluster.gateway.send('DELETE', '/v1/schema-changes');
   const giveTo = (role: string) =>
-    withClient(scene.fresh.nodes[1]!.superUrl, (client) =>
+    withClient(cluster.nodes[1]!.superUrl, (client) =>
       client.query(`alter sequence invoice owner to ${role}`),
     );
   await giveTo('postgres');
-  await followAdvice(scene.gateway, { code: 'sequence_unchecked', node: 'n2' }, ({ what }) => {
+  await followAdvice(cluster.gateway, { code: 'sequence_unchecked', node: 'n2' }, ({ what }) => {
     expect(what).toContain('public.invoice');
     return giveTo('pgquorum');
   });

@@ -6,66 +6,64 @@ import { archiveFolder } from '#core/backup/archive/files.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { backupRunsSql } from '#core/cluster/topology/backup-schedule.ts';
-import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice, healthOf } from '../health/health-fixture.ts';
-import { Scene } from '../membership/scene.ts';
 import { metricIn } from '../support/metric-lines.ts';
 import { archivedKeys, archiveEnv, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
 
 const insertSql = `insert into docs (id, embedding) values ($1, '[1,2,3]')`;
-const createDocs = (scene: Scene) =>
-  scene.call('PUT', '/v1/collections/docs', { dimension: 3, index: { type: 'none' } });
+const createDocs = (cluster: Cluster) =>
+  cluster.call('PUT', '/v1/collections/docs', { dimension: 3, index: { type: 'none' } });
 
 test('a replicator killed at each step loses and repeats nothing; health shows a target that fails', async () => {
   using folder = temporaryFolder();
   const env = archiveEnv(folder.path);
-  await using scene = await Scene.start({ log: 'wal', databases: 1, members: 1, env });
-  scene.replicator.start();
-  await createDocs(scene);
-  const backup = await scheduleOn(scene);
+  await using cluster = await startCluster({ count: 1, env, children: 'replicators' });
+  await createDocs(cluster);
+  const backup = await scheduleOn(cluster);
   const points = ['archive-part-written', 'archive-file-written', 'archive-position-stored'] as const;
   expect(failpointsOf('archive')).toEqual([...points, 'archive-slot-dropped']);
-  await scene.replicator.kill('SIGKILL');
+  await cluster.replicator.kill();
   // This transaction is larger than a file.
-  await scene.query(
+  await cluster.query(
     0,
     `insert into docs select 'large' || n, '[1,2,3]', jsonb_build_object('a', repeat('x', 1000000))
       from generate_series(0, 9) n`,
   );
   for (const point of points) {
-    await scene.query(0, insertSql, [point]);
-    await scene.dies(point);
+    await cluster.query(0, insertSql, [point]);
+    await cluster.replicator.dies(point);
   }
-  scene.replicator.start();
+  await cluster.replicator.start();
   const keys = [...Array.from({ length: 10 }, (_, at) => `large${at}`), ...points];
-  expect(await archivedKeys(scene, folder.path, backup)).toEqual(keys);
+  expect(await archivedKeys(cluster, folder.path, backup)).toEqual(keys);
 
-  await scene.replicator.kill('SIGKILL');
-  scene.replicator.start({ PGQUORUM_BACKUP_TARGET: '/elsewhere' });
-  await scene.query(0, insertSql, ['target down']);
-  await followAdvice(scene.gateway, { code: 'archive_behind', node: 'n1' }, async ({ says }) => {
+  await cluster.replicator.kill();
+  await cluster.replicator.start({ PGQUORUM_BACKUP_TARGET: '/elsewhere' });
+  await cluster.query(0, insertSql, ['target down']);
+  await followAdvice(cluster.gateway, { code: 'archive_behind', node: 'n1' }, async ({ says }) => {
     await eventually('health has the cause', async () =>
-      (await healthOf(scene.gateway)).problems.some(
+      (await healthOf(cluster.gateway)).problems.some(
         ({ code, why }) => code === 'archive_behind' && why.includes(folder.path),
       ),
     );
     says(/remove that cause|check that replicator/);
-    await scene.replicator.kill('SIGKILL');
-    scene.replicator.start();
+    await cluster.replicator.kill();
+    await cluster.replicator.start();
   });
-  expect(await archivedKeys(scene, folder.path, backup)).toEqual([...keys, 'target down']);
-  const metrics = (await scene.gateway.send('GET', '/metrics')).body as string;
+  expect(await archivedKeys(cluster, folder.path, backup)).toEqual([...keys, 'target down']);
+  const metrics = (await cluster.gateway.send('GET', '/metrics')).body as string;
   expect(metricIn(metrics, 'pgquorum_archive_lag_seconds', { backup })).toBeGreaterThan(0);
 
-  await scene.replicator.kill('SIGKILL');
+  await cluster.replicator.kill();
   rmSync(join(folder.path, archiveFolder(backup, 'n1')), { recursive: true });
-  await scene.dies('archive-slot-dropped');
-  scene.replicator.start();
+  await cluster.replicator.dies('archive-slot-dropped');
+  await cluster.replicator.start();
   await eventually('the next backup has taken over', async () => {
-    const rows = await scene.query<{ backup: string }>(
+    const rows = await cluster.query<{ backup: string }>(
       0,
       'select backup from pgquorum.archive where ended is null',
     );
@@ -75,52 +73,51 @@ test('a replicator killed at each step loses and repeats nothing; health shows a
 
 test('a new backup continues when the archived node is lost; the old slot goes when it returns', async () => {
   using folder = temporaryFolder();
-  await using servers = await startServers({ count: 3 });
-  await using scene = await Scene.start({
-    log: 'wal',
-    databases: 3,
-    members: 3,
-    servers,
+  await using cluster = await startCluster({
+    servers: true,
     env: archiveEnv(folder.path),
+    children: 'replicators',
   });
-  scene.replicator.start();
-  await createDocs(scene);
-  await scheduleOn(scene);
+  await createDocs(cluster);
+  await scheduleOn(cluster);
   const target = await openTarget({ backupTarget: folder.path });
   const archived = async () => {
     const backup = await eventually(
       'an archive runs',
-      async () => (await healthOf(scene.gateway)).archive?.backup,
+      async () => (await healthOf(cluster.gateway)).archive?.backup,
     );
     const { name } = (await readManifest(target, backup)).nodes[0]!;
-    return { backup, place: servers.nodes.findIndex((node) => node.name === name) };
+    return { backup, place: cluster.servers.findIndex((node) => node.name === name) };
   };
-  for (const place of servers.nodes.keys())
+  for (const place of cluster.servers.keys())
     await eventually('the node knows of the backup', async () => {
-      const [runs] = await scene.query<{ last: unknown }>(place, `select ${backupRunsSql} -> 'last' as last`);
+      const [runs] = await cluster.query<{ last: unknown }>(
+        place,
+        `select ${backupRunsSql} -> 'last' as last`,
+      );
       return runs!.last !== null;
     });
   // Without a replicator the problem stays until the test has seen it.
-  await scene.replicator.kill('SIGKILL');
+  await cluster.replicator.kill();
   const lost = await archived();
-  await servers.nodes[lost.place]!.kill9();
-  await followAdvice(scene.gateway, { code: 'archive_broken' }, ({ says }) => {
+  await cluster.servers[lost.place]!.kill9();
+  await followAdvice(cluster.gateway, { code: 'archive_broken' }, async ({ says }) => {
     says(/wait for the new backup/);
-    scene.replicator.start();
+    await cluster.replicator.start();
   });
   const next = await archived();
   expect(next.place).not.toBe(lost.place);
-  await scene.query(3 - lost.place - next.place, insertSql, ['after']);
+  await cluster.query(3 - lost.place - next.place, insertSql, ['after']);
   await eventually(
     'the write is replicated',
-    async () => (await scene.query(next.place, 'select from docs')).length === 1,
+    async () => (await cluster.query(next.place, 'select from docs')).length === 1,
   );
-  expect(await archivedKeys(scene, folder.path, next.backup)).toEqual(['after']);
+  expect(await archivedKeys(cluster, folder.path, next.backup)).toEqual(['after']);
 
-  await servers.nodes[lost.place]!.start();
+  await cluster.servers[lost.place]!.start();
   await eventually('the old archive is gone', async () => {
     const sql = `select from pgquorum.archive where backup = $1 union all select from pg_replication_slots s
       where slot_name like '%\\_a\\_%' and slot_name not in (select slot from pgquorum.archive)`;
-    return (await scene.query(lost.place, sql, [lost.backup])).length === 0;
+    return (await cluster.query(lost.place, sql, [lost.backup])).length === 0;
   });
 });

@@ -8,9 +8,9 @@ import { openTarget } from '#core/backup/targets/open.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 import { healthOf, untilProblem } from '../health/health-fixture.ts';
-import { Scene } from '../membership/scene.ts';
 import { archiveEnv, scheduleOn } from './scheduling.ts';
 import { temporaryFolder } from './target-contract.ts';
 
@@ -19,7 +19,7 @@ const definition = { dimension: 3, shards: 6, index: { type: 'none' } };
 describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   const held = new AsyncDisposableStack();
   const places = log === 'wal' ? [0, 1, 2] : [0, 1];
-  let scene: Scene;
+  let cluster: Cluster;
   let folder: string;
   /** The places of the archived node and of its peer. */
   let [archived, peer] = [0, 1];
@@ -31,43 +31,42 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
       PGQUORUM_ARCHIVE_INTERVAL_MS: '200',
       PGQUORUM_HEARTBEAT_INTERVAL_MS: '200',
     };
-    scene = held.use(await Scene.start({ log, databases: places.length, members: places.length, env }));
-    scene.replicator.start();
-    for (const name of ['docs', 'other']) await scene.call('PUT', `/v1/collections/${name}`, definition);
-    const [node] = await nodesOf(await scheduleOn(scene));
+    cluster = held.use(await startCluster({ log, count: places.length, env }));
+    for (const name of ['docs', 'other']) await cluster.call('PUT', `/v1/collections/${name}`, definition);
+    const [node] = await nodesOf(await scheduleOn(cluster));
     archived = places.find((place) => nameOf(place) === node)!;
     peer = (archived + 1) % places.length;
   });
   afterAll(() => held.disposeAsync());
 
-  const nameOf = (place: number): string => scene.fresh.nodes[place]!.name;
+  const nameOf = (place: number): string => cluster.nodes[place]!.name;
   const nodesOf = async (backup: string): Promise<string[]> =>
     (await readManifest(await openTarget({ backupTarget: folder }), backup)).nodes.map(({ name }) => name);
   const until = (what: 'reachedAt' | 'completeAt', ms: number) =>
     eventually(`${what} has passed`, async () => {
-      const { archive } = await healthOf(scene.gateway);
+      const { archive } = await healthOf(cluster.gateway);
       return Date.parse(archive?.[what] ?? '') > ms && archive!;
     });
   const restore = async (collection: string, time: string, more: object = {}) => {
     const body = { collections: [collection], to: { time }, ...more };
-    const job = await scene.finished(
-      (await scene.call<{ job: { id: string } }>('POST', '/v1/restores', body)).job.id,
+    const job = await cluster.finished(
+      (await cluster.call<{ job: { id: string } }>('POST', '/v1/restores', body)).job.id,
     );
     return { error: job.error, result: job.result as RestoreResult | undefined };
   };
   const has = async (collection: string, id: string): Promise<boolean> =>
-    (await scene.query(peer, `select from ${collection} where id = $1`, [id])).length === 1;
+    (await cluster.query(peer, `select from ${collection} where id = $1`, [id])).length === 1;
 
   /** The peer writes a row while the archived node cannot apply it. Returns a moment of that time. */
   const whileLocked = (collection: string, ids: string[]) =>
-    withClient(scene.fresh.nodes[archived]!.url, async (locker) => {
+    withClient(cluster.nodes[archived]!.url, async (locker) => {
       await until('completeAt', Date.now());
       await locker.query(`begin; lock table ${collection} in share mode`);
-      await scene.query(peer, `insert into ${collection} select unnest($1::text[]), '[1,2,3]'`, [ids]);
+      await cluster.query(peer, `insert into ${collection} select unnest($1::text[]), '[1,2,3]'`, [ids]);
       const writtenMs = Date.now();
       await eventually(
         'it is parked',
-        async () => (await scene.query(archived, 'table pgquorum.parked')).length > 0,
+        async () => (await cluster.query(archived, 'table pgquorum.parked')).length > 0,
       );
       const archive = await until('reachedAt', Math.max(Date.now(), writtenMs + 1100));
       await locker.query('commit');
@@ -93,7 +92,7 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
       collections: [{ rows: 1 }],
     });
 
-    const env = cleanEnvironment({ PGQUORUM_URL: `http://127.0.0.1:${scene.gateway.gateway.httpPort}` });
+    const env = cleanEnvironment({ PGQUORUM_URL: `http://127.0.0.1:${cluster.gateway.gateway.httpPort}` });
     const main = [
       join(projectRoot, 'dist/apps/cli/src/main.js'),
       'restore',
@@ -119,14 +118,14 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   if (log === 'kafka') return;
 
   test('a dead letter keeps the complete moment back, and health reports that after a minute', async () => {
-    await scene.query(archived, `alter table other add constraint refuses check (id <> 'refused')`);
-    await scene.query(peer, `insert into other values ('refused', '[1,2,3]')`);
+    await cluster.query(archived, `alter table other add constraint refuses check (id <> 'refused')`);
+    await cluster.query(peer, `insert into other values ('refused', '[1,2,3]')`);
     const age = `update pgquorum.dead_letter set commit_time = commit_time - interval '2 minutes' returning id::text`;
-    await eventually('it is a dead letter', async () => (await scene.query(archived, age))[0]);
-    const problem = await untilProblem(scene.gateway, { code: 'archive_behind', node: nameOf(archived) });
+    await eventually('it is a dead letter', async () => (await cluster.query(archived, age))[0]);
+    const problem = await untilProblem(cluster.gateway, { code: 'archive_behind', node: nameOf(archived) });
     expect(problem.why).toBe(`changes of ${nameOf(peer)} are dead letters on ${nameOf(archived)}`);
     await eventually('the metric shows it', async () => {
-      const metrics = (await scene.gateway.send('GET', '/metrics')).body as string;
+      const metrics = (await cluster.gateway.send('GET', '/metrics')).body as string;
       return Number(/^pgquorum_archive_complete_lag_seconds\S* (\S+)/m.exec(metrics)?.[1]) > 120;
     });
     // The newest state has no named moment, and is incomplete too.
@@ -134,7 +133,7 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
       code: 'restore_incomplete',
     });
 
-    await scene.query(
+    await cluster.query(
       archived,
       'alter table other drop constraint refuses; delete from pgquorum.dead_letter',
     );
@@ -142,11 +141,11 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   });
 
   test('if all nodes are archived, a parked change is restored from the archive of its origin', async () => {
-    await scene.call('PUT', '/v1/collections/parts', { ...definition, replicationFactor: 2 });
+    await cluster.call('PUT', '/v1/collections/parts', { ...definition, replicationFactor: 2 });
     await eventually('all nodes are archived', async () => {
-      const { archive } = await healthOf(scene.gateway);
+      const { archive } = await healthOf(cluster.gateway);
       const sql = 'select from pgquorum.archive';
-      const counts = await Promise.all(places.map(async (place) => (await scene.query(place, sql)).length));
+      const counts = await Promise.all(places.map(async (place) => (await cluster.query(place, sql)).length));
       return archive && (await nodesOf(archive.backup)).length === 3 && counts.join() === '1,1,1';
     });
     const ids = Array.from({ length: 30 }, (_, at) => `late ${at}`);

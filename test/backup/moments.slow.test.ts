@@ -13,7 +13,7 @@ import { openTarget } from '#core/backup/targets/open.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Scene } from '../membership/scene.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { Prng } from '../simulation/prng.ts';
 import { nowMsSql } from './archiving.ts';
 import { archiveEnv, scheduleOn } from './scheduling.ts';
@@ -83,15 +83,15 @@ interface Commit {
   readonly ids: string[];
 }
 
-const oracleOf = (scene: Scene, place: number): string => `oracle_${scene.fresh.cluster}_${place}`;
+const oracleOf = (cluster: Cluster, place: number): string => `oracle_${cluster.name}_${place}`;
 
 /** The commits of a node in the order of its WAL, with the rows of `ledger` that each has written. */
-async function commitsOf(scene: Scene, place: number): Promise<Commit[]> {
-  const messages = await scene.query<{ data: Buffer }>(
+async function commitsOf(cluster: Cluster, place: number): Promise<Commit[]> {
+  const messages = await cluster.query<{ data: Buffer }>(
     place,
     `select data from pg_logical_slot_peek_binary_changes($1, null, null, 'proto_version', '1',
       'publication_names', 'pgquorum')`,
-    [oracleOf(scene, place)],
+    [oracleOf(cluster, place)],
   );
   const commits: Commit[] = [];
   for (const { data } of messages) {
@@ -138,19 +138,19 @@ const restoredState = async (cluster: TestCluster): Promise<string[]> =>
   (await cluster.query<{ line: string }>(0, restoredSql)).map(({ line }) => line).toSorted();
 
 /** Moves a shard of `docs` from one of its replicas to the node that does not hold it. */
-async function moveShard(scene: Scene, shard: number): Promise<void> {
+async function moveShard(cluster: Cluster, shard: number): Promise<void> {
   const sql = 'select replicas from pgquorum.shard_map where shard = $1 and next is null';
   const { replicas } = await eventually(
     'the shard is at rest',
-    async () => (await scene.query<{ replicas: string[] }>(0, sql, [shard]))[0],
+    async () => (await cluster.query<{ replicas: string[] }>(0, sql, [shard]))[0],
   );
-  const to = scene.fresh.nodes.find(({ name }) => !replicas.includes(name))!.name;
+  const to = cluster.nodes.find(({ name }) => !replicas.includes(name))!.name;
   const path = `/v1/cluster/shards/docs/${shard}/move`;
   const job = await eventually(
     'the move begins',
-    async () => (await scene.call<{ job?: { id: string } }>('POST', path, { from: replicas[0], to })).job,
+    async () => (await cluster.call<{ job?: { id: string } }>('POST', path, { from: replicas[0], to })).job,
   );
-  expect(await scene.finished(job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
 }
 
 test.each([
@@ -161,17 +161,16 @@ test.each([
   async (_how, held) => {
     using folder = temporaryFolder();
     const env = { ...archiveEnv(folder.path), PGQUORUM_REBALANCE: 'off' };
-    await using scene = await Scene.start({ log: 'wal', databases: 3, members: 3, env });
-    scene.replicator.start();
+    await using cluster = await startCluster({ env });
     const crdt = { strategy: 'crdt', crdt: { count: 'g-counter' } };
-    await scene.call('PUT', '/v1/collections/ledger', { dimension: 3, shards: 2, index: { type: 'none' } });
-    await scene.call('PUT', '/v1/collections/docs', {
+    await cluster.call('PUT', '/v1/collections/ledger', { dimension: 3, shards: 2, index: { type: 'none' } });
+    await cluster.call('PUT', '/v1/collections/docs', {
       dimension: 3,
       shards: 2,
       index: { type: 'none' },
       ...held,
     });
-    await scene.call('PUT', '/v1/collections/likes', {
+    await cluster.call('PUT', '/v1/collections/likes', {
       dimension: 3,
       shards: 2,
       index: { type: 'none' },
@@ -179,25 +178,25 @@ test.each([
     });
     const vectors = counters.map((id) => ({ id, embedding: [1, 2, 3] }));
     await eventually('the counters exist', async () => {
-      for (const place of places) await scene.query(place, 'select from likes');
+      for (const place of places) await cluster.query(place, 'select from likes');
       return (
         (
-          await scene.gateway.send('POST', '/v1/collections/likes/vectors?consistency=all', {
+          await cluster.gateway.send('POST', '/v1/collections/likes/vectors?consistency=all', {
             body: { vectors },
           })
         ).status === 200
       );
     });
     for (const place of places)
-      await scene.query(place, `select pg_create_logical_replication_slot($1, 'pgoutput')`, [
-        oracleOf(scene, place),
+      await cluster.query(place, `select pg_create_logical_replication_slot($1, 'pgoutput')`, [
+        oracleOf(cluster, place),
       ]);
 
     const written: Written[] = [];
     let [round, lastRound] = [0, Infinity];
     const writing = (async () => {
       const clients = await Promise.all(
-        scene.fresh.nodes.map((node) => connect(node, { application: 'a user' })),
+        cluster.nodes.map((node) => connect(node, { application: 'a user' })),
       );
       try {
         for (; round < lastRound; round += 1) {
@@ -211,9 +210,9 @@ test.each([
       }
     })();
     const acting = (async () => {
-      const id = await scheduleOn(scene);
+      const id = await scheduleOn(cluster);
       for (let turn = 0; turn < (isLong ? 10 : 1) && 'replicationFactor' in held; turn += 1)
-        for (const shard of [0, 1]) await moveShard(scene, shard);
+        for (const shard of [0, 1]) await moveShard(cluster, shard);
       lastRound = round + (isLong ? 1000 : 12);
       return id;
     })();
@@ -222,18 +221,18 @@ test.each([
     const target = await openTarget({ backupTarget: folder.path });
     const { nodes } = await readManifest(target, backup);
     expect(nodes).toHaveLength('replicationFactor' in held ? 3 : 1);
-    const endMs = (await scene.query<{ ms: number }>(0, nowMsSql))[0]!.ms;
+    const endMs = (await cluster.query<{ ms: number }>(0, nowMsSql))[0]!.ms;
     for (const node of nodes)
       await eventually(
         'the archive has the end',
         async () => (await archiveReach({ target, backup, node })).last.timeMs > endMs,
       );
-    await scene.replicator.kill('SIGKILL');
+    await cluster.replicator.stop();
     const logs = await Promise.all(
       nodes.map((node) =>
         commitsOf(
-          scene,
-          scene.fresh.nodes.findIndex(({ name }) => name === node.name),
+          cluster,
+          cluster.nodes.findIndex(({ name }) => name === node.name),
         ),
       ),
     );

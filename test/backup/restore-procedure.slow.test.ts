@@ -12,14 +12,14 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { eventually } from '#testing/wait.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
-import { Scene } from '../membership/scene.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { crdtRules, withFields } from './restoring.ts';
 import { pgBin } from './taking.ts';
 
 const page = readFileSync(join(projectRoot, 'docs/operating/restore.md'), 'utf8');
 const folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-restore-')));
 const env = { PGQUORUM_BACKUP_TARGET: folder, PGQUORUM_PG_BIN: pgBin, PGQUORUM_ARCHIVE_INTERVAL_MS: '200' };
-let scene: Scene;
+let cluster: Cluster;
 let lostVersions: string[];
 let lost: { rows: string[][]; highest: number; timeMs: number };
 
@@ -33,8 +33,8 @@ const commandsUnder = (heading: string): string[] =>
 
 async function shell(command: string): Promise<string> {
   const own = cleanEnvironment({
-    PGQUORUM_URL: `http://127.0.0.1:${scene.gateway.gateway.httpPort}`,
-    NODE: scene.fresh.nodes[0]!.url,
+    PGQUORUM_URL: `http://127.0.0.1:${cluster.gateway.gateway.httpPort}`,
+    NODE: cluster.nodes[0]!.url,
     PATH: `${pgBin}:${process.env['PATH']}`,
     TZ: 'Asia/Tokyo',
   });
@@ -44,7 +44,7 @@ async function shell(command: string): Promise<string> {
 }
 
 const lines = async (node: number, select: string): Promise<string[]> =>
-  (await scene.query<{ line: string }>(node, `select t::text as line from (${select}) t order by 1`)).map(
+  (await cluster.query<{ line: string }>(node, `select t::text as line from (${select}) t order by 1`)).map(
     ({ line }) => line,
   );
 const rowsOn = async (node: number): Promise<string[][]> => [
@@ -57,8 +57,8 @@ const versionsSql = 'select id, hlc, origin, counter, clock, deleted, crdt from 
 async function moment(): Promise<number> {
   const target = await openTarget({ backupTarget: folder });
   const reachedMs = async (): Promise<number> => {
-    const { id: backup, nodes, cluster } = await readManifest(target);
-    if (cluster !== scene.fresh.cluster) return 0;
+    const { id: backup, nodes, cluster: name } = await readManifest(target);
+    if (name !== cluster.name) return 0;
     return (await archiveReach({ target, backup, node: nodes[0]! })).last.timeMs;
   };
   await eventually('this cluster has a backup', async () => (await reachedMs()) > 0);
@@ -71,38 +71,36 @@ async function moment(): Promise<number> {
 const writeLedger = (id: string, amount: number) =>
   eventually(`${id} is written`, async () => {
     const body = { vectors: [{ id, embedding: [amount, 0, 0] }] };
-    const answer = await scene.gateway.send('POST', '/v1/collections/ledger/vectors?consistency=all', {
+    const answer = await cluster.gateway.send('POST', '/v1/collections/ledger/vectors?consistency=all', {
       body,
     });
     return answer.status === 200 && !JSON.stringify(answer.body).includes('"error"');
   });
 
 beforeAll(async () => {
-  scene = await Scene.start({ log: 'wal', databases: 1, members: 1, env });
-  scene.replicator.start();
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, conflicts: crdtRules });
-  await scene.call('PUT', '/v1/collections/ledger', { dimension: 3, shards: 6, writes: 'leased' });
-  await scene.query(0, `insert into docs select 'k' || i, '[1,1,1]' from generate_series(1, 20) i`);
-  await scene.call('PUT', '/v1/backups/schedule', { everyMs: 3_600_000, keep: { count: 2 } });
+  cluster = await startCluster({ count: 1, env });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, conflicts: crdtRules });
+  await cluster.call('PUT', '/v1/collections/ledger', { dimension: 3, shards: 6, writes: 'leased' });
+  await cluster.query(0, `insert into docs select 'k' || i, '[1,1,1]' from generate_series(1, 20) i`);
+  await cluster.call('PUT', '/v1/backups/schedule', { everyMs: 3_600_000, keep: { count: 2 } });
   await moment();
-  await scene.query(
+  await cluster.query(
     0,
     `insert into docs values ('archived', '[2,2,2]'); delete from docs where id = 'k20';
      select pgquorum.counter_add('docs', 'k1', 'views', 7)`,
   );
   for (let at = 0; at < 8; at++) await writeLedger(`a${at}`, 1);
-  const [numbers] = await scene.query<{ highest: number }>(
+  const [numbers] = await cluster.query<{ highest: number }>(
     0,
     'select max(number) as highest from pgquorum.member',
   );
   lostVersions = await lines(0, versionsSql);
   lost = { rows: await rowsOn(0), highest: numbers!.highest, timeMs: await moment() };
-  await scene[Symbol.asyncDispose]();
-  scene = await Scene.start({ log: 'wal', databases: 3, members: 3, env });
-  scene.replicator.start();
+  await cluster[Symbol.asyncDispose]();
+  cluster = await startCluster({ env });
 });
 afterAll(async () => {
-  await scene?.[Symbol.asyncDispose]();
+  await cluster?.[Symbol.asyncDispose]();
   rmSync(folder, { recursive: true, force: true });
 });
 
@@ -117,8 +115,8 @@ test('all nodes are destroyed, and the commands of the page bring back what was 
     expect(await lines(node, numbers)).toEqual([]);
   }
   for (const node of [0, 1, 2])
-    await scene.query(node, `update docs set embedding = '[3,3,3]' where id = $1`, [`k${node + 2}`]);
-  await scene.converged([0, 1, 2], 'docs');
+    await cluster.query(node, `update docs set embedding = '[3,3,3]' where id = $1`, [`k${node + 2}`]);
+  await cluster.converged('docs', [0, 1, 2]);
   expect(await lines(0, `select from pgquorum.version_docs where origin > ${lost.highest}`)).toHaveLength(3);
   expect(await lines(0, 'select from pgquorum.conflict')).toEqual([]);
   // Otherwise the tombstone of the old cluster would never be purged.
@@ -130,7 +128,7 @@ test('all nodes are destroyed, and the commands of the page bring back what was 
     ),
   ).toEqual(['(k20)']);
   await eventually('the cluster is healthy', async () => {
-    const { problems } = await scene.call<{ problems: unknown[] }>('GET', '/v1/cluster/health');
+    const { problems } = await cluster.call<{ problems: unknown[] }>('GET', '/v1/cluster/health');
     expect(problems).toEqual([]);
     return true;
   });
@@ -138,7 +136,7 @@ test('all nodes are destroyed, and the commands of the page bring back what was 
 
 test('rows that were deleted come back with one command, or beside the later writes', async () => {
   await writeLedger('a0', 2);
-  await scene.converged([0, 1, 2], 'docs');
+  await cluster.converged('docs', [0, 1, 2]);
   const rows = await rowsOn(0);
   const timeMs = await moment();
   const inTokyo = new Date(timeMs + 9 * 3_600_000).toISOString().replace('T', ' ').slice(0, -1);
@@ -146,11 +144,11 @@ test('rows that were deleted come back with one command, or beside the later wri
     command.replace('10 minutes ago', inTokyo),
   );
   const damage = `delete from docs where id like 'k1_'; insert into docs values ('later') on conflict do nothing`;
-  await scene.query(0, damage);
+  await cluster.query(0, damage);
   for (const command of beside) await shell(command);
   expect(await lines(0, 'select from docs')).toHaveLength(rows[0]!.length + 1);
 
-  await scene.query(0, damage);
+  await cluster.query(0, damage);
   await expect(shell(overwrite!)).rejects.toMatchObject({
     code: 2,
     stderr: expect.stringMatching(/docs +overwritten +20 +10 +0 +1\n[^]*add --yes/),
@@ -163,22 +161,22 @@ test('rows that were deleted come back with one command, or beside the later wri
 
 test('a restore goes on after its replicator was killed between the commits of the nodes', async () => {
   expect(failpointsOf('restore')).toEqual(['restore-committed']);
-  await scene.call('DELETE', '/v1/backups/schedule');
-  await scene.replicator.kill('SIGTERM');
+  await cluster.call('DELETE', '/v1/backups/schedule');
+  await cluster.replicator.stop();
   const to = { time: new Date(lost.timeMs).toISOString() };
-  const { job } = await scene.call<{ job: { id: string } }>('POST', '/v1/restores', {
+  const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/restores', {
     collections: ['docs'],
     as: 'again',
     to,
   });
-  await scene.dies('restore-committed');
-  await scene.dies('collections-committed');
-  scene.replicator.start();
-  expect(await scene.finished(job.id)).toMatchObject({
+  await cluster.replicator.dies('restore-committed');
+  await cluster.replicator.dies('collections-committed');
+  await cluster.replicator.start();
+  expect(await cluster.finished(job.id)).toMatchObject({
     state: 'done',
     result: { collections: [{ name: 'again', rows: 20 }] },
   });
   for (const node of [0, 1, 2]) expect(await lines(node, withFields('again'))).toEqual(lost.rows[0]);
-  await scene.query(2, `insert into again values ('new')`);
-  await scene.converged([0, 1, 2], 'again');
+  await cluster.query(2, `insert into again values ('new')`);
+  await cluster.converged('again', [0, 1, 2]);
 });

@@ -15,7 +15,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { s3Available, S3Server } from '#testing/server.s3.ts';
 import { eventually } from '#testing/wait.ts';
-import { Scene, type JobBody } from '../membership/scene.ts';
+import { startCluster, type Cluster, type JobBody } from '../harness/cluster.ts';
 import { nowMsSql } from './archiving.ts';
 import { archiveEnv, scheduleOn } from './scheduling.ts';
 import { pgBin } from './taking.ts';
@@ -233,12 +233,12 @@ function cutsEvery(bytes: number, times: number) {
         PGQUORUM_BACKUP_RECIPIENTS: key.recipient,
         PGQUORUM_PG_BIN: pgBin,
       };
-      await using scene = await Scene.start({ log: 'wal', databases: 1, members: 1, env });
-      await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
-      await scene.query(0, `insert into docs (id, embedding) values ('a secret', '[1,2,3]')`);
-      scene.replicator.start();
+      await using cluster = await startCluster({ count: 1, env, started: 'gateways' });
+      await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+      await cluster.query(0, `insert into docs (id, embedding) values ('a secret', '[1,2,3]')`);
+      await cluster.replicator.start();
       const run = async (path: string) =>
-        scene.finished((await scene.call<{ job: JobBody }>('POST', path, {})).job.id);
+        cluster.finished((await cluster.call<{ job: JobBody }>('POST', path, {})).job.id);
       const made = await run('/v1/backups');
       expect(made).toMatchObject({ state: 'done' });
       const id = made.result!['id'] as string;
@@ -275,11 +275,10 @@ function cutsEvery(bytes: number, times: number) {
     using other = temporaryFolder();
     const [key, wrongKey] = [await newKey(home.path), await newKey(other.path)];
     const target = await open();
-    const start = async (env: Readonly<Record<string, string>>): Promise<Scene> => {
+    const start = async (env: Readonly<Record<string, string>>): Promise<Cluster> => {
       const all = { ...archiveEnv(target.place), ...env };
-      const scene = await Scene.start({ log: 'wal', databases: 1, members: 1, env: all });
-      scene.replicator.start();
-      return scene;
+      const cluster = await startCluster({ count: 1, env: all });
+      return cluster;
     };
     {
       await using lost = await start({ PGQUORUM_BACKUP_RECIPIENTS: key.recipient });
@@ -296,14 +295,14 @@ function cutsEvery(bytes: number, times: number) {
     }
     const identity = join(home.path, 'given.key');
     copyFileSync(wrongKey.file, identity);
-    await using scene = await start({ PGQUORUM_BACKUP_IDENTITY_FILE: identity });
+    await using cluster = await start({ PGQUORUM_BACKUP_IDENTITY_FILE: identity });
     const restore = async () =>
-      scene.finished((await scene.call<{ job: JobBody }>('POST', '/v1/restores', {})).job.id);
+      cluster.finished((await cluster.call<{ job: JobBody }>('POST', '/v1/restores', {})).job.id);
     expect((await restore()).error).toMatchObject({ code: 'backup_key_missing' });
-    expect(await scene.query(0, 'select from pgquorum.collection')).toEqual([]);
+    expect(await cluster.query(0, 'select from pgquorum.collection')).toEqual([]);
     copyFileSync(key.file, identity);
     expect(await restore()).toMatchObject({ state: 'done' });
-    expect(await scene.query(0, 'select id from docs order by id')).toEqual([
+    expect(await cluster.query(0, 'select id from docs order by id')).toEqual([
       { id: 'archived' },
       { id: 'dumped' },
     ]);

@@ -9,9 +9,9 @@ import { backupScheduleSetting } from '#core/cluster/topology/backup-schedule.ts
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { eventually } from '#testing/wait.ts';
 import type { BackupPage, BackupScheduleStatus, Job } from '../../libs/client/index.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 import { followAdvice, untilProblem } from '../health/health-fixture.ts';
-import { Scene } from '../membership/scene.ts';
 import { metricIn, metricsAt } from '../support/metric-lines.ts';
 import { pgBin } from './taking.ts';
 import { newKey, temporaryFolder } from './target-contract.ts';
@@ -19,7 +19,7 @@ import { newKey, temporaryFolder } from './target-contract.ts';
 const path = '/v1/backups/schedule';
 const hourMs = 3_600_000;
 const folder = temporaryFolder();
-let scene: Scene;
+let cluster: Cluster;
 
 beforeAll(async () => {
   const env = {
@@ -28,21 +28,21 @@ beforeAll(async () => {
     PGQUORUM_METRICS_PORT: '0',
     PGQUORUM_PG_BIN: pgBin,
   };
-  scene = await Scene.start({ log: 'wal', databases: 3, members: 3, each: true, env });
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
-  await scene.query(0, `insert into docs (id, embedding) values ('a', '[1,2,3]')`);
+  cluster = await startCluster({ replicators: 'each', env, children: 'replicators', started: 'gateways' });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  await cluster.query(0, `insert into docs (id, embedding) values ('a', '[1,2,3]')`);
 });
-afterEach(() => scene.call('DELETE', path));
+afterEach(() => cluster.call('DELETE', path));
 afterAll(async () => {
-  await scene[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
   folder[Symbol.dispose]();
 });
 
-const status = () => scene.call<BackupScheduleStatus>('GET', path);
+const status = () => cluster.call<BackupScheduleStatus>('GET', path);
 const set = (target: string, more: object = {}) =>
-  scene.call<BackupScheduleStatus>('PUT', path, { everyMs: hourMs, keep: { count: 2 }, target, ...more });
+  cluster.call<BackupScheduleStatus>('PUT', path, { everyMs: hourMs, keep: { count: 2 }, target, ...more });
 const backupsIn = async (target: string) =>
-  (await scene.call<BackupPage>('GET', `/v1/backups?target=${target}`)).items;
+  (await cluster.call<BackupPage>('GET', `/v1/backups?target=${target}`)).items;
 
 const countedIn = (target: string) =>
   readdirSync(target).filter((id) => existsSync(join(target, id, 'counted')));
@@ -55,11 +55,11 @@ const untilGood = (target: string) =>
 
 async function eventsAbout(target: string, node = 0): Promise<{ happened: string; backup?: string }[]> {
   const sql = `select body from pgquorum.event where type = 'backup' and body ->> 'target' = $1 order by arrival`;
-  return (await scene.query<{ body: { happened: string } }>(node, sql, [target])).map(({ body }) => body);
+  return (await cluster.query<{ body: { happened: string } }>(node, sql, [target])).map(({ body }) => body);
 }
 
 async function pgquorum(line: string): Promise<string> {
-  const env = cleanEnvironment({ PGQUORUM_URL: `http://127.0.0.1:${scene.gateway.gateway.httpPort}` });
+  const env = cleanEnvironment({ PGQUORUM_URL: `http://127.0.0.1:${cluster.gateway.gateway.httpPort}` });
   const args = [
     join(projectRoot, 'dist/apps/cli/src/main.js'),
     'backup',
@@ -72,38 +72,39 @@ async function pgquorum(line: string): Promise<string> {
 test('a backup that nobody begins is overdue; then three replicators make and verify it once', async () => {
   const target = join(folder.path, 'once');
   {
-    await using store = new TopologyStore(scene.fresh.nodes.map((node) => ({ ...node, weight: 1 })));
+    await using store = new TopologyStore(cluster.nodes.map((node) => ({ ...node, weight: 1 })));
     const since = new Date(Date.now() - hourMs).toISOString();
     const schedule = { everyMs: hourMs, keep: { count: 1 }, target, verify: 'files', since };
     await store.set(backupScheduleSetting, () => schedule, 'test');
   }
-  let isStarted = false;
-  const start = (): void => {
-    if (!isStarted) for (const replicator of scene.replicators) replicator.start();
-    isStarted = true;
-  };
-  await followAdvice(scene.gateway, { code: 'backup_overdue' }, ({ says }) => {
-    says(/restart that replicator/);
-    start();
-  }).finally(start);
+  let starting: Promise<unknown> | undefined;
+  const start = () => (starting ??= Promise.all(cluster.replicators.map((replicator) => replicator.start())));
+  try {
+    await followAdvice(cluster.gateway, { code: 'backup_overdue' }, ({ says }) => {
+      says(/restart that replicator/);
+      return start();
+    });
+  } finally {
+    await start();
+  }
 
   const last = await untilGood(target);
   expect(await backupsIn(target)).toMatchObject([{ id: last.backup, scheduled: true, archive: true }]);
   expect((await status()).nextAt).toBe(new Date(Date.parse(last.startedAt) + hourMs).toISOString());
-  const { items } = await scene.call<{ items: Job[] }>('GET', '/v1/jobs?state=done');
+  const { items } = await cluster.call<{ items: Job[] }>('GET', '/v1/jobs?state=done');
   expect(items.map(({ kind }) => kind).filter((kind) => kind.includes('backup'))).toEqual([
     'verify-backup',
     'backup',
   ]);
   await eventually('the lease, the events and the metrics', async () => {
-    expect(await scene.call('GET', '/v1/leases/pgquorum:backup-schedule')).toMatchObject({
+    expect(await cluster.call('GET', '/v1/leases/pgquorum:backup-schedule')).toMatchObject({
       holder: expect.stringMatching(/^n\d$/),
     });
     for (const node of [0, 2])
       expect(await eventsAbout(target, node)).toContainEqual(
         expect.objectContaining({ happened: 'finished', backup: last.backup, verified: true }),
       );
-    const ports = [...scene.log.matchAll(/"port":(\d+)[^\n]*"metrics are served"/g)].map(([, port]) =>
+    const ports = [...cluster.log.matchAll(/"port":(\d+)[^\n]*"metrics are served"/g)].map(([, port]) =>
       Number(port),
     );
     const text = (await Promise.all(ports.map(metricsAt))).join('\n');
@@ -117,8 +118,8 @@ test('the command sets, shows and ends a schedule, which removes its old backups
   const target = join(folder.path, 'often');
   const killed = join(target, '20200101T000000000Z-aaaaaa');
   mkdirSync(killed, { recursive: true });
-  const { job } = await scene.call<{ job: Job }>('POST', '/v1/backups', { target });
-  const byHand = (await scene.finished(job.id)).result!['id'];
+  const { job } = await cluster.call<{ job: Job }>('POST', '/v1/backups', { target });
+  const byHand = (await cluster.finished(job.id)).result!['id'];
   expect(readdirSync(target)).toEqual([byHand]);
   mkdirSync(killed);
   expect(await pgquorum(`--every 1s --keep 2 --keep 1s --target ${target}`)).toMatch(
@@ -150,7 +151,7 @@ test('a backup that fails is a problem with its cause, until one succeeds', asyn
   writeFileSync(target, '');
   await set(target);
   const problem = await followAdvice(
-    scene.gateway,
+    cluster.gateway,
     { code: 'backup_failed', cause: 'permission' },
     async ({ says }) => {
       says(/remove that cause.*set it again/);
@@ -168,7 +169,7 @@ test('a new collection causes an extra backup, which does not push out the regul
   const target = join(folder.path, 'extra');
   await set(target, { keep: { count: 1 } });
   const regular = await untilGood(target);
-  await scene.call('PUT', '/v1/collections/more', { dimension: 3, shards: 4 });
+  await cluster.call('PUT', '/v1/collections/more', { dimension: 3, shards: 4 });
   await eventually(
     'a backup has the new collection',
     async () => (await backupsIn(target))[0]!.collections.length === 2,
@@ -187,7 +188,7 @@ test('a backup that fails its verification is a problem, and does not push out t
     expect(await status()).toMatchObject({ failure: { step: 'verify', code: 'backup_key_missing' } });
     return true;
   });
-  await untilProblem(scene.gateway, { code: 'backup_failed' });
+  await untilProblem(cluster.gateway, { code: 'backup_failed' });
   expect((await status()).last).toEqual(good);
   expect(countedIn(target)).toEqual([good.backup]);
 });
@@ -196,25 +197,25 @@ test('a new leader follows the running job, and begins again if the node of that
   const target = join(folder.path, 'killed');
   const delayJobs = async (dueAt: string): Promise<void> => {
     for (const node of [0, 1, 2])
-      await scene.query(node, `alter table pgquorum.job alter due_at set default ${dueAt}`);
+      await cluster.query(node, `alter table pgquorum.job alter due_at set default ${dueAt}`);
   };
   await delayJobs(`'infinity'`);
   await set(target);
   const first = await eventually('the job waits', async () => {
-    const job = await scene.job((await status()).running!.jobId);
+    const job = await cluster.job((await status()).running!.jobId);
     expect(job).toMatchObject({ state: 'waiting', arguments: { target } });
     return job;
   });
   await delayJobs('clock_timestamp()');
 
   // The job cannot even be cancelled there.
-  const home = scene.fresh.nodes.findIndex(({ name }) => name === first.home);
-  await scene.query(
+  const home = cluster.nodes.findIndex(({ name }) => name === first.home);
+  await cluster.query(
     home,
     `create function full_disk() returns trigger language plpgsql as $$ begin raise disk_full; end $$;
      create trigger full_disk before update on pgquorum.job for each row execute function full_disk()`,
   );
-  await scene.replicators[home]!.kill('SIGKILL');
+  await cluster.replicators[home]!.kill();
   const last = await untilGood(target);
   expect((await backupsIn(target)).at(-1)).toMatchObject({ id: last.backup });
   expect(await eventsAbout(target)).toContainEqual(

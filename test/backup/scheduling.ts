@@ -4,8 +4,8 @@ import { archiveReach, readArchive } from '#core/backup/archive/read.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { eventually } from '#testing/wait.ts';
+import type { Cluster } from '../harness/cluster.ts';
 import { healthOf } from '../health/health-fixture.ts';
-import type { Scene } from '../membership/scene.ts';
 import { nowMsSql } from './archiving.ts';
 import { pgBin } from './taking.ts';
 
@@ -18,19 +18,19 @@ export const archiveEnv = (folder: string): Record<string, string> => ({
 });
 
 /** Sets a schedule. Returns the id of its first backup, when health shows the archive of that backup. */
-export async function scheduleOn(scene: Scene): Promise<string> {
+export async function scheduleOn(cluster: Cluster): Promise<string> {
   const schedule = { everyMs: 3_600_000, keep: { count: 10 }, verify: 'off' };
-  expect(await scene.call('PUT', '/v1/backups/schedule', schedule)).not.toHaveProperty('code');
-  return eventually('an archive runs', async () => (await healthOf(scene.gateway)).archive?.backup);
+  expect(await cluster.call('PUT', '/v1/backups/schedule', schedule)).not.toHaveProperty('code');
+  return eventually('an archive runs', async () => (await healthOf(cluster.gateway)).archive?.backup);
 }
 
 /** Waits until the archive has all that is committed now. Returns the keys of its rows of `docs`, in its order. */
-export async function archivedKeys(scene: Scene, folder: string, backup: string): Promise<string[]> {
+export async function archivedKeys(cluster: Cluster, folder: string, backup: string): Promise<string[]> {
   const target = await openTarget({ backupTarget: folder });
   const node = (await readManifest(target, backup)).nodes[0]!;
   const source = { target, backup, node };
-  const place = scene.fresh.nodes.findIndex(({ name }) => name === node.name);
-  const { ms } = (await scene.query<{ ms: number }>(place, nowMsSql))[0]!;
+  const place = cluster.nodes.findIndex(({ name }) => name === node.name);
+  const { ms } = (await cluster.query<{ ms: number }>(place, nowMsSql))[0]!;
   const mark = await eventually('the archive has the present', async () => {
     const { last } = await archiveReach(source);
     return last.timeMs > ms && last;

@@ -7,7 +7,6 @@ import { listBackups, readManifest } from '#core/backup/format/backups.ts';
 import { manifestName, type Manifest } from '#core/backup/format/manifest.ts';
 import type { BackupResult } from '#core/backup/take/backup-job.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
@@ -15,8 +14,8 @@ import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { attachAll } from '../attach/attaching.ts';
+import { definition, stoppedCluster } from '../guarantees/failpoints/killing.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
-import { definition, Scene } from '../guarantees/failpoints/scene.ts';
 import { shardedCluster, createSharded } from '../shards/sharded.ts';
 import { moveOnce } from '../shards/moving.ts';
 import { Archiving } from './archiving.ts';
@@ -193,20 +192,22 @@ test('no backup is made while all replicas of a shard are away', async () => {
 
 test('a backup whose replicator is killed leaves nothing that looks like one, and begins again', async () => {
   using place = new Taking({ cluster: '', nodes: [] });
-  await using scene = await Scene.open(1, { PGQUORUM_BACKUP_TARGET: place.folder, PGQUORUM_PG_BIN: pgBin });
-  const nodes = await foundCluster({ nodes: scene.addresses(), cluster: scene.cluster, log: 'wal' });
-  await createCollection({ nodes: scene.addresses(), name: 'docs', definition });
-  await scene.query(0, `insert into docs (id) select 'k' || i from generate_series(1, 200) i`);
-  using taking = new Taking({ cluster: scene.cluster, nodes });
+  await using cluster = await stoppedCluster(1, {
+    env: { PGQUORUM_BACKUP_TARGET: place.folder, PGQUORUM_PG_BIN: pgBin },
+  });
+  await cluster.initialize();
+  await cluster.create('docs', definition);
+  await cluster.query(0, `insert into docs (id) select 'k' || i from generate_series(1, 200) i`);
+  using taking = new Taking({ cluster: cluster.name, nodes: cluster.numbered });
   const id = await taking.start({ target: place.folder });
-  const replicator = scene.replicator(0);
+  const replicator = cluster.replicators[0]!;
   for (const point of failpointsOf('backup')) {
-    await scene.dies(replicator, point);
+    await replicator.dies(point);
     const { backups } = await listBackups(await place.target());
     expect([point, backups.length]).toEqual([point, point === 'backup-manifest-written' ? 1 : 0]);
     expect(readdirSync(place.folder)).toHaveLength(1);
   }
-  replicator.start();
+  await replicator.start();
   const done = await eventually('the job has ended', async () => {
     const job = await taking.job(id);
     return job.state === 'running' || job.state === 'waiting' ? null : job;

@@ -7,8 +7,8 @@
 import { expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { importLines } from '../imports/line-client.ts';
-import { Scene } from '../membership/scene.ts';
 
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';
 const rows = long ? 200_000 : 4000;
@@ -37,8 +37,8 @@ type Counts = Readonly<Record<string, number>>;
  * The number of rows read so far by sequential scans of each table, and of entries read from each index. A session may
  * report its statistics late, but at the latest when it ends, so all sessions are terminated first.
  */
-async function readsOf(scene: Scene, node: number): Promise<Counts> {
-  const server = { url: scene.fresh.nodes[node]!.superUrl };
+async function readsOf(cluster: Cluster, node: number): Promise<Counts> {
+  const server = { url: cluster.nodes[node]!.superUrl };
   const ended = await query<{ pid: number }>(
     server,
     `select pid, pg_terminate_backend(pid) from pg_stat_activity where datname = current_database()
@@ -61,20 +61,20 @@ async function readsOf(scene: Scene, node: number): Promise<Counts> {
   return Object.fromEntries(found.map(({ name, reads }) => [name, reads]));
 }
 
-async function sizesOf(scene: Scene, node: number): Promise<Counts> {
+async function sizesOf(cluster: Cluster, node: number): Promise<Counts> {
   const counts = growing.map(
     (name) => `(select count(*)::int from ${name === 'docs' ? '' : 'pgquorum.'}${name}) as ${name}`,
   );
-  return (await scene.query<Counts>(node, `select ${counts.join(', ')}`))[0]!;
+  return (await cluster.query<Counts>(node, `select ${counts.join(', ')}`))[0]!;
 }
 
 /** Returns the tables and indexes from which `work` made a node read at least as much as the table has rows. */
-async function readWhole(scene: Scene, work: () => Promise<void>): Promise<string[]> {
+async function readWhole(cluster: Cluster, work: () => Promise<void>): Promise<string[]> {
   const nodes = [0, 1];
-  const sizes = await Promise.all(nodes.map((node) => sizesOf(scene, node)));
-  const before = await Promise.all(nodes.map((node) => readsOf(scene, node)));
+  const sizes = await Promise.all(nodes.map((node) => sizesOf(cluster, node)));
+  const before = await Promise.all(nodes.map((node) => readsOf(cluster, node)));
   await work();
-  const after = await Promise.all(nodes.map((node) => readsOf(scene, node)));
+  const after = await Promise.all(nodes.map((node) => readsOf(cluster, node)));
   return nodes.flatMap((node) =>
     Object.entries(after[node]!).flatMap(([name, total]) => {
       const size = sizes[node]![name.split(' ')[0]!]!;
@@ -85,13 +85,12 @@ async function readWhole(scene: Scene, work: () => Promise<void>): Promise<strin
 }
 
 test('what an operation reads does not grow with what was written before', async () => {
-  await using scene = await Scene.start({
-    log: 'wal',
-    databases: 2,
-    members: 2,
+  await using cluster = await startCluster({
+    count: 2,
     env: { PGQUORUM_VERIFY_ROWS_PER_S: '0' },
+    started: 'gateways',
   });
-  const { gateway } = scene;
+  const { gateway } = cluster;
   const send = async (method: string, path: string, body?: object): Promise<Record<string, unknown>> => {
     const answer = await gateway.send(method, `/v1/${path}`, body === undefined ? {} : { body });
     if (answer.status >= 300) throw new Error(`${method} ${path}: ${JSON.stringify(answer.body)}`);
@@ -106,7 +105,7 @@ test('what an operation reads does not grow with what was written before', async
       'both nodes have the same versions',
       async () => {
         const found = await Promise.all(
-          [0, 1].map((node) => scene.query(node, versions, keys === null ? [] : [keys])),
+          [0, 1].map((node) => cluster.query(node, versions, keys === null ? [] : [keys])),
         );
         return JSON.stringify(found[0]) === JSON.stringify(found[1]);
       },
@@ -133,33 +132,33 @@ test('what an operation reads does not grow with what was written before', async
   expect(reports.at(-1)).toMatchObject({ written: rows + wideKeys.length, failed: 0 });
   // Both nodes change the same rows while nothing is replicated, which creates conflicts.
   for (const node of [0, 1]) {
-    await scene.query(node, `update docs set metadata = '{"n": ${node}}' where id ~ '[37]$'`);
-    await scene.query(node, `delete from docs where id like 'k%${node}2'`);
+    await cluster.query(node, `update docs set metadata = '{"n": ${node}}' where id ~ '[37]$'`);
+    await cluster.query(node, `delete from docs where id like 'k%${node}2'`);
   }
-  scene.replicator.start();
+  await cluster.replicator.start();
   await agreed();
   // This closes most of the conflicts, so they are only history.
-  await scene.query(
+  await cluster.query(
     0,
     `update docs set metadata = '{"n": 2}' where id ~ '[37]$' and id not in ('k13', 'k17')`,
   );
   await agreed();
   // Postgres may scan small tables sequentially. With this setting, it does so only if no index can be used.
-  for (const { superUrl } of scene.fresh.nodes) {
+  for (const { superUrl } of cluster.nodes) {
     await query({ url: superUrl }, 'vacuum analyze');
     const [database] = await query<{ name: string }>({ url: superUrl }, 'select current_database() as name');
     await query({ url: superUrl }, `alter database "${database!.name}" set enable_seqscan = off`);
   }
 
-  const read = await readWhole(scene, async () => {
+  const read = await readWhole(cluster, async () => {
     // For several rows in one transaction, capture first reads their sizes.
-    await scene.query(0, `update docs set metadata = '{"n": 4}' where id = any($1)`, [wideKeys]);
+    await cluster.query(0, `update docs set metadata = '{"n": 4}' where id = any($1)`, [wideKeys]);
     await agreed(wideKeys);
     for (const [at, key] of wideKeys.entries()) {
       // Each key is written on one node only. Open conflicts are counted all the time, so there should be few.
       if (at % 2 === 0) {
-        await scene.query(0, `update docs set metadata = '{"n": 3}' where id = $1`, [key]);
-        await scene.query(0, `select pgquorum.counter_add('docs', $1, 'views')`, [key]);
+        await cluster.query(0, `update docs set metadata = '{"n": 3}' where id = $1`, [key]);
+        await cluster.query(0, `select pgquorum.counter_add('docs', $1, 'views')`, [key]);
         continue;
       }
       const path = `collections/docs/vectors/${key}`;

@@ -1,40 +1,36 @@
 /** What the leader decides about nodes whose server or replicator is killed or frozen, and about their return. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { type Servers, startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Scene } from '../membership/scene.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 /** Long enough that a busy machine makes no node suspect. */
 const failureTimeoutMs = 3000;
 const all = [0, 1, 2];
-let servers: Servers;
-let scene: Scene;
+let cluster: Cluster;
 
 beforeAll(async () => {
-  servers = await startServers({ count: 3 });
-  const env = { PGQUORUM_FAILURE_TIMEOUT_MS: String(failureTimeoutMs) };
-  scene = await Scene.start({ log: 'wal', databases: 3, members: 3, servers, each: true, env });
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3 });
-  for (const replicator of scene.replicators) replicator.start();
+  const env = {
+    PGQUORUM_FAILURE_TIMEOUT_MS: String(failureTimeoutMs),
+    PGQUORUM_HEARTBEAT_INTERVAL_MS: '500',
+  };
+  cluster = await startCluster({ servers: true, replicators: 'each', env, children: 'replicators' });
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3 });
   await allAlive();
 });
 
-afterAll(async () => {
-  await scene[Symbol.asyncDispose]();
-  await servers[Symbol.asyncDispose]();
-});
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 const one = async <T>(node: number, sql: string): Promise<T> =>
-  (await scene.query<{ one: T }>(node, `select (${sql}) as one`))[0]!.one;
+  (await cluster.query<{ one: T }>(node, `select (${sql}) as one`))[0]!.one;
 const nameOf = (node: number): string => `n${node + 1}`;
 const statuses = async (): Promise<string[]> =>
-  (await scene.call<{ items: { status: string }[] }>('GET', '/v1/cluster/nodes')).items.map(
+  (await cluster.call<{ items: { status: string }[] }>('GET', '/v1/cluster/nodes')).items.map(
     ({ status }) => status,
   );
 const allAlive = (): Promise<unknown> =>
   eventually('all nodes are alive', async () => {
-    const { status } = await scene.call<{ status: string }>('GET', '/v1/cluster/health');
+    const { status } = await cluster.call<{ status: string }>('GET', '/v1/cluster/health');
     return status === 'healthy' && (await statuses()).join() === 'alive,alive,alive';
   });
 const livenessOf = (node: number): Promise<string> =>
@@ -85,12 +81,12 @@ test('nothing is decided about healthy nodes', async () => {
 test('a killed server is suspect, then down, and up only when it has what it missed', async () => {
   const [leader, killed] = await roles();
   const decided = await history(leader);
-  await servers.nodes[killed]!.kill9();
+  await cluster.servers[killed]!.kill9();
   await becomes(killed, 'down');
   expect((await statuses())[killed]).toBe('down');
-  await scene.call('PUT', '/v1/collections/later', { dimension: 3 });
-  await scene.query(leader, `insert into later (id) select 'a' || i from generate_series(1, 500) i`);
-  await servers.nodes[killed]!.start();
+  await cluster.call('PUT', '/v1/collections/later', { dimension: 3 });
+  await cluster.query(leader, `insert into later (id) select 'a' || i from generate_series(1, 500) i`);
+  await cluster.servers[killed]!.start();
   await becomes(killed, 'up');
   expect(await one(killed, 'select count(*)::int from later')).toBe(500);
   await allAlive();
@@ -100,20 +96,20 @@ test('a killed server is suspect, then down, and up only when it has what it mis
 test('a node whose replicator was frozen is returning for as long as it cannot apply what it missed', async () => {
   const [leader, , frozen] = await roles();
   const decided = await history(leader);
-  const user = new pg.Client(servers.nodes[frozen]!.url);
+  const user = new pg.Client(cluster.servers[frozen]!.url);
   await user.connect();
   try {
     // Changes can be applied but not committed, because the progress cannot be written.
     await user.query('begin; lock table pgquorum.progress in exclusive mode');
-    scene.replicators[frozen]!.signal('SIGSTOP');
+    cluster.replicators[frozen]!.signal('SIGSTOP');
     await becomes(frozen, 'down');
     await eventually('it is shown as suspect', async () => (await statuses())[frozen] === 'suspect');
-    await scene.query(leader, `insert into docs (id) values ('missed')`);
-    scene.replicators[frozen]!.signal('SIGCONT');
+    await cluster.query(leader, `insert into docs (id) values ('missed')`);
+    cluster.replicators[frozen]!.signal('SIGCONT');
     await eventually('it is shown as returning', async () => (await statuses())[frozen] === 'returning');
     await beats(leader, 4);
     expect(await livenessOf(frozen)).toBe('returning');
-    expect(await scene.call('GET', '/v1/cluster/health')).toMatchObject({
+    expect(await cluster.call('GET', '/v1/cluster/health')).toMatchObject({
       status: 'degraded',
       healthyNodes: 2,
     });
@@ -129,9 +125,9 @@ test('a node whose replicator was frozen is returning for as long as it cannot a
 test('a leader that was frozen is the only node that is blamed', async () => {
   const [leader, other] = await roles();
   const decided = await history(other);
-  scene.replicators[leader]!.signal('SIGSTOP');
+  cluster.replicators[leader]!.signal('SIGSTOP');
   await becomes(leader, 'down');
-  scene.replicators[leader]!.signal('SIGCONT');
+  cluster.replicators[leader]!.signal('SIGCONT');
   await becomes(leader, 'up');
   await allAlive();
   expect(await decided()).toEqual(course(leader, 'suspect', 'down', 'returning', 'up'));
@@ -140,7 +136,7 @@ test('a leader that was frozen is the only node that is blamed', async () => {
 test('a node that has failed before must stay steady: short returns between its failures decide nothing', async () => {
   const [leader, ...others] = await roles();
   const flapping = others[0];
-  const replicator = scene.replicators[flapping]!;
+  const replicator = cluster.replicators[flapping]!;
   const decided = await history(leader);
   const failures = `select failures from pgquorum.topology_node where name = '${nameOf(flapping)}'`;
   // Each node has failed once by now.
@@ -169,11 +165,11 @@ test('a node that has failed before must stay steady: short returns between its 
 test('a frozen server is down although its replicator runs, and returns when it thaws', async () => {
   const [leader, frozen] = await roles();
   const decided = await history(leader);
-  servers.nodes[frozen]!.signal('SIGSTOP');
+  cluster.servers[frozen]!.signal('SIGSTOP');
   try {
     await becomes(frozen, 'down');
   } finally {
-    servers.nodes[frozen]!.signal('SIGCONT');
+    cluster.servers[frozen]!.signal('SIGCONT');
   }
   await becomes(frozen, 'up');
   await allAlive();

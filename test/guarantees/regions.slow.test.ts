@@ -4,7 +4,7 @@ import { settled } from '#core/postgres/settled.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { distances, scale, startRegions, scale, type Site, type RegionalCluster } from '../regions/distances.ts';
+import { distances, scale, startRegions, type Site, type RegionalCluster } from '../regions/distances.ts';
 
 const found = findFakeClock();
 const missing = 'missing' in found ? found.missing : undefined;

@@ -13,8 +13,8 @@ import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { withClient, withDatabase } from '#embedded/database.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { ManagedServer, providerNames, type ProviderName } from './managed/providers.ts';
-import { Scene } from './scene.ts';
 
 const page = readFileSync(new URL('../../docs/operating/managed.md', import.meta.url), 'utf8');
 
@@ -92,13 +92,13 @@ async function expectRights(managed: ManagedServer, granted: readonly string[]):
   }).toEqual({ provider, replicaRole: granted.includes(replicaRole), origins: granted.includes(origins) });
 }
 
-function sceneOf(all: readonly ManagedServer[]): Promise<Scene> {
+function clusterOf(all: readonly ManagedServer[]): Promise<Cluster> {
   const nodes = all.map(({ node, server }) => ({
     ...node,
     major: server.major,
     superUrl: withDatabase(server.superUrl, 'shop'),
   }));
-  return Scene.start({ log: 'wal', databases: all.length, members: all.length, servers: { nodes } });
+  return startCluster({ nodes });
 }
 
 async function expectRows(all: readonly ManagedServer[], table: string): Promise<void> {
@@ -110,15 +110,15 @@ async function expectRows(all: readonly ManagedServer[], table: string): Promise
     });
 }
 
-async function replicatesVectors(scene: Scene, all: readonly ManagedServer[]): Promise<void> {
-  await scene.call('PUT', '/v1/collections/docs', { dimension: 3 });
+async function replicatesVectors(cluster: Cluster, all: readonly ManagedServer[]): Promise<void> {
+  await cluster.call('PUT', '/v1/collections/docs', { dimension: 3 });
   for (const [at, { node }] of all.entries())
     await eventually(`${node.name} takes a write`, () =>
       query(node, `insert into docs (id, embedding) values ($1, '[${at},1,1]')`, [node.name]),
     );
   await expectRows(all, 'docs');
   const search = { embedding: [1, 1, 1], k: 1 };
-  expect(await scene.call('POST', '/v1/collections/docs/search', search)).toMatchObject({
+  expect(await cluster.call('POST', '/v1/collections/docs/search', search)).toMatchObject({
     matches: [{ id: all[1]!.node.name }],
   });
 }
@@ -139,20 +139,20 @@ async function becomeMember(managed: ManagedServer): Promise<void> {
   await expectRights(managed, ['yes', 'as a member']);
 }
 
-const switchOn = (scene: Scene) =>
-  scene.gateway.send('POST', '/v1/schema-changes', { body: { schemas: ['sale'] } });
+const switchOn = (cluster: Cluster) =>
+  cluster.gateway.send('POST', '/v1/schema-changes', { body: { schemas: ['sale'] } });
 const lacksRight = {
   body: { code: 'schema_change_refused', detail: expect.stringContaining('session_replication_role') },
 };
 
-async function replicatesSchema(scene: Scene, all: readonly ManagedServer[]): Promise<void> {
+async function replicatesSchema(cluster: Cluster, all: readonly ManagedServer[]): Promise<void> {
   for (const managed of all) await installTriggers(managed);
-  expect(await switchOn(scene)).toMatchObject(lacksRight);
-  await scene.replicator.kill('SIGKILL');
+  expect(await switchOn(cluster)).toMatchObject(lacksRight);
+  await cluster.replicator.stop();
   for (const managed of all) await becomeMember(managed);
   await installTriggers(all[0]!); // it can be repeated
-  scene.replicator.start();
-  expect(await switchOn(scene)).toMatchObject({ status: 200 });
+  await cluster.replicator.start();
+  expect(await switchOn(cluster)).toMatchObject({ status: 200 });
   const asApp = (managed: ManagedServer, sql: string) => query({ url: managed.urlOf('app') }, sql);
   await asApp(all[0]!, 'create table sale.item (id text primary key); alter table sale.item add note text');
   for (const managed of all)
@@ -164,7 +164,7 @@ async function replicatesSchema(scene: Scene, all: readonly ManagedServer[]): Pr
   await expect(asApp(all[0]!, 'create table pgquorum_ddl.other ()')).rejects.toThrow('permission denied');
 }
 
-async function refusesSchema(scene: Scene, all: readonly ManagedServer[]): Promise<void> {
+async function refusesSchema(cluster: Cluster, all: readonly ManagedServer[]): Promise<void> {
   for (const managed of all) {
     await becomeMember(managed);
     const hasTriggers = managed.rights.may!.includes('event triggers');
@@ -175,7 +175,7 @@ async function refusesSchema(scene: Scene, all: readonly ManagedServer[]): Promi
       hasTriggers ? /session_replication_role/ : /lacks the event triggers/,
     );
   }
-  expect(await switchOn(scene)).toMatchObject({ body: { code: 'schema_change_refused' } });
+  expect(await switchOn(cluster)).toMatchObject({ body: { code: 'schema_change_refused' } });
 }
 
 const clusters: ProviderName[][] = [
@@ -203,11 +203,10 @@ test.each(clusters.map((names) => [names.join(', '), names] as const))(
       await expectRights(managed, ['yes']);
       await createApplication(managed);
     }
-    await using scene = await sceneOf(all);
-    scene.replicator.start();
-    await replicatesVectors(scene, all);
+    await using cluster = await clusterOf(all);
+    await replicatesVectors(cluster, all);
     const claims = names.map((name) => ['yes', 'as a member'].includes(claimsOf(name).schemaChanges));
     expect(new Set(claims).size).toBe(1);
-    await (claims[0] ? replicatesSchema : refusesSchema)(scene, all);
+    await (claims[0] ? replicatesSchema : refusesSchema)(cluster, all);
   },
 );

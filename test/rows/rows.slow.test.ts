@@ -19,8 +19,8 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type Lease, type StartedJob } from '../../libs/client/index.ts';
 import { jsonOfCli, runCli } from '../cli/run.ts';
+import { stoppedCluster } from '../guarantees/failpoints/killing.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
-import { Scene } from '../guarantees/failpoints/scene.ts';
 import { allOf } from '../imports/line-client.ts';
 import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';
 import { moveOnce } from '../shards/moving.ts';
@@ -336,17 +336,17 @@ test('the commands list, count, export, patch and delete, with a key for one col
 });
 
 test('a job that is killed after a batch goes on, and neither repeats that batch nor miscounts it', async () => {
-  await using scene = await Scene.open(1);
-  await using gateway = await startGateway({ nodes: scene.servers, cluster: scene.cluster });
+  await using cluster = await stoppedCluster(1);
+  await using gateway = await startGateway({ nodes: cluster.nodes, cluster: cluster.name });
   const own = clientOf(gateway);
   await own.collections.put('docs', { dimension: 3, index: { type: 'none' } });
   await fill('docs', batchRows + 10, own);
   const started = (await own.vectors.deleteWhere('docs', { all: true }, all)) as StartedJob;
-  const replicator = scene.replicator(0);
-  for (const point of failpointsOf('rows')) await scene.dies(replicator, point);
+  const replicator = cluster.replicators[0]!;
+  for (const point of failpointsOf('rows')) await replicator.dies(point);
   expect(await own.vectors.count('docs')).toEqual({ count: 10 });
   await fill('docs', 1, own);
-  replicator.start();
+  await replicator.start();
   expect(await own.jobs.wait(started, patient)).toMatchObject({ result: { count: batchRows + 10 } });
   expect(await idsOf('docs', own)).toEqual([keyOf(0)]);
 });

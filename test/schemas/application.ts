@@ -1,6 +1,5 @@
 /** A cluster of three nodes whose schema `public` is replicated, and an application that owns that schema. */
 import { expect } from '@jest/globals';
-import pg from 'pg';
 import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { query } from '#testing/query.pg.ts';
@@ -8,7 +7,8 @@ import type { TestNode } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { dumpSchemas } from '../attach/schema-dump.ts';
-import { Scene, type SceneOptions } from '../membership/scene.ts';
+import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
+import { healthOf } from '../health/health-fixture.ts';
 
 export const migrationRole = 'shop';
 
@@ -32,115 +32,78 @@ const rowsSql = `select string_agg(format(
 /** Each node draws other numbers from a sequence. */
 const withoutSteps = (dump: string): string => dump.replaceAll(/^\s+(START WITH|INCREMENT BY) \d+\n/gm, '');
 
-export class Application implements AsyncDisposable {
-  readonly scene: Scene;
-  nodes = [0, 1, 2];
-
-  private constructor(scene: Scene) {
-    this.scene = scene;
-  }
-
-  static async start(options: Pick<SceneOptions, 'log'> & Partial<SceneOptions>): Promise<Application> {
-    const env = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder!, ...options.env };
-    const scene = await Scene.start({ databases: 3, members: 3, originPrivileges: true, ...options, env });
-    for (const replicator of scene.replicators) replicator.start();
-    for (const node of scene.fresh.nodes) await prepareForMigrations(node);
-    await scene.call('POST', '/v1/schema-changes', { schemas: ['public'], node: scene.fresh.nodes[0]!.name });
-    return new Application(scene);
-  }
-
-  /** The address with which the application connects to a node. Node 0 is the schema node. */
-  url(node: number): string {
-    const url = new URL(this.scene.fresh.nodes[node]!.url);
-    url.username = url.password = migrationRole;
-    return url.href;
-  }
-
-  run<R extends object>(node: number, sql: string): Promise<R[]> {
-    return query<R>({ url: this.url(node) }, sql);
-  }
-
-  /** A session for a test that keeps a transaction open. */
-  async session(url: string, name = 'a test'): Promise<pg.Client & AsyncDisposable> {
-    const client = new pg.Client({ connectionString: url, application_name: name });
-    await client.connect();
-    return Object.assign(client, { [Symbol.asyncDispose]: () => client.end() });
-  }
-
-  /** Runs one statement on each node, and commits when all have run. So none has seen another. */
-  async atOnce(...statements: string[]): Promise<void> {
-    await using stack = new AsyncDisposableStack();
-    const sessions = [];
-    for (const [node, sql] of statements.entries()) {
-      const session = stack.use(await this.session(this.url(node)));
-      await session.query(`begin; ${sql}`);
-      sessions.push(session);
-    }
-    for (const session of sessions) await session.query('commit');
-  }
-
-  /** Runs `work` while `pgquorum migrate` keeps the other nodes closed. */
-  async quietly(work: () => Promise<unknown>, waitMs = 120_000): Promise<void> {
-    const nodes = this.nodes.map((node) => ({ ...this.scene.fresh.nodes[node]!, weight: 1 }));
-    const { stillClosed } = await whileQuiet(nodes, { without: [], waitMs }, work);
-    expect(stillClosed).toEqual([]);
-  }
-
-  /** Waits until all nodes have the same schema changes and rows, and compares what pg_dump prints. */
-  async converged(): Promise<void> {
-    const { scene, nodes } = this;
-    const stateOf = async (node: number) => ({
-      last: await scene.query(node, 'select max(number) from pgquorum.schema_change'),
-      waiting: await scene.query(
-        node,
-        'select collection from pgquorum.parked union select collection from pgquorum.pause',
-      ),
-      tables: await scene.query(node, (await scene.query<{ sql: string }>(node, rowsSql))[0]!.sql),
-    });
-    await eventually(
-      'the nodes are equal',
-      async () => {
-        const states = await Promise.all(nodes.map(stateOf));
-        expect(states).toEqual(nodes.map(() => ({ ...states[0], waiting: [] })));
-        return true;
-      },
-      { everyMs: 250 },
-    ).catch((cause: Error) => {
-      throw new Error(
-        `${(cause.cause as Error).message}\n${scene.log.replaceAll(/"stack":.*/g, '').slice(-3000)}`,
-      );
-    });
-    const dumps = await dumpSchemas({ servers: nodes.map((node) => scene.fresh.nodes[node]!) });
-    for (const dump of dumps) expect(withoutSteps(dump)).toBe(withoutSteps(dumps[0]!));
-    for (const node of nodes)
-      expect(await scene.query(node, 'select * from pgquorum.dead_letter')).toEqual([]);
-  }
-
-  /** Waits until health has a problem whose text matches, and returns that text. */
-  problem(pattern: RegExp): Promise<string> {
-    return eventually(
-      `health says ${pattern}`,
-      async () => {
-        const text = JSON.stringify((await this.scene.gateway.send('GET', '/v1/cluster/health')).body);
-        return pattern.test(text) && text;
-      },
-      { everyMs: 250 },
-    );
-  }
-
-  async healthy(): Promise<void> {
-    await eventually(
-      'the cluster is healthy',
-      async () => {
-        const { body } = await this.scene.gateway.send('GET', '/v1/cluster/health');
-        expect(body).toMatchObject({ problems: [] });
-        return true;
-      },
-      { everyMs: 250 },
-    );
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.scene[Symbol.asyncDispose]();
-  }
+/** Node 0 is the schema node. */
+export async function startApplication(options: ClusterOptions = {}): Promise<Cluster> {
+  await using stack = new AsyncDisposableStack();
+  const env = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder!, ...options.env };
+  const cluster = stack.use(await startCluster({ originPrivileges: true, ...options, env }));
+  for (const node of cluster.nodes) await prepareForMigrations(node);
+  await cluster.call('POST', '/v1/schema-changes', { schemas: ['public'], node: cluster.nodes[0]!.name });
+  stack.move();
+  return cluster;
 }
+
+/** The address with which the application connects to a node. */
+export const appUrl = (cluster: Cluster, place: number): string =>
+  Object.assign(new URL(cluster.nodes[place]!.url), { username: migrationRole, password: migrationRole })
+    .href;
+
+export const asApp = <R extends object>(cluster: Cluster, place: number, sql: string): Promise<R[]> =>
+  query<R>({ url: appUrl(cluster, place) }, sql);
+
+/** Runs one statement on each node, and commits when all have run. So none has seen another. */
+export async function atOnce(cluster: Cluster, ...statements: string[]): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const sessions = [];
+  for (const [place, sql] of statements.entries()) {
+    const session = stack.use(await cluster.session(appUrl(cluster, place)));
+    await session.query(`begin; ${sql}`);
+    sessions.push(session);
+  }
+  for (const session of sessions) await session.query('commit');
+}
+
+/** Runs `work` while `pgquorum migrate` keeps the other nodes closed. */
+export async function quietly(
+  cluster: Cluster,
+  work: () => Promise<unknown>,
+  waitMs = 120_000,
+): Promise<void> {
+  const { stillClosed } = await whileQuiet(cluster.addresses(), { without: [], waitMs }, work);
+  expect(stillClosed).toEqual([]);
+}
+
+/** Waits until all nodes have the same schema changes and rows, and compares what pg_dump prints. */
+export async function schemasConverged(cluster: Cluster): Promise<void> {
+  const stateOf = async (node: TestNode) => ({
+    last: await query(node, 'select max(number) from pgquorum.schema_change'),
+    waiting: await query(
+      node,
+      'select collection from pgquorum.parked union select collection from pgquorum.pause',
+    ),
+    tables: await query(node, (await query<{ sql: string }>(node, rowsSql))[0]!.sql),
+  });
+  await eventually(
+    'the nodes are equal',
+    async () => {
+      const states = await Promise.all(cluster.members.map(stateOf));
+      expect(states).toEqual(states.map(() => ({ ...states[0], waiting: [] })));
+      return true;
+    },
+    { everyMs: 250 },
+  );
+  const dumps = await dumpSchemas({ servers: cluster.members });
+  for (const dump of dumps) expect(withoutSteps(dump)).toBe(withoutSteps(dumps[0]!));
+  expect((await cluster.everywhere('table pgquorum.dead_letter')).flat()).toEqual([]);
+}
+
+/** Waits until health has a problem whose text matches, and returns that text. */
+export const healthSays = (cluster: Cluster, pattern: RegExp): Promise<string> =>
+  eventually(
+    `health says ${pattern}`,
+    async () => {
+      const text = JSON.stringify(await healthOf(cluster.gateway));
+      return pattern.test(text) && text;
+    },
+    { everyMs: 250 },
+  );

@@ -11,10 +11,10 @@ import { hasCondition } from '#core/postgres/sqlstate.ts';
 import { run } from '#embedded/process.ts';
 import { pythonWith } from '#testing/python-packages.ts';
 import { query } from '#testing/query.pg.ts';
-import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { runCli } from '../cli/run.ts';
-import { Application } from './application.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { appUrl, asApp, schemasConverged, startApplication } from './application.ts';
 import { DrizzleProject } from './drizzle.ts';
 
 const packages = [
@@ -37,13 +37,12 @@ const storePackages = [
   'psycopg[binary]==3.3.9',
 ];
 
-let servers: Servers;
-let app: Application;
+let cluster: Cluster;
 let isFarDown = false;
 
 /** Runs `work` after the server of the last node has crashed, and then starts it again. */
 async function whileFarIsDown(work: () => Promise<unknown>): Promise<void> {
-  const far = servers.nodes[2]!;
+  const far = cluster.servers[2]!;
   isFarDown = true;
   await far.kill9();
   try {
@@ -51,12 +50,12 @@ async function whileFarIsDown(work: () => Promise<unknown>): Promise<void> {
   } finally {
     await far.start();
   }
-  await eventually('it takes writes again', () => app.run(2, 'delete from visit where false'));
+  await eventually('it takes writes again', () => asApp(cluster, 2, 'delete from visit where false'));
   isFarDown = false;
 }
 
 const environment = (node: number) => ({
-  DATABASE_URL: app.url(node),
+  DATABASE_URL: appUrl(cluster, node),
   PYTHONPYCACHEPREFIX: join(dirname(python), '../pycache'),
 });
 
@@ -65,9 +64,7 @@ async function migrate(
   command: readonly string[],
   { cwd, without = [] }: { cwd?: string; without?: string[] } = {},
 ): Promise<void> {
-  const { nodes, cluster } = app.scene.fresh;
-  const listed = JSON.stringify(nodes.map(({ name, url, zone }) => ({ name, url, zone })));
-  const env = { ...environment(0), PGQUORUM_NODES: listed, PGQUORUM_CLUSTER: cluster };
+  const env = { ...environment(0), ...cluster.env() };
   const words = ['migrate', '--wait-ms', '900000', ...without.flatMap((name) => ['--without', name])];
   const { code, stdout, stderr } = await runCli([...words, '--', ...command], {
     env,
@@ -80,11 +77,12 @@ async function migrate(
 async function whileWriting(work: () => Promise<unknown>): Promise<void> {
   const written: string[] = [];
   let isOver = false;
-  const writers = app.nodes.map(async (node) => {
+  const writers = cluster.places.map(async (node) => {
     let own = 0;
     while (!isOver) {
       try {
-        const [row] = await app.run<{ id: string }>(
+        const [row] = await asApp<{ id: string }>(
+          cluster,
           node,
           `insert into visit (node) values (${node}) returning id`,
         );
@@ -101,29 +99,25 @@ async function whileWriting(work: () => Promise<unknown>): Promise<void> {
   const [counts] = await Promise.all([Promise.all(writers), work().finally(() => (isOver = true))]);
   // The last node may have been down all the time.
   expect(Math.min(...counts.slice(0, -1))).toBeGreaterThan(1);
-  await app.converged();
-  const found = await app.run<{ id: string }>(2, 'select id from visit');
+  await schemasConverged(cluster);
+  const found = await asApp<{ id: string }>(cluster, 2, 'select id from visit');
   expect(found.map(({ id }) => id)).toEqual(expect.arrayContaining(written));
 }
 
 async function expectPrices(table: string, prices: number[]): Promise<void> {
-  for (const node of app.nodes)
-    expect(await app.run(node, `select price::int from ${table} order by 1`)).toEqual(
+  for (const node of cluster.places)
+    expect(await asApp(cluster, node, `select price::int from ${table} order by 1`)).toEqual(
       prices.map((price) => ({ price })),
     );
 }
 
 (found.kind === 'available' ? describe : describe.skip)('the migrations of applications', () => {
   beforeAll(async () => {
-    servers = await startServers({ originPrivileges: true });
-    app = await Application.start({ log: 'wal', each: true, servers });
-    await app.run(0, 'create table visit (id uuid primary key default gen_random_uuid(), node int)');
-    await app.converged();
+    cluster = await startApplication({ replicators: 'each', servers: true });
+    await asApp(cluster, 0, 'create table visit (id uuid primary key default gen_random_uuid(), node int)');
+    await schemasConverged(cluster);
   });
-  afterAll(async () => {
-    await app[Symbol.asyncDispose]();
-    await servers[Symbol.asyncDispose]();
-  });
+  afterAll(() => cluster[Symbol.asyncDispose]());
 
   test(
     'Alembic multiplies a price once while a node is down',
@@ -131,17 +125,17 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
       const alembic = (revision: string): string[] => [
         python,
         join(projectRoot, 'test/attach/foreign-clients/run.py'),
-        JSON.stringify([['migrating', 'alembic', app.url(0), 'upgrade', revision]]),
+        JSON.stringify([['migrating', 'alembic', appUrl(cluster, 0), 'upgrade', revision]]),
       ];
       await whileWriting(async () => {
         await migrate(alembic('0001_initial'));
-        for (const node of app.nodes)
-          await app.run(node, `insert into stock_product (id, price) values (${node}, ${node + 1})`);
+        for (const node of cluster.places)
+          await asApp(cluster, node, `insert into stock_product (id, price) values (${node}, ${node + 1})`);
         await eventually(
           'all prices are there',
-          async () => (await app.run(0, 'table stock_product')).length === 3,
+          async () => (await asApp(cluster, 0, 'table stock_product')).length === 3,
         );
-        await whileFarIsDown(() => migrate(alembic('head'), { without: [servers.nodes[2]!.name] }));
+        await whileFarIsDown(() => migrate(alembic('head'), { without: [cluster.servers[2]!.name] }));
       });
       await expectPrices('stock_product', [100, 200, 300]);
     },
@@ -151,28 +145,29 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
   test(
     'Drizzle multiplies a price once while a node is down, and not again on the next schema node',
     async () => {
-      for (const { superUrl } of servers.nodes)
+      for (const { superUrl } of cluster.servers)
         await query(
           { url: superUrl },
           `create schema drizzle authorization shop;
           grant create on database ${new URL(superUrl).pathname.slice(1)} to shop`,
         );
-      await app.scene.call('POST', '/v1/schema-changes', { schemas: ['drizzle'] });
+      await cluster.call('POST', '/v1/schema-changes', { schemas: ['drizzle'] });
       using project = new DrizzleProject();
       const { folder: cwd } = project;
       await project.writeFirst();
       await whileWriting(async () => {
         await migrate(project.migrate, { cwd });
-        for (const node of app.nodes) await app.run(node, `insert into article (price) values (${node + 1})`);
+        for (const node of cluster.places)
+          await asApp(cluster, node, `insert into article (price) values (${node + 1})`);
         await project.writeLater();
         await eventually(
           'all prices are there',
-          async () => (await app.run(0, 'table article')).length === 3,
+          async () => (await asApp(cluster, 0, 'table article')).length === 3,
         );
-        await whileFarIsDown(() => migrate(project.migrate, { cwd, without: [servers.nodes[2]!.name] }));
+        await whileFarIsDown(() => migrate(project.migrate, { cwd, without: [cluster.servers[2]!.name] }));
       });
       const moveTo = (node: number) =>
-        app.scene.gateway.send('POST', '/v1/schema-changes', { body: { node: servers.nodes[node]!.name } });
+        cluster.gateway.send('POST', '/v1/schema-changes', { body: { node: cluster.servers[node]!.name } });
       expect(await moveTo(2)).toMatchObject({ status: 200 });
       const [file, ...words] = project.migrate;
       expect(await run(file!, words, { cwd, env: environment(2), timeoutMs: testMs })).toMatchObject({
@@ -198,13 +193,17 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
         if (code !== 0) throw new Error(stderr.slice(-3000));
         return JSON.parse(stdout) as string[];
       };
-      await whileWriting(() => whileFarIsDown(() => open({ first: app.url(0) })));
+      await whileWriting(() => whileFarIsDown(() => open({ first: appUrl(cluster, 0) })));
       await whileWriting(async () => {
-        const nearest = await open({ second: app.url(1), third: app.url(2), fourth: app.url(0) });
+        const nearest = await open({
+          second: appUrl(cluster, 1),
+          third: appUrl(cluster, 2),
+          fourth: appUrl(cluster, 0),
+        });
         expect(nearest).toEqual(Array(6).fill('first'));
       });
       for (const table of ['langchain_pg_embedding', 'data_llamaindex'])
-        expect(await app.run(2, `select from ${table}`)).toHaveLength(4);
+        expect(await asApp(cluster, 2, `select from ${table}`)).toHaveLength(4);
     },
     testMs,
   );
@@ -213,7 +212,7 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
     'Django migrates contrib and Wagtail while a node is away for a while, and then runs on every node',
     async () => {
       const has = async (table: string): Promise<boolean> =>
-        (await app.run(0, `select where to_regclass('${table}') is not null`)).length > 0;
+        (await asApp(cluster, 0, `select where to_regclass('${table}') is not null`)).length > 0;
       const away = async (): Promise<void> => {
         await eventually('the migration has begun', () => has('auth_user'), { everyMs: 250 });
         await whileFarIsDown(() =>
@@ -225,8 +224,8 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
       };
       await whileWriting(async () => {
         await migrate([...manage, 'migrate', '--skip-checks', 'ledger', '0001']);
-        for (const node of app.nodes)
-          await app.run(node, `insert into ledger_product (id, price) values (${node}, ${node + 1})`);
+        for (const node of cluster.places)
+          await asApp(cluster, node, `insert into ledger_product (id, price) values (${node}, ${node + 1})`);
         await Promise.all([migrate([...manage, 'migrate', '--skip-checks']), away()]);
       });
       await expectPrices('ledger_product', [100, 200, 300]);
@@ -239,9 +238,9 @@ Page.objects.get(depth=2).add_child(instance=Page(title='Far')).save_revision().
         expect(
           await run(python, [manage[1], ...words], { env: environment(2), timeoutMs: testMs }),
         ).toMatchObject({ code: 0 });
-      await app.converged();
-      expect(await app.run(1, `select from wagtailcore_page where title = 'Far'`)).toHaveLength(1);
-      await app.healthy();
+      await schemasConverged(cluster);
+      expect(await asApp(cluster, 1, `select from wagtailcore_page where title = 'Far'`)).toHaveLength(1);
+      await cluster.healthy();
     },
     testMs,
   );

@@ -10,12 +10,11 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { isUnreachable } from '#core/postgres/classify.ts';
 import { hasCondition, sqlStateOf } from '#core/postgres/sqlstate.ts';
-import { Regions } from '#embedded/regions.ts';
-import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCli } from '../cli/run.ts';
 import { Choice } from '../harness/choice.ts';
-import { Application } from './application.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { asApp, schemasConverged, startApplication } from './application.ts';
 import { adding, createTable, stemOf, tablesSql, takingAway, type FuzzTable } from './fuzz-statements.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
@@ -28,9 +27,7 @@ const statements = isLong ? 400 : 60;
 type Value = number | null;
 
 class Round {
-  readonly #app: Application;
-  readonly #servers: Servers;
-  readonly #regions: Regions<TestServer>;
+  readonly #cluster: Cluster;
   readonly #choice: Choice;
   /** For each table and key: the last acknowledged value, and those of later writes whose outcome is unknown. */
   readonly #rows = new Map<string, Map<number, Value[]>>();
@@ -39,33 +36,22 @@ class Round {
   #at = 0;
   #isOver = false;
 
-  constructor(parts: { app: Application; servers: Servers; regions: Regions<TestServer> }, seed: number) {
-    [this.#app, this.#servers, this.#regions] = [parts.app, parts.servers, parts.regions];
+  constructor(cluster: Cluster, seed: number) {
+    this.#cluster = cluster;
     this.#choice = new Choice(String(seed));
   }
 
   async run(): Promise<void> {
-    for (const node of this.#app.nodes) await this.#restartReplicator(node, 0);
-    const parts = [this.#change(), this.#kill(), ...this.#app.nodes.map((node) => this.#write(node))];
+    const parts = [this.#change(), this.#kill(), ...this.#cluster.places.map((node) => this.#write(node))];
     const ended = await Promise.allSettled(parts.map((part) => part.finally(() => (this.#isOver = true))));
     for (const one of ended) if (one.status === 'rejected') throw one.reason;
-    for (const replicator of this.#app.scene.replicators) replicator.checkRunning();
-  }
-
-  #settingsOf(node: number): Record<string, string> {
-    const seen = this.#regions.seenFrom(this.#servers.nodes[node]!.name);
-    return {
-      PGQUORUM_NODES: JSON.stringify(seen.map(({ name, url, zone }) => ({ name, url, zone }))),
-      PGQUORUM_CLUSTER: this.#app.scene.fresh.cluster,
-    };
   }
 
   async #restartReplicator(node: number, downMs: number): Promise<void> {
-    const replicator = this.#app.scene.replicators[node]!;
-    replicator.checkRunning();
-    await replicator.kill('SIGKILL');
+    const replicator = this.#cluster.replicators[node]!;
+    await replicator.kill();
     await sleep(downMs);
-    replicator.start(this.#settingsOf(node));
+    await replicator.start();
   }
 
   /** There is a kill after every few schema changes, so that a slow machine gets on too. */
@@ -80,9 +66,9 @@ class Round {
       this.counts.kills += 1;
       if (choice.chance(60)) await this.#restartReplicator(node, downMs);
       else {
-        await this.#servers.nodes[node]!.kill9();
+        await this.#cluster.servers[node]!.kill9();
         await sleep(downMs);
-        await this.#servers.nodes[node]!.start();
+        await this.#cluster.servers[node]!.start();
       }
     }
   }
@@ -90,7 +76,7 @@ class Round {
   /** Returns null if it has failed in a way that a kill or a migration explains. */
   async #try<R extends object>(node: number, sql: string, ...also: string[]): Promise<R[] | null> {
     try {
-      return await this.#app.run<R>(node, sql);
+      return await asApp<R>(this.#cluster, node, sql);
     } catch (cause) {
       const isExplained =
         isUnreachable(cause) ||
@@ -145,10 +131,10 @@ class Round {
 
   /** The command refuses while a node is down. Without its permit, a statement is refused with PQ064. */
   async #migrate(choice: Choice): Promise<void> {
-    const done = join(this.#servers.folder, 'done');
+    const done = join(this.#cluster.folder, 'done');
     rmSync(done, { force: true });
     const wait = `echo begun; until [ -e ${done} ]; do sleep 0.1; done`;
-    using command = startCli(['migrate', '--', 'sh', '-c', wait], { env: this.#settingsOf(0) });
+    using command = startCli(['migrate', '--', 'sh', '-c', wait], { env: this.#cluster.env(0) });
     const { child, printed } = command;
     await eventually('migrate begins or ends', () => printed.stdout !== '' || child.exitCode !== null);
     for (let left = choice.between(2, 6); left > 0 && child.exitCode === null; left -= 1) {
@@ -163,25 +149,31 @@ class Round {
   }
 
   async judge(): Promise<void> {
-    const app = this.#app;
-    await app.converged();
-    const tables = await app.run<FuzzTable>(0, tablesSql);
+    const cluster = this.#cluster;
+    await schemasConverged(cluster);
+    const tables = await asApp<FuzzTable>(cluster, 0, tablesSql);
     for (const [stem, written] of this.#rows) {
       const table = tables.find(({ name }) => stemOf(name) === stem);
       if (table === undefined && this.#maybeDropped.has(stem)) continue;
       const { name, key } = table!;
-      const rows = await app.run<{ id: number; n: number }>(0, `select ${key}::int as id, n from ${name}`);
+      const rows = await asApp<{ id: number; n: number }>(
+        cluster,
+        0,
+        `select ${key}::int as id, n from ${name}`,
+      );
       const found = new Map(rows.map(({ id, n }) => [id, n]));
       const lost = [...written].filter(([id, values]) => !values.includes(found.get(id) ?? null));
       expect({ name, lost }).toEqual({ name, lost: [] });
       const once = `select price = 2::numeric ^ doubled as once from ${name} where ${key} = '0'`;
-      expect(await app.run(0, once)).toEqual([{ once: true }]);
+      expect(await asApp(cluster, 0, once)).toEqual([{ once: true }]);
     }
     await eventually('all nodes are open', async () => {
-      const found = await Promise.all(app.nodes.map((node) => app.scene.query(node, 'table pgquorum.quiet')));
+      const found = await Promise.all(
+        cluster.places.map((node) => cluster.query(node, 'table pgquorum.quiet')),
+      );
       return found.flat().length === 0;
     });
-    await app.healthy();
+    await cluster.healthy();
   }
 }
 
@@ -190,16 +182,14 @@ test.each([
   { seed: firstSeed + 1, roundTripMs: 150 },
 ])(
   'schemas and rows come out equal, and no acknowledged write is lost: seed $seed, $roundTripMs ms apart',
-  ({ seed, roundTripMs }) =>
-    withServers({ originPrivileges: true }, async (servers) => {
-      await using regions = await Regions.of(servers.nodes);
-      regions.shape({ roundTripMs });
-      await using app = await Application.start({ log: 'wal', each: true, servers });
-      const round = new Round({ app, servers, regions }, seed);
-      await round.run();
-      process.stderr.write(`seed ${seed}: ${JSON.stringify(round.counts)}\n`);
-      await round.judge();
-      expect(Math.min(...Object.values(round.counts))).toBeGreaterThan(0);
-    }),
+  async ({ seed, roundTripMs }) => {
+    await using cluster = await startApplication({ servers: true, regions: true, children: 'replicators' });
+    cluster.regions.shape({ roundTripMs });
+    const round = new Round(cluster, seed);
+    await round.run();
+    process.stderr.write(`seed ${seed}: ${JSON.stringify(round.counts)}\n`);
+    await round.judge();
+    expect(Math.min(...Object.values(round.counts))).toBeGreaterThan(0);
+  },
   3_600_000,
 );

@@ -5,23 +5,24 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import type { Cluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
-import { Application } from './application.ts';
+import { appUrl, asApp, healthSays, quietly, schemasConverged, startApplication } from './application.ts';
 
-let app: Application;
+let cluster: Cluster;
 beforeAll(async () => {
-  app = await Application.start({ log: 'wal', members: 2 });
-  app.nodes = [0, 1];
-  await app.run(
+  cluster = await startApplication({ count: 2, spare: 1 });
+  await asApp(
+    cluster,
     0,
     `${atEachStart.join(';')}; insert into item values (1, 5), (2, 5)`.replace('concurrently', ''),
   );
-  await app.converged();
+  await schemasConverged(cluster);
 });
-afterAll(() => app[Symbol.asyncDispose]());
+afterAll(() => cluster[Symbol.asyncDispose]());
 
-const node = (at: number) => app.scene.fresh.nodes[at]!;
-const history = (): Promise<object[]> => app.scene.query(0, 'select number from pgquorum.schema_change');
+const node = (at: number) => cluster.nodes[at]!;
+const history = (): Promise<object[]> => cluster.query(0, 'select number from pgquorum.schema_change');
 
 const atEachStart = [
   'select pg_advisory_xact_lock(1); create extension if not exists vector',
@@ -37,14 +38,14 @@ const atEachStart = [
 
 test('statements that change nothing run on any node, and are not recorded', async () => {
   const before = await history();
-  for (const at of app.nodes)
+  for (const at of cluster.places)
     for (const sql of [
       ...atEachStart,
       'create unique index concurrently if not exists item_id on item (id, price)',
       'reindex table item',
       'reindex table concurrently item',
     ])
-      await app.run(at, sql).catch(({ message }: Error) => expect({ at, sql, message }).toBeNull());
+      await asApp(cluster, at, sql).catch(({ message }: Error) => expect({ at, sql, message }).toBeNull());
   expect(await history()).toEqual(before);
   for (const sql of [
     'alter table item add column if not exists note text, add column if not exists more text',
@@ -52,57 +53,59 @@ test('statements that change nothing run on any node, and are not recorded', asy
     `create or replace function cents(int) returns int language sql as 'select $1 * 10'`,
     'alter table item alter price type int using price * 100',
   ])
-    await expect(app.run(1, sql)).rejects.toMatchObject({ code: 'PQ063' });
-  await app.run(
+    await expect(asApp(cluster, 1, sql)).rejects.toMatchObject({ code: 'PQ063' });
+  await asApp(
+    cluster,
     0,
     `reindex table item; ${atEachStart[2]}; alter table item add size int; comment on table item is 'x'`,
   );
-  await app.converged();
+  await schemasConverged(cluster);
 });
 
 test('an index whose concurrent build has failed can be dropped, although no other node has it', async () => {
-  await expect(app.run(0, 'create index concurrently item_half on item ((1 / (price - 5)))')).rejects.toThrow(
-    'division by zero',
-  );
-  await app.run(0, 'drop index item_half');
-  await app.converged();
+  await expect(
+    asApp(cluster, 0, 'create index concurrently item_half on item ((1 / (price - 5)))'),
+  ).rejects.toThrow('division by zero');
+  await asApp(cluster, 0, 'drop index item_half');
+  await schemasConverged(cluster);
 });
 
 test('one transaction makes an enum, adds a value, and uses it', async () => {
-  await app.run(
+  await asApp(
+    cluster,
     0,
     `create type state as enum ('new'); alter type state add value 'paid';
     create table bill (id int primary key, state state default 'paid'); insert into bill values (1)`,
   );
-  await app.converged();
+  await schemasConverged(cluster);
 });
 
 test('health names what differs between the schemas of the nodes', async () => {
-  await using operator = await app.session(node(1).url, 'pgquorum by hand');
+  await using operator = await cluster.session(node(1).url, 'pgquorum by hand');
   await operator.query(`drop index item_price; alter table item add constraint cheap check (price < 9);
     alter table item alter note set default 'x'`);
-  const text = await app.problem(/schemas_differ/);
+  const text = await healthSays(cluster, /schemas_differ/);
   expect(text).toContain('n2 lacks index public.item_price');
   expect(text).toContain('n1 lacks constraint cheap on public.item');
   expect(text).toContain('column public.item.note differs');
-  await followAdvice(app.scene.gateway, { code: 'schemas_differ' }, async ({ says }) => {
+  await followAdvice(cluster.gateway, { code: 'schemas_differ' }, async ({ says }) => {
     says(/PGAPPNAME='pgquorum by hand'/);
     await operator.query(`create index item_price on item (price); alter table item drop constraint cheap;
     alter table item alter note drop default`);
   });
-  await app.healthy();
+  await cluster.healthy();
 });
 
 test('a join waits for a schema change that runs, and later ones are refused until it has ended', async () => {
-  await using tool = await app.session(app.url(0));
+  await using tool = await cluster.session(appUrl(cluster, 0));
   await tool.query(`begin; alter table item add early int default 1; create view cheap as select id from item;
     create table early (id int primary key); insert into early values (1)`);
   const { name, url, zone } = node(2);
   const body = { name, url, zone };
-  const { job } = await app.scene.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', body);
+  const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', body);
   const waitingSql = `select from pg_stat_activity where datname = current_database() and query like '%try_advisory%'
     and application_name = 'pgquorum joining'`;
-  await eventually('the join waits', async () => (await app.scene.query(0, waitingSql)).length > 0);
+  await eventually('the join waits', async () => (await cluster.query(0, waitingSql)).length > 0);
   await tool.query('commit');
   let views = 0;
   const refusal = await eventually('a change is refused', () =>
@@ -112,18 +115,18 @@ test('a join waits for a schema change that runs, and later ones are refused unt
     ),
   );
   expect(refusal).toMatchObject({ code: 'PQ063', message: expect.stringContaining('a node is joining') });
-  expect(await app.scene.finished(job.id)).toMatchObject({ state: 'done' });
-  app.nodes = [0, 1, 2];
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  cluster.places = [0, 1, 2];
   await tool.query('alter table item add late int');
-  await app.converged();
-  await app.healthy();
+  await schemasConverged(cluster);
+  await cluster.healthy();
 });
 
 test('the schema node is lost with a change that only one other node has', async () => {
-  await using reader = await app.session(app.url(2));
+  await using reader = await cluster.session(appUrl(cluster, 2));
   await reader.query('begin; select from item');
-  await app.run(0, 'alter table item add last int; update item set last = price * 100');
-  await eventually('node 1 has it', () => app.run(1, 'select last from item'));
+  await asApp(cluster, 0, 'alter table item add last int; update item set last = price * 100');
+  await eventually('node 1 has it', () => asApp(cluster, 1, 'select last from item'));
   const database = new URL(node(0).url).pathname.slice(1);
   const server = { url: node(0).superUrl.replace(`/${database}`, '/postgres') };
   await query(server, `alter database ${database} allow_connections false`);
@@ -131,26 +134,26 @@ test('the schema node is lost with a change that only one other node has', async
     await query(server, 'select pg_terminate_backend(pid, 60000) from pg_stat_activity where datname = $1', [
       database,
     ]);
-    await app.run(1, 'insert into item (id, last) values (3, 1)');
+    await asApp(cluster, 1, 'insert into item (id, last) values (3, 1)');
     await reader.query('commit');
-    const move = () => app.scene.gateway.send('POST', '/v1/schema-changes', { body: { node: node(2).name } });
+    const move = () => cluster.gateway.send('POST', '/v1/schema-changes', { body: { node: node(2).name } });
     expect((await move()).body).toMatchObject({ detail: expect.stringContaining('remove it as lost') });
     const { body } = await eventually('the removal begins', async () => {
-      const answer = await app.scene.gateway.send(
+      const answer = await cluster.gateway.send(
         'DELETE',
         '/v1/replication/replicas/n1?lost=true&despite=55000',
       );
       return answer.status === 202 && answer;
     });
-    expect(await app.scene.finished((body as { job: { id: string } }).job.id)).toMatchObject({
+    expect(await cluster.finished((body as { job: { id: string } }).job.id)).toMatchObject({
       state: 'done',
     });
-    app.nodes = [1, 2];
+    cluster.places = [1, 2];
     expect(await move()).toMatchObject({ body: { node: node(2).name } });
-    await app.quietly(() => app.run(2, 'alter table item drop late'));
-    await app.converged();
-    expect(await app.run(2, 'select sum(last)::int from item')).toEqual([{ sum: 1001 }]);
-    await app.healthy();
+    await quietly(cluster, () => asApp(cluster, 2, 'alter table item drop late'));
+    await schemasConverged(cluster);
+    expect(await asApp(cluster, 2, 'select sum(last)::int from item')).toEqual([{ sum: 1001 }]);
+    await cluster.healthy();
   } finally {
     await query(server, `alter database ${database} allow_connections true`);
   }

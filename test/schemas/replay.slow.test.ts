@@ -9,33 +9,39 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
 import type { FoundNode } from '#core/model/node-numbers.ts';
 import { eventually } from '#testing/wait.ts';
-import { Application } from './application.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { asApp, healthSays, quietly, schemasConverged, startApplication } from './application.ts';
 
 describe.each(await changeLogs())('schema changes through %s', (log) => {
-  let app: Application;
+  let cluster: Cluster;
   const byWal = log === 'wal' ? test : () => undefined;
   const byKafka = log === 'kafka' ? test : () => undefined;
   beforeAll(async () => {
-    app = await Application.start({
+    cluster = await startApplication({
       log,
-      members: 2,
+      count: 2,
+      spare: 1,
       env: { PGQUORUM_TRANSACTION_BYTES_MAX: String(64 * 1024) },
     });
-    app.nodes = [0, 1];
   });
-  afterAll(() => app[Symbol.asyncDispose]());
+  afterAll(() => cluster[Symbol.asyncDispose]());
 
   /** Capture then reads the WAL of `work` when all of it is over. */
   async function whileStopped(work: () => Promise<unknown>): Promise<void> {
-    await app.scene.replicator.kill('SIGKILL');
-    await work().finally(() => app.scene.replicator.start());
+    await cluster.replicator.stop();
+    try {
+      await work();
+    } finally {
+      await cluster.replicator.start();
+    }
   }
 
   const sum = async (node: number, column: string, table: string): Promise<number> =>
-    (await app.run<{ sum: number }>(node, `select sum(${column})::float8 from ${table}`))[0]!.sum;
+    (await asApp<{ sum: number }>(cluster, node, `select sum(${column})::float8 from ${table}`))[0]!.sum;
 
   test('G10: statements and rows of one transaction arrive together, and a price is multiplied once', async () => {
-    await app.run(
+    await asApp(
+      cluster,
       0,
       `create table item (id int primary key, price int not null);
       insert into item values (1, 5), (2, 7);
@@ -43,54 +49,65 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
       update item set cents = price * 100;
       do $$ begin execute 'create index item_cents on item (cents)'; update item set price = price * 100; end $$`,
     );
-    await app.converged();
-    for (const node of app.nodes) {
+    await schemasConverged(cluster);
+    for (const node of cluster.places) {
       expect([await sum(node, 'price', 'item'), await sum(node, 'cents', 'item')]).toEqual([1200, 1200]);
-      expect(await app.scene.query(node, 'select from pgquorum.schema_change')).toHaveLength(3);
+      expect(await cluster.query(node, 'select from pgquorum.schema_change')).toHaveLength(3);
     }
   });
 
   test('a node that joins takes over the history of schema changes, and does not run it', async () => {
-    const { name, url, zone } = app.scene.fresh.nodes[2]!;
-    await app.run(2, 'create table item (id int primary key, price int not null, cents int)');
-    await app.run(2, 'create index item_cents on item (cents)');
+    const { name, url, zone } = cluster.nodes[2]!;
+    await asApp(cluster, 2, 'create table item (id int primary key, price int not null, cents int)');
+    await asApp(cluster, 2, 'create index item_cents on item (cents)');
     const body = { name, url, zone };
-    const { job } = await app.scene.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', body);
-    expect(await app.scene.finished(job.id)).toMatchObject({ state: 'done' });
-    app.nodes = [0, 1, 2];
-    await app.converged();
+    const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', body);
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    cluster.places = [0, 1, 2];
+    await schemasConverged(cluster);
   });
 
   test('tables that are renamed or dropped before capture reads them still bring their rows', async () => {
-    await app.quietly(() =>
+    await quietly(cluster, () =>
       whileStopped(async () => {
-        await app.run(0, 'create table maker (id int primary key); insert into maker values (1)');
-        await app.run(0, 'create table part (id int primary key, maker int); insert into part values (1, 1)');
-        await app.run(
+        await asApp(cluster, 0, 'create table maker (id int primary key); insert into maker values (1)');
+        await asApp(
+          cluster,
+          0,
+          'create table part (id int primary key, maker int); insert into part values (1, 1)',
+        );
+        await asApp(
+          cluster,
           0,
           'alter table part add foreign key (maker) references maker; drop table maker cascade',
         );
-        await app.run(0, 'alter table part rename to piece; alter table piece rename id to code');
-        await app.run(0, `insert into piece values (2, 2); create table maker (name text primary key)`);
-        await app.run(0, `insert into maker values ('new')`);
+        await asApp(cluster, 0, 'alter table part rename to piece; alter table piece rename id to code');
+        await asApp(
+          cluster,
+          0,
+          `insert into piece values (2, 2); create table maker (name text primary key)`,
+        );
+        await asApp(cluster, 0, `insert into maker values ('new')`);
       }),
     );
-    await app.converged();
+    await schemasConverged(cluster);
     expect(await sum(2, 'code', 'piece')).toBe(3);
-    await app.run(2, `insert into piece values (3, 3); insert into maker values ('far')`);
-    await app.converged();
+    await asApp(cluster, 2, `insert into piece values (3, 3); insert into maker values ('far')`);
+    await schemasConverged(cluster);
     expect(await sum(0, 'code', 'piece')).toBe(6);
   });
 
   test('a transaction that is too large for memory brings its rows as they were between its statements', async () => {
-    await app.run(
+    await asApp(
+      cluster,
       0,
       `create table stock (id int primary key, old int, price int);
       insert into stock select n, n, 1 from generate_series(1, 1500) n`,
     );
-    await app.quietly(() =>
+    await quietly(cluster, () =>
       whileStopped(() =>
-        app.run(
+        asApp(
+          cluster,
           0,
           `alter table stock add new int; update stock set new = old * 2;
           alter table stock drop old, alter new set not null;
@@ -99,34 +116,34 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
         ),
       ),
     );
-    await app.converged();
+    await schemasConverged(cluster);
     expect(await sum(1, 'price', 'stock')).toBe(150_000);
   });
 
   test('the topology, the gateway and verification know the collections that statements have made', async () => {
-    await app.healthy();
+    await cluster.healthy();
     const decided = `select name, value #>> '{live,table,table}' as table from pgquorum.topology_part
       where kind = 'collections' order by 1`;
-    await eventually('the topology follows', async () => (await app.scene.query(1, decided)).length === 4);
-    expect(await app.scene.query(1, decided)).toEqual([
+    await eventually('the topology follows', async () => (await cluster.query(1, decided)).length === 4);
+    expect(await cluster.query(1, decided)).toEqual([
       { name: 'item', table: 'item' },
       { name: 'maker', table: 'maker' },
       { name: 'part', table: 'piece' },
       { name: 'stock', table: 'stock' },
     ]);
-    const { items } = await app.scene.call<{ items: { name: string }[] }>('GET', '/v1/collections');
+    const { items } = await cluster.call<{ items: { name: string }[] }>('GET', '/v1/collections');
     expect(items.map(({ name }) => name)).toEqual(['item', 'maker', 'part', 'stock']);
-    const { job } = await app.scene.call<{ job: { id: string } }>('POST', '/v1/verify', { deep: true });
-    expect(await app.scene.finished(job.id)).toMatchObject({ state: 'done' });
-    await app.converged();
+    const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/verify', { deep: true });
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    await schemasConverged(cluster);
   });
 
   /** Writes to the topic of the schema node, as anybody can who may write there. */
   async function publish(row: string): Promise<void> {
-    const { name, number: origin } = (await app.scene.query<FoundNode>(0, 'select * from pgquorum.node'))[0]!;
+    const { name, number: origin } = (await cluster.query<FoundNode>(0, 'select * from pgquorum.node'))[0]!;
     const writer = await KafkaLogWriter.open({
-      kafka: { brokers: app.scene.brokers! },
-      topic: topicName(app.scene.fresh.cluster, name),
+      kafka: { brokers: cluster.brokers },
+      topic: topicName(cluster.name, name),
       origin,
       originName: name,
       settings: { partitions: 1 },
@@ -145,40 +162,42 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
 
   const lastChange = async (patch = `'{}'`): Promise<string> =>
     (
-      await app.scene.query<{ row: string }>(
+      await cluster.query<{ row: string }>(
         0,
         `select (to_jsonb(s) || ${patch})::text as row from pgquorum.schema_change s order by number desc limit 1`,
       )
     )[0]!.row;
 
   byKafka('a forged schema change is skipped, and a node without the key asks the origin', async () => {
-    await app.run(0, `comment on table item is 'true'`);
-    await app.converged();
-    await app.scene.query(2, 'delete from pgquorum.signing_key');
+    await asApp(cluster, 0, `comment on table item is 'true'`);
+    await schemasConverged(cluster);
+    await cluster.query(2, 'delete from pgquorum.signing_key');
     await publish(
       await lastChange(
         `jsonb_build_object('number', number + 1, 'query', 'comment on table item is ''forged''')`,
       ),
     );
-    await app.run(0, `comment on column item.price is 'true'`);
-    await app.converged();
-    expect(await app.run(1, `select obj_description('item'::regclass) as text`)).toEqual([{ text: 'true' }]);
-    expect(app.scene.log).toContain('skipped a forged schema change');
-    expect(await app.scene.query(2, 'select from pgquorum.signing_key')).toHaveLength(1);
+    await asApp(cluster, 0, `comment on column item.price is 'true'`);
+    await schemasConverged(cluster);
+    expect(await asApp(cluster, 1, `select obj_description('item'::regclass) as text`)).toEqual([
+      { text: 'true' },
+    ]);
+    expect(cluster.log).toContain('skipped a forged schema change');
+    expect(await cluster.query(2, 'select from pgquorum.signing_key')).toHaveLength(1);
   });
 
   byKafka('a schema change that is in the topic is run while its origin is down', async () => {
-    const { url, superUrl } = app.scene.fresh.nodes[0]!;
+    const { url, superUrl } = cluster.nodes[0]!;
     const database = new URL(url).pathname.slice(1);
     const server = { url: superUrl.replace(`/${database}`, '/postgres') };
     await whileStopped(async () => {
-      await app.run(0, `comment on table item is 'last'`);
+      await asApp(cluster, 0, `comment on table item is 'last'`);
       await publish(await lastChange());
       await query(server, `alter database ${database} allow_connections false`);
     });
     try {
       const sql = `select where obj_description('item'::regclass) = 'last'`;
-      await eventually('node 1 has it', async () => (await app.run(1, sql)).length > 0);
+      await eventually('node 1 has it', async () => (await asApp(cluster, 1, sql)).length > 0);
     } finally {
       await query(server, `alter database ${database} allow_connections true`);
     }
@@ -186,15 +205,16 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
 
   byWal('a row from before a new column gets what the old rows got, not the default of today', async () => {
     await whileStopped(async () => {
-      await app.run(1, 'insert into item values (10, 1)');
-      await app.run(
+      await asApp(cluster, 1, 'insert into item values (10, 1)');
+      await asApp(
+        cluster,
         0,
         `alter table item add size int default 3, add tags text[] default '{a,b}', add note text`,
       );
-      await app.run(0, `alter table item alter size drop default, alter note set default 'later'`);
+      await asApp(cluster, 0, `alter table item alter size drop default, alter note set default 'later'`);
     });
-    await app.converged();
-    expect(await app.run(0, 'select size, tags, note from item where id = 10')).toEqual([
+    await schemasConverged(cluster);
+    expect(await asApp(cluster, 0, 'select size, tags, note from item where id = 10')).toEqual([
       { size: 3, tags: ['a', 'b'], note: null },
     ]);
   });
@@ -205,21 +225,20 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
       const before = await sum(0, 'price', 'item');
       const [source, target] = await Promise.all(
         [0, 2].map(async (at) => {
-          const [numbers] = await app.scene.query<FoundNode>(
+          const [numbers] = await cluster.query<FoundNode>(
             at,
             'select name, number, spare from pgquorum.node',
           );
-          const { name, url, zone } = app.scene.fresh.nodes[at]!;
+          const { name, url, zone } = cluster.nodes[at]!;
           return { ...numbers!, address: { name, url, zone, weight: 1 } };
         }),
       );
-      await app.quietly(() =>
+      await quietly(cluster, () =>
         whileStopped(async () => {
-          await app.run(0, 'alter table item alter price type int using price * 100');
+          await asApp(cluster, 0, 'alter table item alter price type int using price * 100');
           const logger = createLogger({ app: 'test', level: 'silent' });
-          const { cluster } = app.scene.fresh;
           await using copy = await NodeCopy.open({
-            cluster,
+            cluster: cluster.name,
             source: source!,
             target: target!,
             logger,
@@ -229,7 +248,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
           expect(await sum(2, 'price', 'item')).toBe(before * 100);
         }),
       );
-      await app.converged();
+      await schemasConverged(cluster);
       expect(await sum(2, 'price', 'item')).toBe(before * 100);
     },
   );
@@ -237,25 +256,25 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
   byWal(
     'a change that fails stops visibly, rows of a third node wait for it, and it has a way out',
     async () => {
-      await using operator = await app.session(app.scene.fresh.nodes[2]!.url, 'pgquorum by hand');
+      await using operator = await cluster.session(cluster.nodes[2]!.url, 'pgquorum by hand');
       await operator.query('create index item_size on item (size)');
-      await app.run(0, 'insert into item values (20, 1); create index item_size on item (size)');
-      const text = await app.problem(/cannot repeat schema change \d+/);
+      await asApp(cluster, 0, 'insert into item values (20, 1); create index item_size on item (size)');
+      const text = await healthSays(cluster, /cannot repeat schema change \d+/);
       expect(text).toContain('already exists');
       await eventually(
         'node 1 has it',
-        async () => (await app.run(1, 'select from item where id = 20')).length > 0,
+        async () => (await asApp(cluster, 1, 'select from item where id = 20')).length > 0,
       );
-      await app.run(1, 'insert into item values (21, 1)');
+      await asApp(cluster, 1, 'insert into item values (21, 1)');
       await eventually(
         'node 0 has it',
-        async () => (await app.run(0, 'select from item where id = 21')).length > 0,
+        async () => (await asApp(cluster, 0, 'select from item where id = 21')).length > 0,
       );
-      expect(await app.run(2, 'select from item where id >= 20')).toEqual([]);
+      expect(await asApp(cluster, 2, 'select from item where id >= 20')).toEqual([]);
       const number = /cannot repeat schema change (\d+)/.exec(text)![1];
       await operator.query('insert into pgquorum.replaced_statement values ($1, null)', [number]);
-      await app.converged();
-      await app.healthy();
+      await schemasConverged(cluster);
+      await cluster.healthy();
     },
   );
 
@@ -263,18 +282,18 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
     'a node that has lost its place in the log runs the changes that it lacks, and is then resynced',
     async () => {
       await whileStopped(async () => {
-        await app.run(0, `create table late (id int primary key); insert into late values (1)`);
-        await app.run(0, `alter table item add late int; update item set late = 1`);
+        await asApp(cluster, 0, `create table late (id int primary key); insert into late values (1)`);
+        await asApp(cluster, 0, `alter table item add late int; update item set late = 1`);
         const slots = `select slot_name from pg_replication_slots where database = current_database()`;
         await eventually(
           'no slot is read',
-          async () => (await app.scene.query(0, `${slots} and active`)).length === 0,
+          async () => (await cluster.query(0, `${slots} and active`)).length === 0,
         );
-        await app.scene.query(0, `select pg_drop_replication_slot(slot_name) from (${slots}) s`);
+        await cluster.query(0, `select pg_drop_replication_slot(slot_name) from (${slots}) s`);
       });
-      await app.converged();
+      await schemasConverged(cluster);
       expect(await sum(2, 'id', 'late')).toBe(1);
-      expect(app.scene.log).toContain('ran a schema change that this node had missed');
+      expect(cluster.log).toContain('ran a schema change that this node had missed');
     },
   );
 });

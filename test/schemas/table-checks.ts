@@ -1,21 +1,22 @@
 /** Helpers that the tests of key types and of partitions share. */
 import { expect } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import type { Application } from './application.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import {} from './application.ts';
 
 /** The cluster starts later than this is called. */
-export function checksOf(app: () => Application) {
+export function checksOf(cluster: () => Cluster) {
   /** Starts a job, and returns its result. */
   async function job(path: string, body: object = {}): Promise<Record<string, unknown>> {
-    const answer = await app().scene.call<{ job: { id: string } }>('POST', path, body);
+    const answer = await cluster().call<{ job: { id: string } }>('POST', path, body);
     expect(answer).toEqual(expect.objectContaining({ job: expect.anything() }));
-    const { state, error, result } = await app().scene.finished(answer.job.id);
+    const { state, error, result } = await cluster().finished(answer.job.id);
     expect({ state, error }).toEqual({ state: 'done' });
     return result!;
   }
 
   const textsOf = async (node: number, select: string): Promise<string[]> =>
-    (await app().scene.query<{ line: string }>(node, `select t::text as line from (${select}) t`))
+    (await cluster().query<{ line: string }>(node, `select t::text as line from (${select}) t`))
       .map(({ line }) => line)
       .toSorted();
 
@@ -29,7 +30,7 @@ export function checksOf(app: () => Application) {
       ),
     });
     return eventually(`all nodes have the same ${table}`, async () => {
-      const states = await Promise.all(app().nodes.map(stateOf));
+      const states = await Promise.all(cluster().places.map(stateOf));
       expect(states).toEqual(states.map(() => states[0]));
       expect(states[0]!.live).toHaveLength(states[0]!.rows.length);
       return states[0]!.rows;
@@ -37,13 +38,17 @@ export function checksOf(app: () => Application) {
   }
 
   async function whileStopped(work: () => Promise<unknown>): Promise<void> {
-    await app().scene.replicator.kill('SIGKILL');
-    await work().finally(() => app().scene.replicator.start());
+    await cluster().replicator.stop();
+    try {
+      await work();
+    } finally {
+      await cluster().replicator.start();
+    }
   }
 
   const known = (collection: string): Promise<unknown> =>
     eventually(`the gateway knows ${collection}`, async () => {
-      const { status } = await app().scene.gateway.send('GET', `/v1/collections/${collection}`);
+      const { status } = await cluster().gateway.send('GET', `/v1/collections/${collection}`);
       return status === 200;
     });
 

@@ -7,21 +7,21 @@ import { readKeyText } from '#core/changelog/wal/values.ts';
 import { keyPartTextSql } from '#core/collections/key-types.ts';
 import { keyHash } from '#core/model/placement/key-hash.ts';
 import { eventually } from '#testing/wait.ts';
-import { Application } from './application.ts';
+import type { Cluster } from '../harness/cluster.ts';
+import { asApp, quietly, schemasConverged, startApplication } from './application.ts';
 import { checksOf } from './table-checks.ts';
 
-let app: Application;
+let cluster: Cluster;
 const folder = mkdtempSync(join(tmpdir(), 'pgquorum-tables-'));
 beforeAll(async () => {
-  app = await Application.start({ log: 'wal', members: 2, env: { PGQUORUM_BACKUP_TARGET: folder } });
-  app.nodes = [0, 1];
+  cluster = await startApplication({ count: 2, spare: 1, env: { PGQUORUM_BACKUP_TARGET: folder } });
 });
 afterAll(async () => {
-  await app[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
   rmSync(folder, { recursive: true });
 });
 
-const { job, textsOf, equal, whileStopped, known } = checksOf(() => app);
+const { job, textsOf, equal, whileStopped, known } = checksOf(() => cluster);
 
 const tokyo = `set local timezone = 'Asia/Tokyo'; set local datestyle = 'German';`;
 const rateColumns = `at timestamptz, day timestamp(3), price numeric, code char(4), embedding vector(2), note text`;
@@ -33,35 +33,41 @@ const oddRates = `values ('infinity', '0044-03-15 12:00:00.001 BC', 'NaN', ''),
   ('0001-01-01 00:00+02', 'infinity', 0.0, 'ü')`;
 
 test('a key has one text and one shard, whatever its spelling and the settings of the session', async () => {
-  await app.run(0, `${tokyo} create table rate (${rateColumns}, ${rateKey}); insert into rate ${oddRates}`);
-  await app.converged();
+  await asApp(
+    cluster,
+    0,
+    `${tokyo} create table rate (${rateColumns}, ${rateKey}); insert into rate ${oddRates}`,
+  );
+  await schemasConverged(cluster);
   await whileStopped(async () => {
-    await app.run(
+    await asApp(
+      cluster,
       1,
       `insert into rate values ('2024-01-31 00:00:00.25Z', '2024-02-01 10:00', 1.5, 'ab', null, 'a')`,
     );
-    await app.run(
+    await asApp(
+      cluster,
       0,
       `${tokyo} insert into rate values ('31.01.2024 09:00:00.25', '01.02.2024 10:00', 1.500, 'ab  ', null, 'b')`,
     );
   });
   expect(await equal('rate')).toHaveLength(5);
-  for (const node of app.nodes) {
-    const conflicts = () => app.scene.query(node, 'select key from pgquorum.conflict');
+  for (const node of cluster.places) {
+    const conflicts = () => cluster.query(node, 'select key from pgquorum.conflict');
     await eventually('the conflict is known', async () => (await conflicts()).length > 0);
     expect(await conflicts()).toEqual([{ key: rateId }]);
-    expect(await app.scene.query(node, 'select shard from pgquorum.version_rate where price = 1.5')).toEqual([
+    expect(await cluster.query(node, 'select shard from pgquorum.version_rate where price = 1.5')).toEqual([
       { shard: keyHash(rateId) % 4 },
     ]);
   }
-  await app.run(1, `${tokyo} update rate set price = price * 1.0, note = 'c'`);
+  await asApp(cluster, 1, `${tokyo} update rate set price = price * 1.0, note = 'c'`);
   expect((await equal('rate')).join()).toContain('10000.000');
-  expect(await app.scene.query(1, `select from pgquorum.conflict where state = 'open'`)).toEqual([]);
+  expect(await cluster.query(1, `select from pgquorum.conflict where state = 'open'`)).toEqual([]);
 });
 
 test('the API reads and writes a row by that text, and refuses other texts', async () => {
   await known('rate');
-  const { gateway } = app.scene;
+  const { gateway } = cluster;
   const vectors = '/v1/collections/rate/vectors';
   const row = `${vectors}/${encodeURIComponent(rateId)}`;
   for (const embedding of [
@@ -86,7 +92,7 @@ test('a float has the text that Postgres gives it', async () => {
     ['float4', 'real', 37],
     ['float8', 'double precision', 307],
   ] as const) {
-    const values = await app.scene.query<{ bytes: string; text: string }>(
+    const values = await cluster.query<{ bytes: string; text: string }>(
       0,
       `select encode(${type}send(v), 'hex') as bytes, ${keyPartTextSql(name, 'v')} as text from (
         select (d || 'e' || e)::${type} from generate_series(1, 9) d, generate_series(-${power} - 7, ${power}) e
@@ -102,46 +108,48 @@ test('a float has the text that Postgres gives it', async () => {
 
 test('0 and -0 are one key, and a session that rounds floats writes the same keys', async () => {
   const rounding = 'set extra_float_digits = -3;';
-  await app.run(
+  await asApp(
+    cluster,
     0,
     `${rounding} create table metric (value float8, step real, note text, primary key (value, step));
      insert into metric values ('NaN', 'Infinity'), (1e23, 1e6), (1 / 3::float8, 0.7654321)`,
   );
-  await app.converged();
+  await schemasConverged(cluster);
   await whileStopped(async () => {
-    await app.run(1, `insert into metric values (0, 1.2345678, 'a')`);
-    await app.run(0, `${rounding} insert into metric values ('-0', 1.2345678, 'b')`);
+    await asApp(cluster, 1, `insert into metric values (0, 1.2345678, 'a')`);
+    await asApp(cluster, 0, `${rounding} insert into metric values ('-0', 1.2345678, 'b')`);
   });
   expect(await equal('metric')).toContain('(-0,1.2345678,b)');
   const key = '["0","1.2345678"]';
-  for (const node of app.nodes) {
+  for (const node of cluster.places) {
     // The node of the winner has the right row before it learns of the conflict.
     const conflicts = await eventually('the node has the conflict', async () => {
-      const found = await app.scene.query(
+      const found = await cluster.query(
         node,
         `select key from pgquorum.conflict where collection = 'metric'`,
       );
       return found.length > 0 && found;
     });
     expect(conflicts).toEqual([{ key }]);
-    expect(await app.scene.query(node, 'select shard from pgquorum.version_metric where value = 0')).toEqual([
+    expect(await cluster.query(node, 'select shard from pgquorum.version_metric where value = 0')).toEqual([
       { shard: keyHash(key) % 4 },
     ]);
   }
-  await app.run(1, `${rounding} update metric set note = 'c'`);
+  await asApp(cluster, 1, `${rounding} update metric set note = 'c'`);
   expect(await equal('metric')).toContain('(NaN,Infinity,c)');
-  expect(await app.scene.query(1, `select from pgquorum.conflict where state = 'open'`)).toEqual([]);
+  expect(await cluster.query(1, `select from pgquorum.conflict where state = 'open'`)).toEqual([]);
 });
 
 test('tables with such keys are attached with their rows', async () => {
   for (const node of [0, 1, 2])
-    await app.scene.query(node, 'create schema one; create schema whole authorization shop');
-  await app.scene.query(
+    await cluster.query(node, 'create schema one; create schema whole authorization shop');
+  await cluster.query(
     0,
     `create table one.rate (${rateColumns}, ${rateKey}); insert into one.rate ${oddRates};
     create table one.score (id real primary key); insert into one.score values ('-0'), (0.1), ('NaN')`,
   );
-  await app.run(
+  await asApp(
+    cluster,
     0,
     `create table whole.price (id numeric(8,2) primary key);
     create table whole.land (id char(3) primary key); create table whole.tick (id timestamptz primary key);
@@ -152,7 +160,7 @@ test('tables with such keys are attached with their rows', async () => {
   await job('/v1/collections/one_rate/attach', { table: 'one.rate' });
   await job('/v1/collections/one_score/attach', { table: 'one.score' });
   await job('/v1/attach', { schemas: ['whole'] });
-  await app.scene.query(
+  await cluster.query(
     1,
     `${tokyo} delete from whole.price where id = 1; update whole.tick set id = '01.02.2020'`,
   );
@@ -165,19 +173,21 @@ test('tables with such keys are attached with their rows', async () => {
 });
 
 test('a partitioned table is a collection, whose rows move, and whose partitions come and go', async () => {
-  await app.run(
+  await asApp(
+    cluster,
     0,
     `create table part (id int primary key) partition by range (id);
     create table part_1 partition of part for values from (0) to (10); insert into part values (1), (2), (3)`,
   );
-  await app.run(0, 'create table part_2 partition of part for values from (10) to (20)');
-  await app.converged();
-  await app.run(
+  await asApp(cluster, 0, 'create table part_2 partition of part for values from (10) to (20)');
+  await schemasConverged(cluster);
+  await asApp(
+    cluster,
     1,
     'update part set id = 11 where id = 1; delete from part_1 where id = 2; insert into part_2 values (12)',
   );
   expect(await equal('part')).toEqual(['(11)', '(12)', '(3)']);
-  await app.quietly(() => app.run(0, 'drop table part_1'));
+  await quietly(cluster, () => asApp(cluster, 0, 'drop table part_1'));
   expect(await equal('part')).toEqual(['(11)', '(12)']);
 });
 
@@ -194,15 +204,15 @@ const everything = () => Promise.all(Object.entries(tables).map(([name, table]) 
 
 test('a node that joins gets all rows, and verification finds no difference', async () => {
   const before = await everything();
-  const { name, url, zone } = app.scene.fresh.nodes[2]!;
+  const { name, url, zone } = cluster.nodes[2]!;
   const path = '/v1/replication/replicas';
-  const refused = await app.scene.call<{ job: { id: string } }>('POST', path, { name, url, zone });
+  const refused = await cluster.call<{ job: { id: string } }>('POST', path, { name, url, zone });
   // The error has the statements that make the tables which were attached by themselves.
-  const { error } = await app.scene.finished(refused.job.id);
+  const { error } = await cluster.finished(refused.job.id);
   for (const [statement] of error!.detail.matchAll(/create table "one"[^;]*/g))
-    await app.scene.query(2, statement);
+    await cluster.query(2, statement);
   await job(path, { name, url, zone });
-  app.nodes = [0, 1, 2];
+  cluster.places = [0, 1, 2];
   expect(await everything()).toEqual(before);
   expect(await job('/v1/verify', { deep: true })).toMatchObject({ differences: 0 });
 });
@@ -210,7 +220,7 @@ test('a node that joins gets all rows, and verification finds no difference', as
 test('a restore brings the rows back', async () => {
   const before = await everything();
   const { id } = await job('/v1/backups');
-  await app.scene.query(
+  await cluster.query(
     1,
     Object.values(tables)
       .map((table) => `delete from ${table}`)

@@ -5,12 +5,11 @@
  * of its shard, with the same data.
  */
 import { expect, test } from '@jest/globals';
-import { withServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { Scene, type JobBody } from '../membership/scene.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from './placed.ts';
 import { ShardUsers } from './users.ts';
 
@@ -20,25 +19,12 @@ interface Shards {
   readonly items: readonly { readonly id: number; readonly replicas: readonly string[] }[];
 }
 
-const replicasOf = async (scene: Scene): Promise<(readonly string[])[]> =>
-  (await scene.call<Shards>('GET', '/v1/cluster/shards/docs')).items.map(({ replicas }) => replicas);
+const replicasOf = async (cluster: Cluster): Promise<(readonly string[])[]> =>
+  (await cluster.call<Shards>('GET', '/v1/cluster/shards/docs')).items.map(({ replicas }) => replicas);
 
-/** Moves open many connections, and on a busy machine each takes some time. */
-const ended = async (scene: Scene, id: string): Promise<JobBody> =>
-  eventually(
-    'the job ends',
-    async () => {
-      const job = await scene.job(id);
-      return ['done', 'failed', 'cancelled'].includes(job.state) ? job : null;
-    },
-    { everyMs: 200 },
-  ).catch(async (cause: unknown) => {
-    throw new Error(await scene.explain(id), { cause });
-  });
-
-const removing = async (scene: Scene, path: string): Promise<string> =>
+const removing = async (cluster: Cluster, path: string): Promise<string> =>
   eventually('the removal begins', async () => {
-    const { status, body } = await scene.gateway.send('DELETE', `/v1/replication/replicas/${path}`);
+    const { status, body } = await cluster.gateway.send('DELETE', `/v1/replication/replicas/${path}`);
     return status === 202 ? (body as { job: { id: string } }).job.id : null;
   });
 
@@ -48,8 +34,8 @@ const weights = [1, 4, 2, 3];
  * The placement on which the gateway and the replicators must agree for the first `count` nodes. It uses a setting that
  * is not the default.
  */
-const placedByRendezvous = (scene: Scene, count: number): string[] => {
-  const nodes = scene.fresh.nodes.slice(0, count).map(({ name, zone }, at) => ({
+const placedByRendezvous = (cluster: Cluster, count: number): string[] => {
+  const nodes = cluster.nodes.slice(0, count).map(({ name, zone }, at) => ({
     name,
     number: (at + 1) as NodeNumber,
     address: { zone, weight: weights[at]! },
@@ -62,44 +48,42 @@ const placedByRendezvous = (scene: Scene, count: number): string[] => {
 const setOf = (replicas: readonly string[]): string => replicas.toSorted().join();
 
 test('a joining node takes its share by placement and weight, and a leaving node hands its shards over', async () => {
-  await using scene = await Scene.start({
-    log: 'wal',
-    databases: 4,
-    members: 3,
+  await using cluster = await startCluster({
+    spare: 1,
     weights: weights.slice(0, 3),
     env: { PGQUORUM_PLACEMENT: 'rendezvous' },
+    children: 'replicators',
   });
-  scene.replicator.start();
   const makeThem = async (): Promise<void> => {
-    await scene.call('PUT', '/v1/collections/docs', definition);
-    await scene.call('PUT', '/v1/collections/whole', { ...definition, replicationFactor: 3 });
+    await cluster.call('PUT', '/v1/collections/docs', definition);
+    await cluster.call('PUT', '/v1/collections/whole', { ...definition, replicationFactor: 3 });
   };
   await makeThem();
-  await scene.query(
+  await cluster.query(
     0,
     `insert into docs (id, embedding) select 'k' || i, array_fill(i, array[8])::vector from generate_series(1, 100) i`,
   );
-  const before = await replicasOf(scene);
-  expect(before.map(setOf)).toEqual(placedByRendezvous(scene, 3));
-  const users = new ShardUsers(scene.fresh.nodes.slice(0, 3), 'docs');
+  const before = await replicasOf(cluster);
+  expect(before.map(setOf)).toEqual(placedByRendezvous(cluster, 3));
+  const users = new ShardUsers(cluster.nodes.slice(0, 3), 'docs');
   try {
-    const { name, url, zone } = scene.fresh.nodes[3]!;
-    const added = await scene.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', {
+    const { name, url, zone } = cluster.nodes[3]!;
+    const added = await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', {
       name,
       url,
       zone,
       weight: weights[3],
     });
-    expect(await ended(scene, added.job.id)).toMatchObject({ state: 'done' });
+    expect(await cluster.finished(added.job.id)).toMatchObject({ state: 'done' });
     const taken = await eventually('it has its shards', async () => {
-      const { items } = await scene.call<{ items: { state: string; result?: { shards: number } }[] }>(
+      const { items } = await cluster.call<{ items: { state: string; result?: { shards: number } }[] }>(
         'GET',
         '/v1/jobs?kind=take-shards',
       );
       return items[0]?.state === 'done' ? items[0].result! : null;
     });
-    const grown = await replicasOf(scene);
-    expect(grown.map(setOf)).toEqual(placedByRendezvous(scene, 4));
+    const grown = await replicasOf(cluster);
+    expect(grown.map(setOf)).toEqual(placedByRendezvous(cluster, 4));
     expect(grown.filter((replicas) => replicas.includes(name))).toHaveLength(taken.shards);
     for (const [shard, replicas] of grown.entries())
       expect(replicas.filter((one) => one !== name && !before[shard]!.includes(one))).toEqual([]);
@@ -107,69 +91,66 @@ test('a joining node takes its share by placement and weight, and a leaving node
     // The same request to create the collection must still succeed after nodes were added.
     await makeThem();
 
-    const id = await removing(scene, 'n1');
+    const id = await removing(cluster, 'n1');
     await eventually(
       'it has handed something over',
       async () =>
-        (await replicasOf(scene)).flat().filter((one) => one === 'n1').length <
+        (await replicasOf(cluster)).flat().filter((one) => one === 'n1').length <
         grown.flat().filter((one) => one === 'n1').length,
       { everyMs: 100 },
-    ).catch(async (cause: unknown) => {
-      throw new Error(await scene.explain(id), { cause });
-    });
-    await scene.replicator.kill('SIGKILL');
-    scene.replicator.start();
-    expect(await ended(scene, id)).toMatchObject({ state: 'done' });
+    );
+    await cluster.replicator.kill();
+    await cluster.replicator.start();
+    expect(await cluster.finished(id)).toMatchObject({ state: 'done' });
   } finally {
     await users.stop();
   }
   await makeThem();
   expect(users.refused.filter((code) => code !== 'PQ013' && code !== '40P01')).toEqual([]);
-  const states = await placedExactly(scene.fresh.nodes.slice(1), 'docs', definition);
+  const states = await placedExactly(cluster.nodes.slice(1), 'docs', definition);
   expect(users.missing(states)).toEqual([]);
   expect([...states.keys()].filter((key) => key.startsWith('k'))).toHaveLength(100);
   // Its rows were moved to the right nodes and deleted here.
-  expect(await scene.query(0, 'select count(*)::int as rows from docs')).toEqual([{ rows: 0 }]);
+  expect(await cluster.query(0, 'select count(*)::int as rows from docs')).toEqual([{ rows: 0 }]);
 });
 
 test('what a lost node held is filled anew from those that are left', async () => {
-  await withServers({ count: 3 }, async (servers) => {
-    await using scene = await Scene.start({ log: 'wal', databases: 3, members: 3, servers, each: true });
-    for (const replicator of scene.replicators) replicator.start();
-    await scene.call('PUT', '/v1/collections/docs', definition);
-    await scene.query(
-      2,
-      `insert into docs (id, embedding) select 'k' || i, array_fill(i, array[8])::vector
-        from generate_series(1, 100) i`,
-    );
-    await placedExactly(scene.fresh.nodes, 'docs', definition);
-    const users = new ShardUsers(scene.fresh.nodes.slice(0, 2), 'docs');
-    try {
-      await eventually('users write', () => Promise.resolve(users.written.size > 40));
-      await servers.nodes[2]!.kill9();
-      await scene.replicators[2]!.kill('SIGKILL');
-      expect(await ended(scene, await removing(scene, 'n3?lost=true'))).toMatchObject({ state: 'done' });
-    } finally {
-      await users.stop();
-    }
-    const states = await placedExactly(scene.fresh.nodes.slice(0, 2), 'docs', definition);
-    expect(users.missing(states)).toEqual([]);
-    expect([...states.keys()].filter((key) => key.startsWith('k'))).toHaveLength(100);
-    expect((await replicasOf(scene)).map((replicas) => replicas.toSorted())).toEqual(
-      Array.from({ length: definition.shards }, () => ['n1', 'n2']),
-    );
-  });
+  await using cluster = await startCluster({ servers: true, replicators: 'each', children: 'replicators' });
+  await cluster.call('PUT', '/v1/collections/docs', definition);
+  await cluster.query(
+    2,
+    `insert into docs (id, embedding) select 'k' || i, array_fill(i, array[8])::vector
+      from generate_series(1, 100) i`,
+  );
+  await placedExactly(cluster.nodes, 'docs', definition);
+  const users = new ShardUsers(cluster.nodes.slice(0, 2), 'docs');
+  try {
+    await eventually('users write', () => Promise.resolve(users.written.size > 40));
+    await cluster.servers[2]!.kill9();
+    await cluster.replicators[2]!.kill();
+    expect(await cluster.finished(await removing(cluster, 'n3?lost=true'))).toMatchObject({ state: 'done' });
+  } finally {
+    await users.stop();
+  }
+  const states = await placedExactly(cluster.nodes.slice(0, 2), 'docs', definition);
+  expect(users.missing(states)).toEqual([]);
+  expect([...states.keys()].filter((key) => key.startsWith('k'))).toHaveLength(100);
+  expect((await replicasOf(cluster)).map((replicas) => replicas.toSorted())).toEqual(
+    Array.from({ length: definition.shards }, () => ['n1', 'n2']),
+  );
 });
 
 test('of two nodes one is lost, and the other one takes all shards in a new Raft group', async () => {
-  await withServers({ count: 2 }, async (servers) => {
-    await using scene = await Scene.start({ log: 'wal', databases: 2, members: 2, servers, each: true });
-    for (const replicator of scene.replicators) replicator.start();
-    await scene.call('PUT', '/v1/collections/docs', { ...definition, replicationFactor: 1 });
-    expect((await replicasOf(scene)).flat()).toContain('n2');
-    await servers.nodes[1]!.kill9();
-    await scene.replicators[1]!.kill('SIGKILL');
-    expect(await ended(scene, await removing(scene, 'n2?lost=true'))).toMatchObject({ state: 'done' });
-    expect(await replicasOf(scene)).toEqual(Array.from({ length: definition.shards }, () => ['n1']));
+  await using cluster = await startCluster({
+    count: 2,
+    servers: true,
+    replicators: 'each',
+    children: 'replicators',
   });
+  await cluster.call('PUT', '/v1/collections/docs', { ...definition, replicationFactor: 1 });
+  expect((await replicasOf(cluster)).flat()).toContain('n2');
+  await cluster.servers[1]!.kill9();
+  await cluster.replicators[1]!.kill();
+  expect(await cluster.finished(await removing(cluster, 'n2?lost=true'))).toMatchObject({ state: 'done' });
+  expect(await replicasOf(cluster)).toEqual(Array.from({ length: definition.shards }, () => ['n1']));
 });

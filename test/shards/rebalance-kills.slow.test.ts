@@ -8,9 +8,8 @@ import { createCollection } from '#core/schema/create/change.pg.ts';
 import type { RebalancePlan } from '#core/shards/plan/plan.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
-import { withServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Scene } from '../membership/scene.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from './placed.ts';
 
 const definition = { ...testDefinition, shards: 6, replicationFactor: 3 };
@@ -22,12 +21,12 @@ class Clients {
   readonly written = new Map<string, number>();
   readonly wrong: string[] = [];
   searches = 0;
-  readonly #scene: Scene;
+  readonly #cluster: Cluster;
   readonly #running: Promise<unknown>;
   #isStopped = false;
 
-  constructor(scene: Scene) {
-    this.#scene = scene;
+  constructor(cluster: Cluster) {
+    this.#cluster = cluster;
     this.#running = Promise.all([this.#repeat((at) => this.#write(at)), this.#repeat(() => this.#search())]);
     this.#running.catch(() => undefined); // `stop` rejects
   }
@@ -42,7 +41,7 @@ class Clients {
   }
 
   async #post<T>(path: string, body: object): Promise<T | null> {
-    const answer = await this.#scene.gateway.send('POST', `/v1/collections/docs/${path}`, { body });
+    const answer = await this.#cluster.gateway.send('POST', `/v1/collections/docs/${path}`, { body });
     if (![200, 503, 504].includes(answer.status)) this.wrong.push(JSON.stringify(answer.body));
     return answer.status === 200 ? (answer.body as T) : null;
   }
@@ -74,81 +73,84 @@ class Clients {
 }
 
 test('a rebalance and a move survive kills under load, and searches miss nothing meanwhile', async () => {
-  await withServers({ count: 6 }, async (servers) => {
-    // Each copy takes two seconds, so that the kills meet moves that have begun.
-    const env = {
-      PGQUORUM_RESYNC_KEYS_PER_S: '20',
-      PGQUORUM_VERIFY_ROWS_PER_S: '0',
-      PGQUORUM_HEARTBEAT_INTERVAL_MS: '1000',
-    };
-    await using scene = await Scene.start({ log: 'wal', databases: 6, members: 6, servers, each: true, env });
-    for (const replicator of scene.replicators) replicator.start();
-    const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    const replicas = Array.from({ length: definition.shards }, () => ['n1', 'n2', 'n3']);
-    await eventually('the collection exists', () =>
-      createCollection({ nodes, name: 'docs', definition, replicas }).then(() => true),
-    );
-    await scene.query(
-      0,
-      `insert into docs select 'k' || i, '[1,2,3]', '{"old": true}' from generate_series(1, ${oldRows}) i`,
-    );
-    await placedExactly(servers.nodes, 'docs', definition);
-    const start = (path: string, body: object): Promise<string> =>
-      eventually(
-        `${path} starts`,
-        async () => (await scene.call<{ job?: JobView }>('POST', path, body)).job?.id,
-      );
-    const dryRun = () => scene.call<RebalancePlan>('POST', '/v1/cluster/rebalance', { dryRun: true });
-    const moving = (): Promise<string> =>
-      eventually('a shard is moving', async () => {
-        const sql =
-          'select n.name from pgquorum.shard_map m, unnest(m.next) n(name) where n.name <> all (m.replicas)';
-        return (await scene.query<{ name: string }>(0, sql))[0]?.name;
-      });
-    const placeOf = (name: string): number => servers.nodes.findIndex((node) => node.name === name);
-    const restart = async (name: string): Promise<void> => {
-      await scene.replicators[placeOf(name)]!.kill('SIGKILL');
-      scene.replicators[placeOf(name)]!.start();
-    };
-    await eventually('all nodes are up', async () => (await dryRun()).steps.length === 9);
-
-    const clients = new Clients(scene);
-    try {
-      const id = await start('/v1/cluster/rebalance', {});
-      const { home } = await scene.job(id);
-      await moving();
-      await restart(home);
-      await eventually('a shard was switched', async () => {
-        const sql = `select from pgquorum.event where type = 'shard-moved'`;
-        return (await scene.query(0, sql)).length > 0;
-      });
-      const victim = servers.nodes[placeOf(await moving())]!;
-      await victim.kill9();
-      await restart('n2');
-      const searched = clients.searches;
-      await eventually('searches go on', () => clients.searches > searched + 5);
-      await victim.start();
-      expect(await scene.finished(id)).toMatchObject({ state: 'done', result: { moved: 9, skipped: 0 } });
-      expect((await dryRun()).nodes.map(({ before }) => before.shards)).toEqual([3, 3, 3, 3, 3, 3]);
-
-      const [first] = await scene.query<{ replicas: string[] }>(
-        0,
-        'select replicas from pgquorum.shard_map where shard = 0',
-      );
-      const to = servers.nodes.find(({ name }) => !first!.replicas.includes(name))!.name;
-      const move = await start('/v1/cluster/shards/docs/0/move', { from: first!.replicas[0], to });
-      await moving();
-      await restart((await scene.job(move)).home);
-      expect(await scene.finished(move)).toMatchObject({ state: 'done' });
-    } finally {
-      await clients.stop();
-    }
-
-    expect(clients.wrong).toEqual([]);
-    expect(Math.min(clients.searches, clients.written.size)).toBeGreaterThan(20);
-    const states = await placedExactly(servers.nodes, 'docs', definition);
-    expect([...states.keys()].filter((key) => key.startsWith('k'))).toHaveLength(oldRows);
-    const numberOf = (key: string): number => Number(/""at"": (\d+)/.exec(states.get(key) ?? '')?.[1] ?? -1);
-    expect([...clients.written].filter(([key, at]) => numberOf(key) < at)).toEqual([]);
+  // Each copy takes two seconds, so that the kills meet moves that have begun.
+  const env = {
+    PGQUORUM_RESYNC_KEYS_PER_S: '20',
+    PGQUORUM_VERIFY_ROWS_PER_S: '0',
+    PGQUORUM_HEARTBEAT_INTERVAL_MS: '1000',
+  };
+  await using cluster = await startCluster({
+    count: 6,
+    servers: true,
+    replicators: 'each',
+    env,
+    children: 'replicators',
   });
+  const nodes = cluster.servers.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
+  const replicas = Array.from({ length: definition.shards }, () => ['n1', 'n2', 'n3']);
+  await eventually('the collection exists', () =>
+    createCollection({ nodes, name: 'docs', definition, replicas }).then(() => true),
+  );
+  await cluster.query(
+    0,
+    `insert into docs select 'k' || i, '[1,2,3]', '{"old": true}' from generate_series(1, ${oldRows}) i`,
+  );
+  await placedExactly(cluster.servers, 'docs', definition);
+  const start = (path: string, body: object): Promise<string> =>
+    eventually(
+      `${path} starts`,
+      async () => (await cluster.call<{ job?: JobView }>('POST', path, body)).job?.id,
+    );
+  const dryRun = () => cluster.call<RebalancePlan>('POST', '/v1/cluster/rebalance', { dryRun: true });
+  const moving = (): Promise<string> =>
+    eventually('a shard is moving', async () => {
+      const sql =
+        'select n.name from pgquorum.shard_map m, unnest(m.next) n(name) where n.name <> all (m.replicas)';
+      return (await cluster.query<{ name: string }>(0, sql))[0]?.name;
+    });
+  const placeOf = (name: string): number => cluster.servers.findIndex((node) => node.name === name);
+  const restart = async (name: string): Promise<void> => {
+    await cluster.replicators[placeOf(name)]!.kill();
+    await cluster.replicators[placeOf(name)]!.start();
+  };
+  await eventually('all nodes are up', async () => (await dryRun()).steps.length === 9);
+
+  const clients = new Clients(cluster);
+  try {
+    const id = await start('/v1/cluster/rebalance', {});
+    const { home } = await cluster.job(id);
+    await moving();
+    await restart(home);
+    await eventually('a shard was switched', async () => {
+      const sql = `select from pgquorum.event where type = 'shard-moved'`;
+      return (await cluster.query(0, sql)).length > 0;
+    });
+    const victim = cluster.servers[placeOf(await moving())]!;
+    await victim.kill9();
+    await restart('n2');
+    const searched = clients.searches;
+    await eventually('searches go on', () => clients.searches > searched + 5);
+    await victim.start();
+    expect(await cluster.finished(id)).toMatchObject({ state: 'done', result: { moved: 9, skipped: 0 } });
+    expect((await dryRun()).nodes.map(({ before }) => before.shards)).toEqual([3, 3, 3, 3, 3, 3]);
+
+    const [first] = await cluster.query<{ replicas: string[] }>(
+      0,
+      'select replicas from pgquorum.shard_map where shard = 0',
+    );
+    const to = cluster.servers.find(({ name }) => !first!.replicas.includes(name))!.name;
+    const move = await start('/v1/cluster/shards/docs/0/move', { from: first!.replicas[0], to });
+    await moving();
+    await restart((await cluster.job(move)).home);
+    expect(await cluster.finished(move)).toMatchObject({ state: 'done' });
+  } finally {
+    await clients.stop();
+  }
+
+  expect(clients.wrong).toEqual([]);
+  expect(Math.min(clients.searches, clients.written.size)).toBeGreaterThan(20);
+  const states = await placedExactly(cluster.servers, 'docs', definition);
+  expect([...states.keys()].filter((key) => key.startsWith('k'))).toHaveLength(oldRows);
+  const numberOf = (key: string): number => Number(/""at"": (\d+)/.exec(states.get(key) ?? '')?.[1] ?? -1);
+  expect([...clients.written].filter(([key, at]) => numberOf(key) < at)).toEqual([]);
 });

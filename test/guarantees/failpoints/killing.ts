@@ -1,0 +1,58 @@
+/** For tests that kill programs at failpoints while users write. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { expect } from '@jest/globals';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster, type ClusterOptions } from '../../harness/cluster.ts';
+import { Ledger } from '../convergence/ledger.ts';
+import { readFinal } from '../convergence/states.ts';
+import { RandomWriter } from '../convergence/writer.ts';
+
+export const definition = { ...testDefinition, dimension: 8, shards: 4 };
+
+/** Each database has a replicator. No program runs yet, and the cluster is not initialized. */
+export const stoppedCluster = (count: number, options: ClusterOptions = {}): Promise<Cluster> =>
+  startCluster({ count, replicators: 'each', children: 'all', started: false, ...options });
+
+/** Starts users who write on the databases that are nodes now. A ledger has all writes that were acknowledged. */
+export function startUsers(cluster: Cluster, collection: string) {
+  const ledger = new Ledger();
+  const writer = new RandomWriter({
+    servers: cluster.members,
+    ledger,
+    random: Math.random,
+    collection,
+    keys: 80,
+    dimension: definition.dimension,
+    // A truncate would remove rows that the test needs to reach its failpoints.
+    truncates: false,
+    gateway: null,
+    numbers: new Map(),
+  });
+  let isWriting = true;
+  const work = async (): Promise<void> => {
+    for (; isWriting; await sleep(30)) await writer.one();
+  };
+  const run = async (): Promise<void> => {
+    try {
+      await Promise.all([work(), work()]);
+    } finally {
+      await writer.close();
+    }
+  };
+  const workers = run();
+  workers.catch(() => undefined); // `stop` rejects
+  const stop = async (): Promise<void> => {
+    isWriting = false;
+    await workers;
+  };
+  /** Stops, and checks that all nodes are the same, and that each has every acknowledged write accounted for. */
+  const audit = async (): Promise<void> => {
+    await eventually('the users have written', () => writer.counts.acknowledged > 20);
+    await stop();
+    await cluster.converged(collection);
+    for (const node of cluster.members)
+      expect(ledger.audit(await readFinal(node, collection)).slice(0, 10)).toEqual([]);
+  };
+  return cluster.use({ stop, audit, [Symbol.asyncDispose]: stop });
+}
