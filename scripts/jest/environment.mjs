@@ -60,7 +60,7 @@ export default class NativeEnvironment {
     // Jest kills a worker that has too much memory. The databases and slots of its cluster would stay on the server.
     const mayBeKilled = process.memoryUsage().heapUsed > 0.9 * this.#heapBytesMax;
     if (globalThis.pgquorumWarm?.isTaken === false && !this.#hasFailed && !mayBeKilled)
-      warmTimer = setTimeout(() => (ending = endClusters({ keepsLogs: false })), warmForMs);
+      warmTimer = setTimeout(() => void (ending = endClusters({ keepsLogs: false })), warmForMs);
     else await endClusters({ keepsLogs: this.#hasFailed });
     this.moduleMocker.restoreAllMocks();
     globalThis.console = console;

@@ -50,7 +50,7 @@ async function attemptsWith(policy: Partial<RetryPolicy>): Promise<number> {
     (failures) => {
       expect(failures).toBe(errors.length);
       errors.push(new Error(`attempt ${failures}`));
-      return Promise.reject(errors.at(-1));
+      return Promise.reject(errors.at(-1)!);
     },
     { on: () => true, ...policy },
   );

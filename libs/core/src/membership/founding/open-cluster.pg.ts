@@ -42,7 +42,7 @@ export async function openCluster(options: FoundOptions): Promise<OpenedCluster>
     if (problem !== null) return openWithout(found, problem, options);
     try {
       const nodes = await setUp(options, found);
-      if (nodes === null) return open();
+      if (nodes === null) return null;
       return {
         topology: found.topology,
         nodes,
