@@ -194,6 +194,15 @@ export const mistakes = [
   },
   {
     guarantee: 'Replicated DDL',
+    name: 'statement-overtakes-its-rows',
+    file: `${core}/replication/apply/schema/replay.pg.ts`,
+    text: '        await this.#applyRows(rows, batch);\n        rows = [];\n',
+    replacement: '',
+    testFile: 'test/schemas/replay.test.ts',
+    test: 'another node repeats statements and rows in their order',
+  },
+  {
+    guarantee: 'Replicated DDL',
     name: 'every-node-takes-ddl',
     file: `${core}/schema/changes/script.ts`,
     text: 'elsif not place.is_here then',

@@ -275,25 +275,25 @@ test('a write is not acknowledged if its lease has a new holder when it reaches 
       'POST',
       `/v1/collections/docs/vectors?consistency=${level}&coordinator=nearest&timeoutMs=120000`,
       {
-        body: { vectors: [{ id: 'late', embedding: [1, 2], metadata: { level } }] },
+        body: { vectors: [{ id: 'overtaken', embedding: [1, 2], metadata: { level } }] },
         headers,
       },
     );
   expect(await upsert('all')).toMatchObject({ status: 200 });
-  const old = await acquire('late');
+  const old = await acquire('overtaken');
   await using locks = new AsyncDisposableStack();
   for (const { url } of gateway.nodes.slice(1)) {
     const client = locks.adopt(new pg.Client(url), (it) => it.end());
     await client.connect();
-    await client.query(`begin; select from docs where id = 'late' for update`);
+    await client.query(`begin; select from docs where id = 'overtaken' for update`);
   }
   const writing = upsert('quorum', named(old));
   await eventually('n1 has committed the write', async () => {
-    const written = `select from docs where id = 'late' and metadata ->> 'level' = 'quorum'`;
+    const written = `select from docs where id = 'overtaken' and metadata ->> 'level' = 'quorum'`;
     return (await gateway.sql(0, written)).length > 0;
   });
   await release(old);
-  await acquire('late', { holder: 'b' });
+  await acquire('overtaken', { holder: 'b' });
   await locks.disposeAsync();
   expect(await writing).toMatchObject(refused(409, 'fenced'));
 });

@@ -1,5 +1,6 @@
 /** Replicated schema changes in their common case. The slow files beside this one have the others. */
 import { expect, test } from '@jest/globals';
+import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
@@ -38,4 +39,12 @@ test('another node repeats statements and rows in their order', async () => {
     'n1 has the row that n2 wrote into the new table',
     async () => (await items(0)).length === 3,
   );
+
+  // The constraint holds only after the update.
+  await whileQuiet(cluster.addresses(), { without: [], waitMs: 120_000 }, async () => {
+    await run(0, 'update item set price = 10; alter table item add constraint dear check (price >= 10)');
+    const constraints = `select from pg_constraint where conname = 'dear'`;
+    await eventually('n2 has the constraint', async () => (await run(1, constraints)).length === 1);
+  });
+  expect(await items(1)).toMatchObject([{ price: 10 }, { price: 10 }, { price: 10 }]);
 });
