@@ -10,12 +10,12 @@ import { readFileSync } from 'node:fs';
 import { mistakes } from '../mistakes.mjs';
 
 const longest = `
-  containers/cluster guarantees/mixed leases/takeovers shards/membership simulation/leases guarantees/convergence
+  containers/cluster leases/takeovers shards/membership simulation/leases guarantees/convergence
   transactions/backup transactions/bank transactions/recovery transactions/histories
   console/operations documents/ten-minutes deployment/package console/frame cli/commands console/collections
   cluster/unwritable-node gateway/starvation shards/rebalance-kills guarantees/failpoints-membership cluster/liveness
   cluster/control-plane health/control attach/foreign-clients shards/filling shards/cleaning cluster/witness
-  guarantees/bank fuzz/fuzz guarantees/failpoints-replication shards/removal shards/rebalance-automatic
+  fuzz/fuzz guarantees/failpoints-replication shards/removal shards/rebalance-automatic
   gateway/far-nodes schemas/clashes schemas/replay attach/whole-schema leases/leased-collections console/overview
   membership/remove-node search/filters backup/take containers/embedded membership/add-node simulation/simulation
 `

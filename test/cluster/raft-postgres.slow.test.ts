@@ -12,7 +12,7 @@ import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
-import { copyFolder, promote } from '../identity/scene.ts';
+import { copyFolder, promote } from '../identity/copies.ts';
 import { mailboxOn } from '#testing/mailbox.pg.ts';
 
 class Words implements StateMachine {

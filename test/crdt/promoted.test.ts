@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { foundOn } from '#testing/cluster.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
-import { identityOf, promote } from '../identity/scene.ts';
+import { identityOf, promote } from '../identity/copies.ts';
 
 test('a promoted standby operates under its spare number, because writes under the old one are refused', async () => {
   await using servers = await startServers({ count: 1 });

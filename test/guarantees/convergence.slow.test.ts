@@ -1,5 +1,5 @@
 /**
- * A small chaos run for what the large one lacks: changes travel through Kafka, and our role may neither use
+ * A small chaos run for what the large one lacks: changes also travel through Kafka, and our role may neither use
  * replication origins nor set session_replication_role. So foreign keys also act on replicated rows.
  */
 import { test } from '@jest/globals';
@@ -10,7 +10,7 @@ import { Run } from '../harness/run.ts';
 import { contended } from '../harness/workloads/contended.ts';
 import { shop } from '../harness/workloads/shop.ts';
 
-test.each(await changeLogs(['kafka']))('without privileges, through %s, kills lose nothing', async (log) => {
+test.each(await changeLogs())('without privileges, through %s, kills lose nothing', async (log) => {
   await using cluster = await startCluster({
     count: 2,
     major: [16, 18],

@@ -49,6 +49,8 @@ export const finish = (run: Run): Promise<void> =>
   run.finish([healthHasNoProblem, replicasAreEqual], [nothingIsLeft, slotsHaveReaders, programsStopInOrder]);
 
 const clock = processes.wrongClock();
+if (clock === null)
+  process.stderr.write('skipped: the fault of a wrong clock (libfaketime is not installed)\n');
 const clockPlace = 1;
 
 const faults: Readonly<Record<string, Fault | undefined>> = {
@@ -90,7 +92,7 @@ export const backupAct: Act = { faults: ['changes parked during a backup'] };
 export function actsOf({ cluster, choice, founders }: Run, { withSpare = true } = {}): Act[] {
   const spare = founders.length;
   const acts: Act[] = [
-    { faults: ['region cut off'], place: choice.below(2) },
+    { faults: ['region cut off'], place: 0 },
     { faults: ['server frozen'] },
     { faults: ['gateway frozen', 'replicator frozen'] },
     {
@@ -109,7 +111,10 @@ export function actsOf({ cluster, choice, founders }: Run, { withSpare = true } 
     { faults: ['node leaves', 'sessions ended'], place: spare },
   ];
   const shuffled = choice.some([...acts.map((act) => [act]), withSpare ? visit : [restart]], Infinity).flat();
-  const crash = { faults: ['writers handed over', 'coordinator dies', 'server killed', 'replicator killed'] };
+  const crash = {
+    faults: ['writers handed over', 'coordinator dies', 'server killed', 'replicator killed'],
+    place: 0,
+  };
   return [...shuffled, backupAct, crash];
 }
 

@@ -56,6 +56,8 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly brokers?: BrokerChoice;
   /** The region of each database, which is also its zone. True: each has a region of its own, with its name. */
   readonly regions?: true | readonly string[];
+  /** Sets the distances before a program starts. One that has measured a node as near keeps treating it as near. */
+  readonly shape?: (regions: Regions<Endpoint>) => void;
   /** Each value overrides fields of `testDefinition`. */
   readonly collections?: Readonly<Record<string, Partial<CollectionDefinition>>>;
   /** One replicator for all nodes, which is the default, or one for each. With regions, each has its own. */
@@ -118,6 +120,7 @@ export async function startCluster(options: ClusterOptions = {}): Promise<Cluste
   const network = await startNetwork(endpoints, brokers, stack);
   const cluster = new Cluster(options, { name, nodes, servers, endpoints, network, stack: stack.move() });
   try {
+    options.shape?.(cluster.regions);
     if (options.started !== false) await cluster.start();
     return cluster;
   } catch (cause) {
@@ -458,13 +461,6 @@ export class Cluster implements AsyncDisposable {
     );
     const { length: shards } = await withClient(nodes[0]!.url, (client) => readMap(client, collection));
     await (shards > 0 ? placedExactly(nodes, collection, { shards }) : convergedServers(nodes, collection));
-  }
-
-  /** Also keeps the data of the servers after the end, and returns their folder. */
-  keep(): string {
-    const servers = this.#parts.servers ?? missing('servers');
-    servers.keep();
-    return servers.folder;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

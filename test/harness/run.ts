@@ -72,6 +72,7 @@ const layouts = {
   everywhere: { index: undefined }, // the default index
   parts: { replicationFactor: 3, shards: 4 },
   leased: { replicationFactor: 3, shards: 2, writes: 'leased' },
+  paired: { replicationFactor: 2, shards: 3 },
   single: { replicationFactor: 1, shards: 4 },
   counted: {
     conflicts: { strategy: 'crdt', crdt: { views: 'g-counter', stock: 'pn-counter', tags: 'or-set' } },

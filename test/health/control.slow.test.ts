@@ -12,7 +12,7 @@ import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem, type Advice } from './health-fixture.ts';
-import { copyFolder } from '../identity/scene.ts';
+import { copyFolder } from '../identity/copies.ts';
 
 const cluster = 'control';
 const env = {

@@ -12,7 +12,7 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { confirming } from './confirming.ts';
-import { baseBackup, cloneOf, copyFolder, identityOf, promote } from './scene.ts';
+import { baseBackup, cloneOf, copyFolder, identityOf, promote } from './copies.ts';
 import { audit, goBack, impatient, startWriting, written, type WrittenCluster } from './writers.ts';
 
 /** A clone of the first node must be left out. */

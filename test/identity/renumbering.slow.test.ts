@@ -20,7 +20,7 @@ import { finishRenumbering, startRenumbering } from '#core/membership/identity/r
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { copying } from '#testing/copier.pg.ts';
 import { confirming } from './confirming.ts';
-import { baseBackup, copyFolder, identityOf, promote } from './scene.ts';
+import { baseBackup, copyFolder, identityOf, promote } from './copies.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { followAdvice } from '../health/health-fixture.ts';

@@ -12,7 +12,7 @@ import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { copyFolder, identityOf } from './scene.ts';
+import { copyFolder, identityOf } from './copies.ts';
 import { impatient } from './writers.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 import { startCluster } from '../harness/cluster.ts';

@@ -7,7 +7,7 @@ import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
-import { identityOf } from './scene.ts';
+import { identityOf } from './copies.ts';
 
 /**
  * Writes to one node all the time. Some keys belong only to this writer and stay, some are deleted again, and some are

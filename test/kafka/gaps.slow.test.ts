@@ -17,7 +17,7 @@ import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
-import { identityOf } from '../identity/scene.ts';
+import { identityOf } from '../identity/copies.ts';
 import { arrives, has, written, type Writer, type WrittenCluster } from '../identity/writers.ts';
 import { allReady, finish, happened, showsAndRepairs, sourceOn, startWithKafka } from './gaps.ts';
 

@@ -15,7 +15,7 @@ import type { Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 import { healthOf, isReplicating } from '../health/health-fixture.ts';
-import { baseBackup, cloneOf, copyFolder, identityOf, promote } from '../identity/scene.ts';
+import { baseBackup, cloneOf, copyFolder, identityOf, promote } from '../identity/copies.ts';
 import { arrives, goBack, has, settled, Writer, written, type WrittenCluster } from '../identity/writers.ts';
 import { allReady, finish, happened, readinessOf, showsAndRepairs, startWithKafka } from './gaps.ts';
 

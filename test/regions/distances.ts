@@ -55,7 +55,10 @@ export function scale(cluster: Cluster, factor: number): void {
     cluster.regions.shape({ roundTripMs: ms * factor }, between);
 }
 
-/** Returns when the cluster is healthy. Processes never take a node for far that was near at `firstScale`. */
+/**
+ * Returns when the cluster is healthy. A process that has once measured a node as near keeps treating it as near. So
+ * set `firstScale` for far nodes.
+ */
 export async function startRegions(options: ClusterOptions = {}, firstScale = 0): Promise<RegionalCluster> {
   await using stack = new AsyncDisposableStack();
   const gateways = options.count ?? 3;

@@ -183,8 +183,12 @@ test.each([
 ])(
   'schemas and rows come out equal, and no acknowledged write is lost: seed $seed, $roundTripMs ms apart',
   async ({ seed, roundTripMs }) => {
-    await using cluster = await startApplication({ servers: true, regions: true, children: 'replicators' });
-    cluster.regions.shape({ roundTripMs });
+    await using cluster = await startApplication({
+      servers: true,
+      regions: true,
+      children: 'replicators',
+      shape: (regions) => regions.shape({ roundTripMs }),
+    });
     const round = new Round(cluster, seed);
     await round.run();
     process.stderr.write(`seed ${seed}: ${JSON.stringify(round.counts)}\n`);

@@ -21,6 +21,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
       log,
       count: 2,
       spare: 1,
+      children: 'replicators',
       env: { PGQUORUM_TRANSACTION_BYTES_MAX: String(64 * 1024) },
     });
   });
@@ -28,7 +29,7 @@ describe.each(await changeLogs())('schema changes through %s', (log) => {
 
   /** Capture then reads the WAL of `work` when all of it is over. */
   async function whileStopped(work: () => Promise<unknown>): Promise<void> {
-    await cluster.replicator.stop();
+    await cluster.replicator.kill();
     try {
       await work();
     } finally {

@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
-import { identityOf } from '../identity/scene.ts';
+import { identityOf } from '../identity/copies.ts';
 import { replicates, written } from '../identity/writers.ts';
 import { copiesOf, withStage } from './stage.ts';
 

@@ -8,7 +8,7 @@ import { eventually } from '#testing/wait.ts';
 import { runCli, type Ended } from '../cli/run.ts';
 import type { ClusterOptions } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';
-import { baseBackup, identityOf, promote } from '../identity/scene.ts';
+import { baseBackup, identityOf, promote } from '../identity/copies.ts';
 import { audit, replicates, startWriting, written, type WrittenCluster } from '../identity/writers.ts';
 
 export interface Stage extends WrittenCluster {

@@ -26,7 +26,7 @@ import { Run } from '../harness/run.ts';
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const minutes = Number(process.env['PGQUORUM_TEST_SOAK_MINUTES'] ?? (isLong ? 60 : 2));
 const kafka = await kafkaAvailable();
-if (kafka.kind === 'unavailable') process.stderr.write(`skipped: the long run (${kafka.reason})\n`);
+if (kafka.kind === 'unavailable') throw new Error(`the long run needs Kafka: ${kafka.reason}`);
 
 const distances = [
   { between: ['eu', 'us'], ms: 70 },
@@ -58,7 +58,7 @@ const pace: Pace = {
   spared: 0,
 };
 
-(kafka.kind === 'available' ? test : test.skip)(
+test(
   `${minutes} minutes of all workloads under all faults lose nothing, and nothing grows`,
   async () => {
     using priority = raisePriority(process.pid, -15);
@@ -68,10 +68,10 @@ const pace: Pace = {
       regions,
       gateways: 3,
       brokers: 'regional',
+      shape: (links) => distances.forEach(({ between, ms }) => links.shape({ roundTripMs: ms }, between)),
       env,
     });
     for (const broker of cluster.ownBrokers) preferBroker(broker);
-    for (const { between, ms } of distances) cluster.regions.shape({ roundTripMs: ms }, between);
     const run = await Run.start(cluster, [growth(heartbeatMs), ...workloads], { slowdown: 6, purges: true });
     if (priority === null) run.say('the links run without priority: with few cores, requests may time out');
     const endSeconds = run.seconds + minutes * 60;

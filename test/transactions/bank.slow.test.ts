@@ -5,6 +5,7 @@ import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { failsOverAtEnd } from '../harness/faults/database.ts';
 import { regionsFarApart } from '../harness/faults/network.ts';
 import { coordinatorPoints } from '../harness/faults/processes.ts';
+import { shardMoves } from '../harness/faults/topology.ts';
 import { Run } from '../harness/run.ts';
 import { bank } from '../harness/workloads/bank.ts';
 import { lists } from '../harness/workloads/lists.ts';
@@ -34,6 +35,15 @@ test('no snapshot of any node has a part of a transfer, at any level, near and f
   );
   await run.goesOn(undefined, 15);
   await run.under([regionsFarApart], 0, () => run.goesOn(undefined, 5));
+  await run.finish([replicasAreEqual], [nothingIsLeft]);
+});
+
+test('contended transfers at QUORUM lose no update while their shards move', async () => {
+  const run = await Run.start(cluster, [bank({ accounts: 'paired', ledger: 'paired', clients: 4 })]);
+  for (const place of cluster.places) {
+    await run.under([shardMoves('paired')], place, () => run.goesOn(undefined, 3));
+    await run.goesOn(undefined, 3);
+  }
   await run.finish([replicasAreEqual], [nothingIsLeft]);
 });
 

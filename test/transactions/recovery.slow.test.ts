@@ -24,7 +24,7 @@ import { openOperations, type Operations } from '../../apps/gateway/src/embedded
 import { AppProcess } from '../harness/processes.ts';
 import { withClient } from '../guarantees/convergence/states.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
-import { baseBackup, copyFolder, identityOf, promote } from '../identity/scene.ts';
+import { baseBackup, copyFolder, identityOf, promote } from '../identity/copies.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
 const cluster = 'recovery';

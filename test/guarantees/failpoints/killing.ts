@@ -2,7 +2,6 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { testDefinition } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../../harness/cluster.ts';
 import { Ledger } from '../convergence/ledger.ts';
 import { readFinal } from '../convergence/states.ts';
@@ -31,7 +30,7 @@ export function startUsers(cluster: Cluster, collection: string) {
   });
   let isWriting = true;
   const work = async (): Promise<void> => {
-    for (; isWriting; await sleep(30)) await writer.one();
+    for (; isWriting; await sleep(10)) await writer.one();
   };
   const run = async (): Promise<void> => {
     try {
@@ -48,8 +47,8 @@ export function startUsers(cluster: Cluster, collection: string) {
   };
   /** Stops, and checks that all nodes are the same, and that each has every acknowledged write accounted for. */
   const audit = async (): Promise<void> => {
-    await eventually('the users have written', () => writer.counts.acknowledged > 20);
     await stop();
+    expect(writer.counts.acknowledged).toBeGreaterThan(20);
     await cluster.converged(collection);
     for (const node of cluster.members)
       expect(ledger.audit(await readFinal(node, collection)).slice(0, 10)).toEqual([]);

@@ -6,7 +6,7 @@ import { archiveSlotPattern } from '#core/model/names.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestNode, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { baseBackup, identityOf, promote } from '../../identity/scene.ts';
+import { baseBackup, identityOf, promote } from '../../identity/copies.ts';
 import type { Choice } from '../choice.ts';
 import { surely, type Fault, type Target } from '../run.ts';
 
@@ -94,7 +94,7 @@ export const failsOverAtEnd: Fault<'server'> = async ({ server }) => {
   };
 };
 
-/** Freezes the process that sends the change log of one of the first nodes to another one. It ends with its server. */
+/** Freezes the WAL sender from one node to another. Both must still have their first numbers. */
 export async function stopLog(from: TestServer, to: TestServer): Promise<void> {
   const edge = [from, to].map(({ name }) => name.slice(1)).join('_');
   const { pid } = await eventually('the change log is read', async () => {

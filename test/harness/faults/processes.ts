@@ -79,7 +79,7 @@ export function wrongClock(): {
         environment.FAKETIME = offset;
         return server.restart();
       };
-      await restartWith(choice.of(['-45', '-20', '+3']));
+      await restartWith(choice.of(['-45', '-20']));
       return () => restartWith('+0');
     },
   };

@@ -94,6 +94,7 @@ export const backups: Workload = async (run) => {
   async function checkSaved(request: RestoreRequest): Promise<void> {
     const { node, complete, warnings } = await restored({ ...request, collections });
     if (complete) expect(await query(node, `select id from ${notes}`)).toContainEqual({ id: saved!.id });
+    else expect(warnings).not.toEqual([]);
     if (warnings.some((one) => one.includes('transactions'))) return;
     for (const bank of banks) {
       const sql = `select count(*)::int, sum((metadata -> 'balance')::int)::int from ${bank} where id ~ '^account'`;

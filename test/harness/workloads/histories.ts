@@ -187,6 +187,8 @@ export const versionedWrites: Workload = async (run) => {
       const dots = tokens.flatMap(({ write: { key, version } }) =>
         isDeleted(key) ? [] : [[key, ...version!.text.split('.')]],
       );
+      const stored = await run.cluster.everywhere<{ id: string }>(`select id from pgquorum.version_${rows}`);
+      expect(stored.flat().map(({ id }) => id)).toEqual(expect.arrayContaining(dots.map(([key]) => key)));
       const sql = `select u from jsonb_array_elements($1) u join pgquorum.version_${rows} v on v.id = u ->> 0
         where coalesce((coalesce(v.seen, v.clock) ->> (u ->> 1))::bigint, 0) < (u ->> 2)::bigint`;
       expect((await run.cluster.everywhere(sql, [JSON.stringify(dots)])).flat()).toEqual([]);
