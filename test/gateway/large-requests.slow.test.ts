@@ -393,11 +393,7 @@ test('the largest operation of a transaction is passed on to another gateway, an
   const headers = { 'content-type': 'application/json' };
   for (const [owner, sender] of [gateways, gateways.toReversed()]) {
     const longestMs = await longestTurnMs(async () => {
-      const begun = await fetch(`${owner}/v1/transactions`, {
-        method: 'POST',
-        headers,
-        body: '{"timeoutMs":300000}',
-      });
+      const begun = await fetch(`${owner}/v1/transactions?timeoutMs=120000`, { method: 'POST' });
       const path = `/v1/transactions/${((await begun.json()) as { id: string }).id}`;
       const answer = await fetch(`${sender}${path}/execute?timeoutMs=120000`, {
         method: 'POST',
