@@ -37,11 +37,14 @@ const tableOf = async (client: pg.Client, collection: string): Promise<string> =
 
 export const readState = (server: TestNode, collection: string): Promise<ServerState> =>
   withClient(server, async (client) => ({
-    rows: await lines(client, `select to_jsonb(t)::text as line from ${await tableOf(client, collection)} t`),
+    rows: await lines(
+      client,
+      `select to_jsonb(t)::text as line from ${await tableOf(client, collection)} t order by 1`,
+    ),
     versions: await lines(
       client,
       `select (to_jsonb(v) - 'applied' - 'unopposed' || jsonb_build_object('seen', coalesce(v.seen, v.clock)))::text
-        as line from pgquorum.version_${collection} v`,
+        as line from pgquorum.version_${collection} v order by 1`,
     ),
     records: await lines(
       client,
