@@ -61,8 +61,8 @@ type Answer =
   | { readonly error: { code: ErrorCode; detail: string; extra: Record<string, unknown> } };
 
 type Request = { readonly kind: 'request'; readonly id: string; readonly from: string } & Work;
+const requestStart = /^\{"kind":"request","id":"([\w-]+)","from":"(\w+)"/;
 type Message =
-  | Request
   | { readonly kind: 'working'; readonly id: string }
   | { readonly kind: 'answer'; readonly id: string; readonly answer: Answer };
 
@@ -78,7 +78,8 @@ interface Awaited {
 /** A request that another process has passed to this one. */
 interface Served {
   readonly from: string;
-  readonly transaction: string;
+  /** Empty until the request is parsed. */
+  transaction: string;
   /** The node that has brought it last. */
   via: Node;
   /** Null while it runs. */
@@ -236,10 +237,9 @@ export class Relay {
   }
 
   async #receive(body: string, via: Node): Promise<void> {
-    // The sender has counted the values.
-    const options = { name: 'the message of another gateway', budget: new ValueBudget(Infinity) };
-    const message = (await readJsonBytes(Buffer.from(body), options)) as Message;
-    if (message.kind === 'request') return this.#serve(message, via);
+    const [, id, from] = requestStart.exec(body) ?? [];
+    if (id !== undefined) return this.#serve({ id, from: from!, body }, via);
+    const message = await decode<Message>(body);
     const awaited = this.#awaited.get(message.id);
     if (awaited === undefined) return;
     awaited.sent = 0;
@@ -249,15 +249,19 @@ export class Relay {
     awaited.answered.abort();
   }
 
-  async #serve(request: Request, via: Node): Promise<void> {
-    const { id, from, transaction } = request;
+  /** A large request takes seconds to parse on a busy machine. It counts as running meanwhile, and is parsed once. */
+  async #serve({ id, from, body }: { id: string; from: string; body: string }, via: Node): Promise<void> {
     const known = this.#served.get(id);
-    const served = known ?? { from, transaction, via, answer: null };
+    const served = known ?? { from, transaction: '', via, answer: null };
     served.via = via;
     if (known === undefined) {
       this.#idleTicks = 0;
       this.#served.set(id, served);
-      served.answer = await this.#work(request)
+      served.answer = await decode<Request>(body)
+        .then((request) => {
+          served.transaction = request.transaction;
+          return this.#work(request);
+        })
         .then((value) => encode({ kind: 'answer', id, answer: { value } }))
         .catch((cause: unknown) => encode({ kind: 'answer', id, answer: this.#failure(cause) }));
     }
@@ -277,6 +281,12 @@ export class Relay {
       known ?? new PgquorumError('internal', 'see the log of the gateway that has begun the transaction');
     return { error: { code, detail, extra } };
   }
+}
+
+/** The sender has counted the values. */
+function decode<T>(body: string): Promise<T> {
+  const options = { name: 'the message of another gateway', budget: new ValueBudget(Infinity) };
+  return readJsonBytes(Buffer.from(body), options) as Promise<T>;
 }
 
 function valueOf(answer: Answer): unknown {
