@@ -16,6 +16,7 @@ import { afflict, ownLinks } from '../harness/faults/network.ts';
 import type { Program } from '../harness/program.ts';
 import { Run } from '../harness/run.ts';
 import { contended } from '../harness/workloads/contended.ts';
+import { healthOf, isReplicating } from '../health/health-fixture.ts';
 import { metricIn, metricsAt } from '../support/metric-lines.ts';
 
 const lagReadyMaxMs = 4000;
@@ -98,10 +99,8 @@ test('faults of the links to the nodes lose and double nothing, and silence is n
     for (const [toFirst] of links) toFirst!.blackHole();
     const areStuck = async (): Promise<boolean> => {
       const { edges } = await cluster.client().replication.lag();
-      const isReported = (await cluster.client().cluster.health()).problems.some(({ code }) =>
-        code.startsWith('edge_'),
-      );
-      return isReported && edges.every(({ state, ms }) => state !== 'active' && (ms ?? 0) > lagReadyMaxMs);
+      expect(edges.filter(({ state, ms }) => state === 'active' || (ms ?? 0) <= lagReadyMaxMs)).toEqual([]);
+      return !isReplicating(await healthOf(cluster.gateway));
     };
     await eventually('lag and health report it', areStuck, noticed);
     for (const [place, edge] of ['edge n2 n1', 'edge n1 n2'].entries())
