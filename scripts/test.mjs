@@ -49,19 +49,18 @@ const unproven = `
   console/collections console/frame console/operations console/overview containers/cluster containers/services
   crdt/crdt deploy/running deployment/package documents/client documents/library documents/new-model
   documents/readme-python documents/ten-minutes documents/whole-database fuzz/fuzz gateway/breaker gateway/far-nodes
-  gateway/locked-table gateway/starvation guarantees/convergence guarantees/failpoints-membership
-  guarantees/failpoints-replication guarantees/network-faults guarantees/regions health/causes health/control
-  identity/identity identity/restored-collections imports/index imports/trouble kafka/broker kafka/change-formats
+  gateway/locked-table gateway/starvation guarantees/failpoints-membership guarantees/regions health/causes
+  health/control identity/restored-collections imports/index imports/trouble kafka/broker kafka/change-formats
   kafka/gaps kafka/identity kafka/outage leases/commands leases/leased-collections leases/leases leases/refusals
   leases/takeovers leases/writes membership/add-node membership/cancel-removal membership/joining membership/lost-node
   membership/managed membership/open-cluster membership/remove-node membership/waits postgres/footprint python/package
-  regions/bytes regions/control regions/idle regions/quorum-writes regions/reads-and-patches resync/resync rows/rows
-  schemas/applications schemas/clashes schemas/fuzz schemas/operation schemas/origin schemas/partitions schemas/replay
-  schemas/restore schemas/tables search/filters search/quantization security/tenants servers/application servers/cases
-  servers/failover shards/cleaning shards/failpoints shards/filling shards/membership shards/moves shards/rebalance
-  shards/rebalance-automatic shards/rebalance-kills shards/removal simulation/leases simulation/simulation
-  transactions/backup transactions/bank transactions/recovery transactions/servers transactions/topology
-  transactions/topology-failures upgrade/rolling upgrade/too-old verify/continuous verify/verify
+  regions/bytes regions/control regions/idle regions/reads-and-patches resync/resync rows/rows schemas/applications
+  schemas/clashes schemas/fuzz schemas/operation schemas/origin schemas/partitions schemas/restore schemas/tables
+  search/filters search/quantization security/tenants servers/application servers/cases servers/failover
+  shards/cleaning shards/failpoints shards/filling shards/membership shards/rebalance shards/rebalance-automatic
+  shards/rebalance-kills shards/removal simulation/leases simulation/simulation transactions/backup
+  transactions/recovery transactions/servers transactions/topology-failures upgrade/rolling upgrade/too-old
+  verify/continuous verify/verify
 `
   .trim()
   .split(/\s+/);
