@@ -10,14 +10,16 @@ import { readFileSync } from 'node:fs';
 import { mistakes } from '../mistakes.mjs';
 
 const longest = `
-  containers/cluster leases/takeovers shards/membership simulation/leases guarantees/convergence
-  transactions/backup transactions/bank transactions/recovery transactions/histories
-  console/operations documents/ten-minutes deployment/package console/frame cli/commands console/collections
-  cluster/unwritable-node gateway/starvation shards/rebalance-kills guarantees/failpoints-membership cluster/liveness
-  cluster/control-plane health/control attach/foreign-clients shards/filling shards/cleaning cluster/witness
-  fuzz/fuzz guarantees/failpoints-replication shards/removal shards/rebalance-automatic
-  gateway/far-nodes schemas/clashes schemas/replay attach/whole-schema leases/leased-collections console/overview
-  membership/remove-node search/filters backup/take containers/embedded membership/add-node simulation/simulation
+  containers/cluster schemas/replay backup/moments guarantees/failpoints-replication transactions/topology
+  schemas/fuzz transactions/bank leases/takeovers shards/membership simulation/leases guarantees/convergence
+  transactions/backup transactions/recovery console/operations documents/ten-minutes deployment/package console/frame
+  cli/commands console/collections cluster/unwritable-node gateway/starvation shards/rebalance-kills
+  guarantees/failpoints-membership cluster/liveness cluster/control-plane health/control attach/foreign-clients
+  shards/filling shards/cleaning cluster/witness fuzz/fuzz shards/removal shards/rebalance-automatic gateway/far-nodes
+  schemas/clashes attach/whole-schema leases/leased-collections console/overview membership/remove-node search/filters
+  backup/take containers/embedded membership/add-node simulation/simulation servers/cases security/tenants
+  shards/moves leases/leases identity/identity regions/quorum-writes guarantees/network-faults backup/complete
+  upgrade/data-folder gateway/large-requests
 `
   .trim()
   .split(/\s+/);
