@@ -42,7 +42,7 @@ const rest = `(?!${delayed}|${chaos}|test/soak/)${slow}`;
  */
 const unproven = `
   api/fuzzer api/malformed-requests apply/replicator-standby apply/sqlstates apply/throttle apply/trouble
-  attach/detach attach/foreign-clients attach/key-changes attach/whole-schema backup/archive-faults backup/moments
+  attach/detach attach/foreign-clients attach/key-changes attach/whole-schema backup/archive-faults
   backup/restore-procedure backup/s3-target backup/schedule backup/take cli/commands cluster/control-plane
   cluster/control-routes cluster/liveness cluster/unwritable-node cluster/witness collections/ddl
   collections/half-dropped collections/schema-drift conflicts/custom-resolvers conflicts/vector-clock
@@ -51,16 +51,14 @@ const unproven = `
   documents/readme-python documents/ten-minutes documents/whole-database fuzz/fuzz gateway/breaker gateway/far-nodes
   gateway/locked-table gateway/starvation guarantees/failpoints-membership guarantees/regions health/causes
   health/control identity/restored-collections imports/index imports/trouble kafka/broker kafka/change-formats
-  kafka/gaps kafka/identity kafka/outage leases/commands leases/leased-collections leases/leases leases/refusals
-  leases/takeovers leases/writes membership/add-node membership/cancel-removal membership/joining membership/lost-node
-  membership/managed membership/open-cluster membership/remove-node membership/waits postgres/footprint python/package
-  regions/bytes regions/control regions/idle regions/reads-and-patches resync/resync rows/rows schemas/applications
-  schemas/clashes schemas/fuzz schemas/operation schemas/origin schemas/partitions schemas/restore schemas/tables
-  search/filters search/quantization security/tenants servers/application servers/cases servers/failover
-  shards/cleaning shards/failpoints shards/filling shards/membership shards/rebalance shards/rebalance-automatic
-  shards/rebalance-kills shards/removal simulation/leases simulation/simulation transactions/backup
-  transactions/recovery transactions/servers transactions/topology-failures upgrade/rolling upgrade/too-old
-  verify/continuous verify/verify
+  kafka/gaps kafka/outage leases/commands leases/leased-collections leases/refusals leases/takeovers leases/writes
+  membership/cancel-removal membership/joining membership/lost-node membership/managed membership/open-cluster
+  membership/remove-node membership/waits postgres/footprint python/package regions/bytes regions/control regions/idle
+  regions/reads-and-patches resync/resync rows/rows schemas/applications schemas/clashes schemas/operation
+  schemas/origin schemas/partitions schemas/restore search/filters search/quantization servers/application
+  servers/failover shards/cleaning shards/failpoints shards/filling shards/membership shards/rebalance-automatic
+  shards/rebalance-kills shards/removal simulation/leases transactions/backup transactions/recovery
+  transactions/servers upgrade/rolling upgrade/too-old verify/continuous verify/verify
 `
   .trim()
   .split(/\s+/);
