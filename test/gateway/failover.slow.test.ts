@@ -4,6 +4,7 @@ import { expect, test } from '@jest/globals';
 import pg from 'pg';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
@@ -264,6 +265,28 @@ test('a node that answers nothing any more holds a write up only until it is fou
   } finally {
     await proxy[Symbol.asyncDispose]();
   }
+});
+
+test('writes that queue for a far node when it falls silent go to another node, and are not refused', async () => {
+  await using fresh = await freshNodes({ count: 2 });
+  await using proxy = await FaultProxy.beforeUrl(fresh.nodes[0]!.url);
+  proxy.toServer.delayMs = proxy.toClient.delayMs = 150;
+  await using gateway = await startGateway({
+    nodes: [{ name: 'n1', zone: 'z', url: proxy.through(fresh.nodes[0]!.url) }, fresh.nodes[1]!],
+    cluster: fresh.cluster,
+  });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3, index: { type: 'none' } } });
+  const ids = await eventually('the far node coordinates writes', async () => {
+    const { results } = (await upsert(gateway, idsOf('key', 40))).body;
+    const far = results.filter(({ coordinator }) => coordinator === 'n1').map(({ id }) => id);
+    return far.length >= 5 && far.slice(0, 5);
+  });
+  // The silence is noticed last if it begins just after a probe was answered. Probes are sent at whole seconds.
+  await delay(1400 - (Date.now() % 1000));
+  proxy.blackHole();
+  // Two groups take the sessions. The later writes wait behind them.
+  const answers = await Promise.all(ids.map((id, at) => delay(20 * at).then(() => upsert(gateway, [id]))));
+  expect(answers.map(({ status, body }) => body.code ?? status)).toEqual(ids.map(() => 200));
 });
 
 test('a write that reached a frozen node is not done when the node continues', async () => {

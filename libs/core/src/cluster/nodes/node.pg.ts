@@ -455,6 +455,11 @@ export class Node implements StatusSession {
     }
   }
 
+  /** How long a request waits for a connection. By then a probe has shown whether the node is silent. */
+  get connectionWaitMs(): number {
+    return connectTimeoutMs(this.address, 'brief');
+  }
+
   /**
    * The error for a request that waits in vain for a connection. If the node is silent, there is not too much work:
    * then another node can do it.

@@ -17,6 +17,11 @@ const work = (key: string, { lock, signal }: { lock?: Promise<void>; signal?: Ab
   ...(lock === undefined ? {} : { lock }),
 });
 
+const node = {
+  connectionWaitMs: 2000,
+  allBusy: () => new PgquorumError('overloaded', 'all connections are busy'),
+};
+
 const makeQueue = (): GroupQueue<Work, string> =>
   new GroupQueue({
     groupsMax: 1,
@@ -32,7 +37,7 @@ const makeQueue = (): GroupQueue<Work, string> =>
       return 'written alone';
     },
     classify: () => 'again',
-    allBusy: () => new PgquorumError('overloaded', 'all connections are busy'),
+    node,
   });
 
 test('a request goes on when the one before it was cancelled while it waited to run alone', async () => {
@@ -66,7 +71,7 @@ function slowQueue(apartMs: number) {
     },
     runAlone: () => Promise.resolve('written alone'),
     classify: () => 'all',
-    allBusy: () => new PgquorumError('overloaded', 'all connections are busy'),
+    node,
   });
   const send = async (...keys: string[]): Promise<void> => {
     for (const key of keys) void queue.run(work(key));

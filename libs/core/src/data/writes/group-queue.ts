@@ -47,8 +47,8 @@ export interface GroupQueueOptions<W extends Grouped, R> {
   readonly runGroup: (group: readonly W[], lockTimeoutMs: number) => Promise<R>;
   readonly runAlone: (one: W, lockTimeoutMs: number) => Promise<R>;
   readonly classify: (cause: unknown) => Failure;
-  /** The error for a request that finds no free session for two seconds. */
-  readonly allBusy: () => PgquorumError;
+  /** A request waits here as long as it would for a connection of the node, and then fails in the same way. */
+  readonly node: { readonly connectionWaitMs: number; allBusy(): PgquorumError };
 }
 
 /** The latest deadline of a group. Callers who leave do not end the transaction of the others. */
@@ -90,9 +90,6 @@ interface SoloQueue<W, R> {
   /** Only orders the callers. Node.run keeps each of them to its share of the connections. */
   readonly running: Shares;
 }
-
-/** The time that a request would wait for a connection without this queue. */
-const sessionWaitMs = 2000;
 
 export class GroupQueue<W extends Grouped, R> {
   readonly #options: GroupQueueOptions<W, R>;
@@ -157,9 +154,9 @@ export class GroupQueue<W extends Grouped, R> {
     const timer = setTimer(leave, remainingMs(deadline));
     const giveUp = (): void => {
       if (entry.state === 'waiting' && entry.blockedBy === 0 && !this.#locked.waiting.includes(entry))
-        this.#leaveNow(entry, this.#options.allBusy());
+        this.#leaveNow(entry, this.#options.node.allBusy());
     };
-    const sessionTimer = setTimer(giveUp, sessionWaitMs);
+    const sessionTimer = setTimer(giveUp, this.#options.node.connectionWaitMs);
     deadline.signal?.addEventListener('abort', leave, { once: true });
     entry.stopWatch = () => {
       clearTimer(timer);

@@ -154,7 +154,7 @@ const queueFor = (node: Node): GroupQueue<Lookup, Answers> =>
     runAlone: (one, lockTimeoutMs) =>
       node.run(one.deadline, (client) => answer(client, [one], lockTimeoutMs)),
     classify: classifyGroupFailure,
-    allBusy: () => node.allBusy(),
+    node,
   });
 
 const bodiesStatement = statement(

@@ -134,7 +134,7 @@ function queueFor(node: Node, { definition }: CollectionRow): Queue {
     runAlone: (one, lockTimeoutMs) =>
       retry(() => runOn(node, [one], { ...one, lockTimeoutMs, isGroup: false }), afterRaces),
     classify: classifyGroupFailure,
-    allBusy: () => node.allBusy(),
+    node,
   });
 }
 
