@@ -2,7 +2,7 @@
 import { join } from 'node:path';
 import { backoffMs } from '#core/platform/backoff.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
-import { pause } from '#core/platform/runtime.ts';
+import { until } from '#core/platform/loops.ts';
 import { serverAccount } from './account.ts';
 import type { EmbeddedNodeView, NodeRequest } from './channel.ts';
 import { choosePostgres, type ChoiceOptions } from './choice.pg.ts';
@@ -162,14 +162,17 @@ export class EmbeddedCluster {
    * does not start a second loop like this.
    */
   async #restart(node: EmbeddedNode): Promise<void> {
-    for (let pauses = 0; !this.#stopping.signal.aborted && !this.#stopped.has(node); pauses++) {
+    const { signal } = this.#stopping;
+    const isOver = async (): Promise<boolean> => {
       try {
-        return await this.#startAgain(node);
+        if (!signal.aborted && !this.#stopped.has(node)) await this.#startAgain(node);
+        return true;
       } catch (cause) {
         this.#options.print(`node ${node.name} does not start: ${(cause as Error).message}`);
+        return false;
       }
-      await pause(backoffMs(restartBackoff, pauses), this.#stopping.signal);
-    }
+    };
+    await until(isOver, { everyMs: (pauses) => backoffMs(restartBackoff, pauses), stop: signal });
   }
 
   #changed(): void {

@@ -18,6 +18,7 @@ const exceptions: Readonly<Record<string, string>> = {
   'replication/apply/transaction/transaction.pg.ts': 'reacts to each kind of failure in another way',
   'platform/bandwidth/keep-pace.ts': 'waits for a time that is known',
   'libs/embedded/fault-proxy.ts': 'waits for a time that is known',
+  'changelog/streams/channel.ts': 'waits for an event, with a limit',
   'data/imports/import.ts': 'reports progress',
 };
 
@@ -41,15 +42,20 @@ function triesToReturn({ type, block, handler }: Node): boolean {
   return first?.type === 'ReturnStatement' && (first['argument'] as Node | null)?.type === 'AwaitExpression';
 }
 
-/** A loop that runs until a signal aborts is a service. It may pause between its rounds. */
-const isService = (loop: Node): boolean => nodesOf(loop['test']).some(({ value }) => value === 'aborted');
+/** A loop that ends only when a signal aborts is a service. It may pause between its rounds. */
+function isService(loop: Node): boolean {
+  const condition = nodesOf(loop['test']);
+  return (
+    condition.some(({ value }) => value === 'aborted') && !condition.some(({ operator }) => operator === '&&')
+  );
+}
 
 export const loopRules: readonly Rule[] = [
   {
     name: 'a loop that pauses between its attempts is `until` or `retry` of platform/loops.ts',
     finds: pauses,
     hint: /\b(sleep|delay|pause\w*)\(/,
-    text: 'while (!(await isDone())) await sleep(10);',
+    text: 'while (!signal.aborted && !(await isDone())) await sleep(10);',
   },
   {
     name: 'a loop that repeats work after an error is `retry` of platform/loops.ts',

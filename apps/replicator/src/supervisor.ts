@@ -10,6 +10,7 @@ import { wantedLoops, keyOf, servedOf, type LoopOptions } from './loops.ts';
 import { ClusterView } from './cluster-view.ts';
 import { backoffMs } from '#core/platform/backoff.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { until } from '#core/platform/loops.ts';
 import { monotonicMs, pause } from '#core/platform/runtime.ts';
 import { ProcessReporter } from '#core/cluster/versions/processes.pg.ts';
 
@@ -68,18 +69,20 @@ export class Supervisor {
   async #reconcile(): Promise<void> {
     const { opening, logger } = this.#replication;
     const { signal } = this.#stopping;
-    while (this.#isStale && !signal.aborted) {
+    const isCurrent = async (): Promise<boolean> => {
       this.#isStale = false;
       try {
         const opened = await openCluster({ ...opening, signal });
         if (!signal.aborted) await this.#adopt(opened);
       } catch (error) {
-        if (signal.aborted) return;
+        if (signal.aborted) return true;
         logger.warn({ err: error, retryInMs: againMs }, 'the nodes of the cluster could not be read');
         this.#isStale = true;
       }
-      if (this.#isStale) await pause(againMs, signal);
-    }
+      return !this.#isStale;
+    };
+    // A change may be reported just after the last check.
+    while (this.#isStale && !signal.aborted) await until(isCurrent, { everyMs: againMs, stop: signal });
   }
 
   async #adopt({ nodes: found, removed, waiting, topology }: OpenedCluster): Promise<void> {

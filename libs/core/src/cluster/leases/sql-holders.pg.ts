@@ -4,8 +4,7 @@
  */
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { every, type Schedule } from '../../platform/loops.ts';
-import { pause } from '../../platform/runtime.ts';
+import { every, until, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -51,10 +50,12 @@ export async function runSqlHolders(options: SqlHoldersOptions, schedule: Schedu
       withConnection(node.address, connection, async (client) => {
         await using store = new LeaseStore(network, { holder: node.name, ttlMs });
         const holders = new SqlHolders(client, store);
-        while (!schedule.signal.aborted && (await holders.poll())) {
+        const isIdle = async (): Promise<boolean> => {
+          if (!(await holders.poll())) return true;
           await lock.check();
-          await pause(pollEveryMs, schedule.signal);
-        }
+          return false;
+        };
+        if (!schedule.signal.aborted) await until(isIdle, { everyMs: pollEveryMs, stop: schedule.signal });
       }),
     );
   });

@@ -7,7 +7,7 @@
 import type pg from 'pg';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import { until } from '../../platform/loops.ts';
-import { clearTimer, pause, setTimer } from '../../platform/runtime.ts';
+import { clearTimer, setTimer } from '../../platform/runtime.ts';
 import { flushSql } from '../../postgres/flush.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 
@@ -48,14 +48,16 @@ export class StalledCommits {
     this.#isTesting = true;
     const { signal } = this.#end;
     const connection = { application: 'pgquorum gateway commits', signal };
-    do {
+    const isWell = async (): Promise<boolean> => {
       try {
         await withConnection(this.#server, connection, (client) => this.#untilQuick(client));
         this.#isStalled = false;
       } catch {
-        await pause(tryEveryMs, signal); // the breaker handles nodes that cannot be reached
+        // The breaker handles nodes that cannot be reached.
       }
-    } while (this.#isStalled && !signal.aborted);
+      return !this.#isStalled;
+    };
+    await until(isWell, { everyMs: tryEveryMs, stop: signal });
     this.#isTesting = false;
   }
 

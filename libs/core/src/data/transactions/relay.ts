@@ -11,18 +11,11 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { invalid } from '../../platform/requests/fields.ts';
 import { readJsonBytes, ValueBudget } from '../../platform/event-loop/bounded-json.ts';
 import { mapInTurns } from '../../platform/event-loop/turns.ts';
-import { isObject } from '../../platform/requests/fields.ts';
-import {
-  clearTimer,
-  monotonicMs,
-  pause,
-  randomId,
-  setRepeatingTimer,
-  type Timer,
-} from '../../platform/runtime.ts';
+import { until } from '../../platform/loops.ts';
+import { invalid, isObject } from '../../platform/requests/fields.ts';
+import { clearTimer, monotonicMs, randomId, setRepeatingTimer, type Timer } from '../../platform/runtime.ts';
 import { troubleError } from '../../postgres/request-error.ts';
 import {
   parseTransactionId,
@@ -61,6 +54,7 @@ type Answer =
   | { readonly error: { code: ErrorCode; detail: string; extra: Record<string, unknown> } };
 
 type Request = { readonly kind: 'request'; readonly id: string; readonly from: string } & Work;
+/** Finds the id and the sender without parsing the request. `encodeRequest` writes them first. */
 const requestStart = /^\{"kind":"request","id":"([\w-]+)","from":"(\w+)"/;
 type Message =
   | { readonly kind: 'working'; readonly id: string }
@@ -212,24 +206,28 @@ export class Relay {
         'replicas_unavailable',
         `another gateway has begun this transaction, and the request cannot be passed on to it (${problem})`,
       );
-    const awaited: Awaited = { sent: 0, heardMs: 0, answer: null, answered: new AbortController() };
+    const awaited: Awaited = { sent: 0, heardMs: -Infinity, answer: null, answered: new AbortController() };
     const over = AbortSignal.any([awaited.answered.signal, ...(signal ? [signal] : [])]);
     const { owner } = parseTransactionId(work.transaction);
     const repeatMs = repeatTicks * this.#tickMs;
     this.#awaited.set(id, awaited);
+    let [round, wasAbsent] = [0, false];
+    const isHopeless = async (): Promise<boolean> => {
+      if (monotonicMs() - awaited.heardMs < repeatMs) return false;
+      if (awaited.sent >= sentMax) return true;
+      // Each repeat takes another node: the owner may have lost one without its server noticing.
+      const { carriers } = this.#mailbox;
+      awaited.sent += 1;
+      const isAbsent =
+        (await this.#mailbox.send(owner, body, carriers[round++ % carriers.length])) === 'absent';
+      // An owner that has lost its connections needs a moment to open new ones.
+      const isGone = isAbsent && wasAbsent;
+      wasAbsent = isAbsent;
+      return isGone;
+    };
     try {
-      for (let round = 0, wasAbsent = false; !over.aborted && awaited.sent < sentMax; round++) {
-        // Each repeat takes another node: the owner may have lost one without its server noticing.
-        const { carriers } = this.#mailbox;
-        awaited.sent += 1;
-        const isAbsent =
-          (await this.#mailbox.send(owner, body, carriers[round % carriers.length])) === 'absent';
-        // An owner that has lost its connections needs a moment to open new ones.
-        if (isAbsent && wasAbsent) break;
-        wasAbsent = isAbsent;
-        do await pause(isAbsent ? this.#tickMs : repeatMs, over);
-        while (!over.aborted && monotonicMs() - awaited.heardMs < repeatMs);
-      }
+      if (!over.aborted)
+        await until(isHopeless, { everyMs: () => (wasAbsent ? this.#tickMs : repeatMs), stop: over });
       return awaited.answer;
     } finally {
       this.#awaited.delete(id);
@@ -296,7 +294,8 @@ function valueOf(answer: Answer): unknown {
 }
 
 /** The vectors of an upsert may have millions of numbers, so they are encoded in turns. */
-async function encodeRequest({ operation, ...request }: Request): Promise<string> {
+async function encodeRequest({ kind, id, from, operation, ...work }: Request): Promise<string> {
+  const request = { kind, id, from, ...work };
   if (!isObject(operation) || !Array.isArray(operation['vectors'])) return encode({ ...request, operation });
   const { vectors, ...rest } = operation;
   const end = ']}}';
