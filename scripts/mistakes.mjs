@@ -175,6 +175,15 @@ export const mistakes = [
     test: 'if one node cannot prepare, the others roll back',
   },
   {
+    guarantee: 'Atomic',
+    name: 'any-verdict-commits',
+    file: `${core}/data/transactions/commit.pg.ts`,
+    text: 'if (!verdict.isCommitted)',
+    replacement: 'if (verdict.isCommitted === null)',
+    testFile: 'test/transactions/coordinator.test.ts',
+    test: 'if the log has aborted the transaction first, its prepared parts are rolled back',
+  },
+  {
     guarantee: 'No lost update',
     name: 'locking-read-does-not-catch-up',
     file: `${core}/data/transactions/catch-up.pg.ts`,

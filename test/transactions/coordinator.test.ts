@@ -4,7 +4,8 @@ import { runInNewContext } from 'node:vm';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import type { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { parseTransactionId, type Coordinator } from '#core/data/transactions/coordinator.pg.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
@@ -350,6 +351,20 @@ describe('with two phases', () => {
     await coordinator.execute(id, upsert('parts', [a, b]), me);
     await expect((await open()).commit(id, me)).rejects.toMatchObject(abortedFor('ended'));
     await expect(coordinator.commit(id, me)).rejects.toMatchObject({ code: 'transaction_aborted' });
+    expect(await stored('parts', a, b)).toEqual([[], [], []]);
+  });
+
+  test('if the log has aborted the transaction first, its prepared parts are rolled back', async () => {
+    const [a, b] = [keyOn(0), keyOn(1)];
+    const { id } = coordinator.begin(me);
+    await coordinator.execute(id, upsert('parts', [a, b]), me);
+    await using store = new TopologyStore(cluster.addresses());
+    const abort = { kind: 'abort-transaction', id: parseTransactionId(id).uuid, reason: 'a test' } as const;
+    await store.decideTransaction(abort);
+    await expect(coordinator.commit(id, me)).rejects.toMatchObject({
+      ...abortedFor('node'),
+      detail: expect.stringContaining('the cluster has aborted the transaction: a test'),
+    });
     expect(await stored('parts', a, b)).toEqual([[], [], []]);
   });
 
