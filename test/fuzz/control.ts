@@ -6,8 +6,10 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { controlCollection } from './cluster.ts';
 import type { Faults } from './faults.ts';
+
+/** A collection whose writes must never wait for those of other collections. */
+export const controlCollection = 'control';
 
 /**
  * How long a row may take while all replicators are running, and how long the replicators may take until they run

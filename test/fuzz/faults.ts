@@ -5,12 +5,12 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Choice } from '../harness/choice.ts';
 import { dropSlot } from '../harness/faults/database.ts';
-import type { FuzzCluster } from './cluster.ts';
+import type { Cluster } from '../harness/cluster.ts';
 
 export type FaultKind = 'kill replicator' | 'kill node' | 'restart node' | 'drop slot';
 
 export class Faults {
-  readonly #cluster: FuzzCluster;
+  readonly #cluster: Cluster;
   readonly #choice: Choice;
   readonly #without: ReadonlySet<string>;
   readonly counts: Partial<Record<FaultKind, number>> = {};
@@ -18,7 +18,7 @@ export class Faults {
   /** When something was down last, as a value of `performance.now()`. */
   lastMs = 0;
 
-  constructor(cluster: FuzzCluster, choice: Choice, without: ReadonlySet<string>) {
+  constructor(cluster: Cluster, choice: Choice, without: ReadonlySet<string>) {
     this.#cluster = cluster;
     this.#choice = choice;
     this.#without = without;
@@ -49,10 +49,10 @@ export class Faults {
 
   async #fault(kind: FaultKind, choice: Choice, pause: (ms: number) => Promise<void>): Promise<void> {
     const replicator = choice.of(this.#cluster.replicators);
-    const node = choice.of(this.#cluster.nodes);
+    const node = choice.of(this.#cluster.servers);
     switch (kind) {
       case 'kill replicator':
-        await replicator.kill('SIGKILL');
+        await replicator.kill();
         await pause(choice.below(1000));
         return replicator.start();
       case 'kill node':

@@ -14,10 +14,10 @@
  */
 import { describe, expect, test } from '@jest/globals';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { withServers, type Servers } from '#testing/servers.pg.ts';
+import { startCluster } from '../harness/cluster.ts';
+import { attachAgain, attachAll } from './attach.ts';
 import { Clients } from './clients.ts';
-import { FuzzCluster } from './cluster.ts';
-import { Control } from './control.ts';
+import { Control, controlCollection } from './control.ts';
 import { Delays } from './delays.ts';
 import { Faults } from './faults.ts';
 import { Journal } from './journal.ts';
@@ -48,13 +48,10 @@ describe.each([true, false])('the right to switch off triggers: %s', (replicaRol
       const failures: string[] = [];
       for (let seed = firstSeed; seed === firstSeed || performance.now() < endMs; seed += 1) {
         const scenario = new Scenario({ seed, without, replicaRole });
-        const { majors, replicaRole: originPrivileges } = scenario;
-        await withServers({ major: majors, originPrivileges }, (servers) => round(scenario, servers)).catch(
-          ({ message }: Error) => {
-            failures.push(`PGQUORUM_TEST_SEED=${seed} (Postgres ${majors.join(', ')})\n${message}`);
-            say(failures.at(-1)!);
-          },
-        );
+        await round(scenario).catch(({ message }: Error) => {
+          failures.push(`PGQUORUM_TEST_SEED=${seed} (Postgres ${scenario.majors.join(', ')})\n${message}`);
+          say(failures.at(-1)!);
+        });
       }
       if (failures.length > 0) throw new Error(failures.join('\n\n'));
     },
@@ -62,29 +59,40 @@ describe.each([true, false])('the right to switch off triggers: %s', (replicaRol
   );
 });
 
-async function round(scenario: Scenario, servers: Servers): Promise<void> {
-  await using cluster = new FuzzCluster(servers, scenario);
-  await cluster.start();
-  const { attached, refused, jobs } = await cluster.attach(scenario);
+async function round(scenario: Scenario): Promise<void> {
+  await using cluster = await startCluster({
+    major: scenario.majors,
+    originPrivileges: scenario.replicaRole,
+    servers: true,
+    collections: { [controlCollection]: {} },
+    replicators: scenario.replicators,
+    children: 'all',
+    supervised: true,
+    env: { PGQUORUM_HEARTBEAT_INTERVAL_MS: '500' },
+  });
+  const { attached, refused, jobs } = await attachAll(cluster, scenario);
   const journal = new Journal();
-  const clients = new Clients({ scenario, nodes: cluster.nodes, tables: attached, journal });
+  const clients = new Clients({ scenario, nodes: cluster.servers, tables: attached, journal });
   const faults = new Faults(cluster, scenario.choice('faults'), without);
-  const migrator = new Migrator(scenario, cluster.nodes, attached);
-  const control = new Control(cluster.nodes, faults);
-  const delays = new Delays(cluster.nodes, scenario.choice('delays'), without);
-  const sightings = new Sightings(cluster.nodes, attached);
+  const migrator = new Migrator(scenario, cluster.servers, attached);
+  const control = new Control(cluster.servers, faults);
+  const delays = new Delays(cluster.servers, scenario.choice('delays'), without);
+  const sightings = new Sightings(cluster.servers, attached);
   const parts = [clients, migrator, faults, control, delays, sightings];
   try {
     await during(() => journal.entries.length >= transactions, parts);
   } catch (cause) {
-    throw new Error([(cause as Error).message, ...(await troublesNow(cluster.nodes))].join('\n'), { cause });
+    throw new Error([(cause as Error).message, ...(await troublesNow(cluster.servers))].join('\n'), {
+      cause,
+    });
   } finally {
     await clients.close();
   }
   const merges = scenario.choice('merges');
   for (const table of migrator.replaced)
     // The first attach may still have been running. Its job then reports that the table was replaced.
-    jobs[attached.indexOf(table)] = await cluster.attachAgain(
+    jobs[attached.indexOf(table)] = await attachAgain(
+      cluster,
       table,
       merges.of(['all', 'only:n1', 'only:n2', 'only:n3']),
     );

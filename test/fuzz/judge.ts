@@ -5,14 +5,14 @@ import type { TestServer } from '#testing/servers.pg.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { query } from '#testing/query.pg.ts';
 import { Ledger } from '../guarantees/convergence/ledger.ts';
-import type { FuzzCluster } from './cluster.ts';
+import type { Cluster } from '../harness/cluster.ts';
 import type { Journal, Written } from './journal.ts';
 import type { Sighting } from './sightings.ts';
 import { finalState, statesOf, troublesOf } from './states.ts';
 import type { Table } from './tables.ts';
 
 export interface Judged {
-  readonly cluster: FuzzCluster;
+  readonly cluster: Cluster;
   readonly tables: readonly Table[];
   /**
    * Tables whose rows were discarded when the table was replaced. For them, only the equality of all nodes is checked.
@@ -73,7 +73,7 @@ function sightedAsWritten(judged: Judged): void {
  */
 async function nothingMended({ cluster, tables, replaced }: Judged): Promise<void> {
   const names = tables.filter((table) => !replaced.has(table)).map(({ name }) => name);
-  for (const node of cluster.nodes) {
+  for (const node of cluster.servers) {
     const repaired = await query<{ body: unknown }>(
       node,
       `select body from pgquorum.event where type = 'difference' and body ->> 'collection' = any($1)
@@ -98,7 +98,7 @@ async function settled(judged: Judged): Promise<void> {
   let before = '';
   for (;;) {
     const differences = (
-      await Promise.all(judged.tables.map((table) => differencesOf(judged.cluster.nodes, table)))
+      await Promise.all(judged.tables.map((table) => differencesOf(judged.cluster.servers, table)))
     ).flat();
     const troubles = await troublesIn(judged);
     if (differences.length === 0 && troubles.length === 0) return;
@@ -119,18 +119,18 @@ async function settled(judged: Judged): Promise<void> {
 
 async function troublesIn({ cluster, jobs, replaced }: Judged): Promise<string[]> {
   // If a table was replaced on the origin of a delta, no node may have the row any more. An operator would discard it.
-  for (const node of cluster.nodes)
+  for (const node of cluster.servers)
     await query(
       node,
       `delete from pgquorum.dead_letter where code = 'row_missing' and collection = any($1)`,
       [[...replaced].map(({ name }) => name)],
     );
-  const found = (await Promise.all(cluster.nodes.map(troublesOf))).flat();
+  const found = (await Promise.all(cluster.servers.map(troublesOf))).flat();
   for (const id of jobs) {
     const { state, error } = await cluster.job(id);
     if (state !== 'done') found.push(`the job of an attach is ${state}: ${JSON.stringify(error)}`);
   }
-  const { status, problems } = await cluster.health();
+  const { status, problems } = await cluster.client().cluster.health();
   const said = problems.map(({ what, why }) => `${what} (${why})`).join('; ');
   return status === 'healthy' ? found : [...found, `health says ${status}: ${said}`];
 }
@@ -162,7 +162,7 @@ async function accountedFor(judged: Judged): Promise<void> {
     const ledger = new Ledger();
     for (const one of committed.flatMap(({ written }) => written))
       if (one.collection === table.name) ledger.add(one);
-    for (const node of judged.cluster.nodes) {
+    for (const node of judged.cluster.servers) {
       const problems = ledger.audit(await finalState(node, table));
       if (problems.length === 0) continue;
       const differences = problems.map((text) => ({ table, key: text.split(': ')[0]!, text: `    ${text}` }));
