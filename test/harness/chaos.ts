@@ -14,7 +14,13 @@ import {
 import type { Choice } from './choice.ts';
 import { startCluster, type Cluster, type ClusterOptions } from './cluster.ts';
 import { publicationRemade, sessionsEnded, slotDropped } from './faults/database.ts';
-import { connectionsReset, linksAfflicted, regionCutOff, regionsFarApart } from './faults/network.ts';
+import {
+  connectionsReset,
+  linksAfflicted,
+  regionCutOff,
+  regionsFarApart,
+  twoNodesLostOneWay,
+} from './faults/network.ts';
 import * as processes from './faults/processes.ts';
 import { nodeJoins, nodeLeaves, shardMoves, writersHandedOver } from './faults/topology.ts';
 import type { Fault, Run, Workload } from './run.ts';
@@ -51,9 +57,10 @@ export const finish = (run: Run): Promise<void> =>
 const clock = processes.wrongClock();
 if (clock === null)
   process.stderr.write('skipped: the fault of a wrong clock (libfaketime is not installed)\n');
-const clockPlace = 1;
+export const clockFaults = clock === null ? [] : ['clock wrong'];
+export const clockPlace = 1;
 
-const faults: Readonly<Record<string, Fault | undefined>> = {
+export const faults: Readonly<Record<string, Fault | undefined>> = {
   'server stopped': processes.serverStopped,
   'server killed': processes.serverKilled,
   'server frozen': processes.serverFrozen,
@@ -65,6 +72,7 @@ const faults: Readonly<Record<string, Fault | undefined>> = {
   'broker killed': processes.brokerKilled,
   'broker frozen': processes.brokerFrozen,
   'region cut off': regionCutOff,
+  'two nodes lost one way': twoNodesLostOneWay,
   'regions 150 ms apart': regionsFarApart,
   'links afflicted': linksAfflicted,
   'connections reset': connectionsReset,
@@ -96,7 +104,7 @@ export function actsOf({ cluster, choice, founders }: Run, { withSpare = true } 
     { faults: ['server frozen'] },
     { faults: ['gateway frozen', 'replicator frozen'] },
     {
-      faults: [...(clock === null ? [] : ['clock wrong']), 'sessions ended', 'links afflicted'],
+      faults: [...clockFaults, 'sessions ended', 'links afflicted'],
       place: clockPlace,
     },
     { faults: ['regions 150 ms apart', 'migration that adds', 'migration that takes away'] },
@@ -170,7 +178,6 @@ export async function startChaosCluster(options: ClusterOptions): Promise<Cluste
     gateways: 2,
     children: 'all',
     supervised: true,
-    ownSessions: true,
     originPrivileges: true,
     servers: {
       settings: { max_connections: '300' },

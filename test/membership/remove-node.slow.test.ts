@@ -1,7 +1,7 @@
 /**
  * Removes a node while users write on it and on the others. Everything that it has acknowledged must be on all other
  * nodes, nothing may be left of it anywhere, and its tables must be plain tables. The process that runs the job is
- * killed at every step. Processes whose node list still has the node must ignore it.
+ * killed at every step. Processes whose node list still has the node must ignore it. Then its name joins again.
  */
 import { expect, test } from '@jest/globals';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
@@ -135,6 +135,17 @@ async function remove(log: LogName): Promise<void> {
     Promise.resolve(cluster.log.includes('ignoring them')),
   );
   expect(await cluster.query(2, `select to_regnamespace('pgquorum') as schema`)).toEqual([{ schema: null }]);
+
+  // An empty database may take the name again. It gets another number.
+  await cluster.query(2, 'drop table docs');
+  const { name, url, zone } = cluster.address(2);
+  const added = await cluster.client().replication.addReplica({ name, url, zone });
+  expect(await cluster.finished(added.job.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.query(2, 'select number from pgquorum.node where number not in (3, 6)')).toHaveLength(
+    1,
+  );
+  await cluster.query(2, `insert into docs (id, embedding) values ('back', '[1,2,3]')`);
+  await cluster.converged('docs');
 }
 
 test.each(logs)('a node is removed while all are written and each step of it is cut off, through %s', remove);

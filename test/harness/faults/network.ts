@@ -50,6 +50,19 @@ export const regionCutOff: Fault = ({ run, cluster, place }) => {
   return () => [heals.map((heal) => heal()), run.avoided.delete(gateway!)];
 };
 
+/** The programs of this region lose two nodes of other regions. The programs beside those still reach its nodes. */
+export const twoNodesLostOneWay: Fault<'cluster' | 'place' | 'choice'> = ({ cluster, place, choice }) => {
+  const region = cluster.regionOf(place);
+  const others = cluster.places.filter((one) => cluster.regionOf(one) !== region);
+  const links = choice.some(others, 2).map((one) => cluster.regions.link(region, cluster.nodes[one]!.name));
+  const restore = remember(links);
+  for (const link of links) {
+    link.refuse = true;
+    link.reset();
+  }
+  return restore;
+};
+
 export const regionsFarApart: Fault<'cluster'> = ({ cluster }) => {
   const restore = remember(
     cluster.places.flatMap((place) => cluster.regions.linksOf(cluster.regionOf(place))),
