@@ -36,33 +36,6 @@ const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|chang
 /** The chaos run needs all cores, so nothing runs beside it. Its long form has its own command. */
 const chaos = 'test/guarantees/chaos\\.slow\\.test\\.ts$';
 const rest = `(?!${delayed}|${chaos}|test/soak/)${slow}`;
-/**
- * These slow files have not been seen to pass with the present harness, so no part of the rotation has them. Run one,
- * mend it, and remove it here. Add no file.
- */
-const unproven = `
-  api/fuzzer api/malformed-requests apply/replicator-standby apply/sqlstates apply/throttle apply/trouble
-  attach/detach attach/foreign-clients attach/key-changes attach/whole-schema backup/archive-faults
-  backup/restore-procedure backup/s3-target backup/schedule backup/take cli/commands cluster/control-plane
-  cluster/control-routes cluster/liveness cluster/unwritable-node cluster/witness collections/ddl
-  collections/half-dropped collections/schema-drift conflicts/custom-resolvers conflicts/vector-clock
-  console/collections console/frame console/operations console/overview containers/cluster containers/services
-  crdt/crdt deploy/running deployment/package documents/client documents/library documents/new-model
-  documents/readme-python documents/ten-minutes documents/whole-database fuzz/fuzz gateway/breaker gateway/far-nodes
-  gateway/locked-table gateway/starvation guarantees/failpoints-membership guarantees/regions health/causes
-  health/control identity/restored-collections imports/index imports/trouble kafka/broker kafka/change-formats
-  kafka/gaps kafka/outage leases/commands leases/leased-collections leases/refusals leases/takeovers leases/writes
-  membership/cancel-removal membership/joining membership/lost-node membership/managed membership/open-cluster
-  membership/remove-node membership/waits postgres/footprint python/package regions/bytes regions/control regions/idle
-  regions/reads-and-patches resync/resync rows/rows schemas/applications schemas/clashes schemas/operation
-  schemas/origin schemas/partitions schemas/restore search/filters search/quantization servers/application
-  servers/failover shards/cleaning shards/failpoints shards/filling shards/membership shards/rebalance-automatic
-  shards/rebalance-kills shards/removal simulation/leases transactions/backup transactions/recovery
-  transactions/servers upgrade/rolling upgrade/too-old verify/continuous verify/verify
-`
-  .trim()
-  .split(/\s+/);
-const rotated = `(?!test/(${unproven.join('|')})\\.slow)${rest}`;
 const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|tidy)';
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
@@ -122,9 +95,8 @@ function runsOf() {
     isDelayed: true,
   };
   if (options.includes('--delayed')) return [again];
-  const of = (name) => ({ name, patterns: [{ daily, rest, rotated, chaos }[name]] });
-  if (options.includes('--rest'))
-    return [part === undefined ? of('rest') : { ...of('rotated'), part }, of('chaos')];
+  const of = (name) => ({ name, patterns: [{ daily, rest, chaos }[name]] });
+  if (options.includes('--rest')) return [{ ...of('rest'), part }, of('chaos')];
   return options.includes('--all') || isLong ? [of('daily'), of('rest'), of('chaos'), again] : [of('daily')];
 }
 
@@ -292,10 +264,7 @@ function report() {
   for (const what of tooLong) out(`too long: ${what}`);
   for (const name of all('failed')) out(`failed: ${name}`);
   if (isDaily) out('left for npm run test:rest: the files named *.slow.test.ts');
-  if (part !== undefined)
-    out(
-      `left out: the slow files that are not in part ${part} of the rotation; ${unproven.length} are in no part`,
-    );
+  if (part !== undefined) out(`left out: the slow files that are not in part ${part} of the rotation`);
   const passed = files.reduce((sum, file) => sum + file.passed, 0);
   out(`${passed} passed, ${all('failed').length} failed, ${all('skipped').length} skipped`);
   process.exitCode = all('failed').length > 0 ? 1 : 0;

@@ -1,4 +1,4 @@
-# What takes too long for every change: the soak, the planted mistakes and the benchmarks.
+# What takes too long for every change: the soak, the planted mistakes, the long forms and the benchmarks.
 name: Scheduled
 
 on:
@@ -10,7 +10,7 @@ permissions:
   contents: read
 
 jobs:
-  # Each benchmark gets a machine of its own. Together they take hours.
+  # Each benchmark and each long form gets a machine of its own. Together they take hours.
   list:
     runs-on: ubuntu-24.04
     timeout-minutes: 5
@@ -22,7 +22,11 @@ jobs:
           persist-credentials: false
       - id: list
         run: |
-          scripts=$(basename -s .bench.ts bench/*.bench.ts | jq -cnR '["soak", "test:mistakes", "bench -- " + inputs]')
+          scripts=$({
+            printf '%s\n' soak test:mistakes
+            basename -s .bench.ts bench/*.bench.ts | sed 's/^/bench -- /'
+            git grep -lE 'PGQUORUM_TEST_LONG|changeLogs\(\[' 'test/*.test.ts' ':!test/soak' | sed 's/^/test:long -- /'
+          } | jq -cnR '[inputs]')
           echo "scripts=$scripts" >>"$GITHUB_OUTPUT"
 
   run:

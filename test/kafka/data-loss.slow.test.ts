@@ -1,7 +1,6 @@
 /**
  * A broker dies. If it returns with its data, or without the last messages, there is no gap. If it has lost all data,
- * there is a gap for all readers. All nodes are written to all the time, and must have the same data at the end. This
- * runs only in the long form, because it needs its own broker, which it starts three times.
+ * there is a gap for all readers. All nodes are written to all the time, and must have the same data at the end.
  */
 import { describe, expect, test } from '@jest/globals';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
@@ -10,10 +9,9 @@ import { arrives, has, written } from '../identity/writers.ts';
 import { allReady, finish, happened, showsAndRepairs, startWithKafka } from './gaps.ts';
 
 const availability = await kafkaAvailable();
-const long = process.env['PGQUORUM_TEST_LONG'] === '1';
-const describeLong = long && availability.kind === 'available' ? describe : describe.skip;
+const describeKafka = availability.kind === 'available' ? describe : describe.skip;
 
-describeLong('with Kafka as the change log', () => {
+describeKafka('with Kafka as the change log', () => {
   test('a broker that returns with its data is no gap; lost data is noticed, shown and repaired', async () => {
     await using writing = await startWithKafka('own');
     const { cluster, servers, writers } = writing;
