@@ -18,6 +18,7 @@ export default {
       },
     ],
   },
+  globalSetup: './scripts/jest/setup.mjs',
   setupFiles: ['<rootDir>/libs/testing/faults.ts'],
   // Tests wait for conditions, which come late on a slow machine (libs/testing/wait.ts). This ends only what
   // would never end.

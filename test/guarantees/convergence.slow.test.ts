@@ -21,7 +21,6 @@ test.each(await changeLogs())('without privileges, through %s, kills lose nothin
     children: 'all',
     // Verification runs all the time. It must not copy the writes of a server that is briefly down.
     env: { PGQUORUM_VERIFY_INTERVAL_MS: '1000' },
-    ownSessions: true,
   });
   await cluster.ready();
   const run = await Run.start(cluster, [contended({ truncates: true }), shop], { slowdown: 0.3 });

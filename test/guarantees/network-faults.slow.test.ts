@@ -87,7 +87,6 @@ const options = {
   replicators: 'each',
   gateways: 2,
   children: 'replicators',
-  ownSessions: true,
   started: false,
   env,
 } as const;

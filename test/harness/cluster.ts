@@ -68,8 +68,6 @@ export interface ClusterOptions extends FreshNodesOptions {
   readonly children?: 'replicators' | 'gateways' | 'all';
   /** Starts a child again if it has crashed, or could not start because a node was down. */
   readonly supervised?: boolean;
-  /** For tests under load: each child gets as much processor time as a process of Postgres. See priority.ts. */
-  readonly ownSessions?: boolean;
   /** Settings of all programs. Unless they say otherwise, the default consistency level is ONE. */
   readonly env?: Env;
   /** Further settings of the replicators. */
@@ -203,7 +201,7 @@ export class Cluster implements AsyncDisposable {
     return this.gateways[0]?.gateway ?? missing('gateways');
   }
 
-  /** What the replicators have logged. */
+  /** The logs of the replicators. */
   get log(): string {
     return this.replicators.map(({ log }) => log).join('');
   }
@@ -288,7 +286,6 @@ export class Cluster implements AsyncDisposable {
       isChild: isChild ?? (children === 'all' || children === `${app}s`),
       isSupervised: supervised,
       root,
-      ownSession: this.#options.ownSessions,
     });
     this.#programs.push(program);
     return program;
@@ -387,27 +384,6 @@ export class Cluster implements AsyncDisposable {
   /** The shard map that the first node has. Empty if all nodes hold all rows. */
   map(collection: string): Promise<ShardMap> {
     return withClient(this.members[0]!.url, (client) => readMap(client, collection));
-  }
-
-  /** Adds a spare database as a node, and waits until it has joined. */
-  async join(place: number): Promise<void> {
-    const { name, url, zone } = this.address(place);
-    const { job } = await this.client().replication.addReplica({ name, url, zone });
-    this.places = [...this.places, place];
-    if ((this.#options.replicators ?? (this.#options.regions && 'each')) === 'each') {
-      const isListed = async () => (await this.query(place, 'select from pgquorum.node')).length > 0;
-      await eventually(`${name} is registered`, isListed);
-      const replicator = (this.replicators[place] ??= this.program('replicator', { beside: place }));
-      if (!replicator.isAwake) await replicator.start();
-    }
-    expect(await this.finished(job.id)).toMatchObject({ state: 'done' });
-  }
-
-  /** Removes a node, and waits until it has left. */
-  async leave(place: number): Promise<void> {
-    const { job } = await this.client().replication.removeReplica(this.nodes[place]!.name);
-    expect(await this.finished(job.id)).toMatchObject({ state: 'done' });
-    this.places = this.places.filter((one) => one !== place);
   }
 
   /** Waits until no gateway reports a problem. */

@@ -1,7 +1,7 @@
 /**
- * Linux shares the processor equally between sessions, and each process of Postgres begins a session of its own. By
- * default, our programs and the links between the regions are all in the session of the test. On a busy machine they
- * together get as much time as one connection, and so does a broker. Only root may raise the priority of a session.
+ * Linux shares the processor equally between sessions, and each process of Postgres begins a session of its own. So do
+ * the programs that tests start. Otherwise, on a busy machine, they together would get as much time as one connection.
+ * A broker and the process of the test may need more than that. Only root may raise the priority of a session.
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 

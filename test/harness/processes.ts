@@ -8,7 +8,6 @@ import { on, once } from 'node:events';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 
-const restartPauseMs = 500;
 const node = join(projectRoot, 'node_modules/.bin/node');
 
 type App = 'replicator' | 'gateway' | 'cli';
@@ -36,36 +35,19 @@ export class AppProcess {
   readonly #logFile: string;
   #child: ChildProcess | null = null;
   #messages: Message[] = [];
-  readonly #restarts: boolean;
   readonly #root: string;
-  readonly #ownSession: boolean;
-  #restarting: NodeJS.Timeout | undefined;
-  #isEnding = false;
 
-  /**
-   * With `restarts`, the process is started again if it ends with an error, as a supervisor does.
-   * `root` is the folder of another build. For `ownSession`, see priority.ts.
-   */
+  /** `root` is the folder of another build. */
   constructor(
     app: App,
     env: Readonly<Record<string, string>>,
     logFile: string,
-    {
-      restarts = false,
-      root = projectRoot,
-      ownSession = false,
-    }: {
-      readonly restarts?: boolean;
-      readonly root?: string | undefined;
-      readonly ownSession?: boolean | undefined;
-    } = {},
+    { root = projectRoot }: { readonly root?: string | undefined } = {},
   ) {
     this.#app = app;
     this.#env = env;
     this.#logFile = logFile;
-    this.#restarts = restarts;
     this.#root = root;
-    this.#ownSession = ownSession;
   }
 
   get pid(): number | undefined {
@@ -78,23 +60,17 @@ export class AppProcess {
 
   /** Starts the process. `more` is added to its environment this time only. */
   start(more: Readonly<Record<string, string>> = {}): void {
-    this.#isEnding = false;
     const args = this.#app === 'cli' ? ['up'] : [];
     const child = spawn(node, [join(this.#root, `dist/apps/${this.#app}/src/main.js`), ...args], {
       env: cleanEnvironment({ ...this.#env, ...more }),
       stdio: ['ignore', 'pipe', 'pipe', 'ipc'],
-      detached: this.#ownSession,
+      detached: true, // see priority.ts
     });
     const log = (chunk: Buffer): void => appendFileSync(this.#logFile, chunk);
     child.stdout!.on('data', log);
     child.stderr!.on('data', log);
     child.on('message', (message) => this.#messages.push(message as { kind: string }));
     this.#child = child;
-    if (this.#restarts)
-      child.once('exit', (code) => {
-        if (code !== 0 && code !== null && this.#child === child && !this.#isEnding)
-          this.#restarting = setTimeout(() => this.start(more), restartPauseMs);
-      });
   }
 
   /** Throws if the process has ended on its own, because waiting for its work would be useless. */
@@ -145,8 +121,6 @@ export class AppProcess {
   }
 
   async kill(signal: 'SIGKILL' | 'SIGTERM'): Promise<number | null> {
-    clearTimeout(this.#restarting);
-    this.#isEnding = true;
     const child = this.#child;
     if (child === null || child.exitCode !== null || child.signalCode !== null)
       return child?.exitCode ?? null;

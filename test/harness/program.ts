@@ -25,7 +25,6 @@ export interface ProgramOptions {
   readonly isSupervised: boolean;
   /** The folder of another build. */
   readonly root?: string | undefined;
-  readonly ownSession?: boolean | undefined;
 }
 
 const restartPauseMs = 500;
@@ -174,8 +173,8 @@ export class Program {
   }
 
   #spawn(more: Env): AppProcess {
-    const { app, env, logFile, root, ownSession } = this.#options;
-    this.#child = new AppProcess(app, env(), logFile, { root, ownSession });
+    const { app, env, logFile, root } = this.#options;
+    this.#child = new AppProcess(app, env(), logFile, { root });
     this.#child.start(more);
     return this.#child;
   }

@@ -1,4 +1,4 @@
-/** What a test may expect of the warm cluster, whatever the test before it has done. */
+/** A test gets a clean warm cluster, whatever the test before it has done. */
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import { warmCluster } from './warm.ts';

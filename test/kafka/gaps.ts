@@ -47,7 +47,7 @@ export const happened = async (server: TestServer, what: string): Promise<number
     ])
   ).length;
 
-/** What a node has stored about the topic of `origin`. */
+/** The row that a node has stored about the topic of `origin`. */
 export async function sourceOn(server: TestServer, origin: string) {
   const sql = `select s.generation, s.state from pgquorum.source s join pgquorum.member m on m.number = s.origin
     where s.log = 'kafka' and m.name = $1 and not m.retired`;

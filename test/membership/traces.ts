@@ -1,4 +1,4 @@
-/** What a node may leave behind, on other nodes and on the broker. */
+/** Finds the traces of a node on other nodes and on the broker. */
 import { Kafka, logLevel } from 'kafkajs';
 import type { Cluster } from '../harness/cluster.ts';
 

@@ -19,7 +19,6 @@ beforeAll(async () => {
     regions: true,
     gateways: 2,
     children: 'all',
-    ownSessions: true,
     env,
   });
   await cluster.ready();

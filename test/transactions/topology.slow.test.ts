@@ -2,7 +2,7 @@
 import { randomUUID } from 'node:crypto';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
 import { uninstall } from '#core/membership/uninstall/uninstall.pg.ts';
-import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { hasRetryCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { readCommittedCounter } from '#core/replication/purging/horizon.pg.ts';
 import { cancelMove, switchShard, type MoveOptions } from '#core/shards/moves/move.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
@@ -21,7 +21,6 @@ beforeAll(async () => {
 afterEach(() => steps.release());
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
-const isTemporary = (cause: unknown): boolean => isPgquorumError(cause) && cause.entry.retry;
 const send: Cluster['gateway']['send'] = (...given) => cluster.gateway.send(...given);
 const entryOf = async (shard: number) => (await cluster.map('bank'))[shard]!;
 const placeOf = (name: string): number => Number(name.slice(1)) - 1;
@@ -41,7 +40,7 @@ const nullIf = (isExpected: (cause: unknown) => boolean) => (cause: unknown) => 
 
 /** Repeats a move as its job would. */
 const finish = (options: MoveOptions) =>
-  eventually('the shard is switched', () => switchShard(options).catch(nullIf(isTemporary)));
+  eventually('the shard is switched', () => switchShard(options).catch(nullIf(hasRetryCode)));
 
 const beforeSwitch = (options: MoveOptions, work: () => Promise<unknown>): MoveOptions => ({
   ...options,
@@ -105,7 +104,7 @@ describe('a move', () => {
       beforeSwitch(options, async () =>
         begun.resolve(await steps.open(put('bank', a, 1), put('bank', b, -1))),
       ),
-    ).catch(nullIf(isTemporary));
+    ).catch(nullIf(hasRetryCode));
     const id = await begun.promise;
     await steps.isAwaited(from);
     const committing = isCommitted(id);

@@ -1,4 +1,4 @@
-/** What must hold of any cluster after a run, whatever the workloads were. */
+/** Checks for any cluster after a run, whatever the workloads were. */
 import { readFileSync } from 'node:fs';
 import { expect } from '@jest/globals';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';

@@ -1,4 +1,4 @@
-/** What an administrator or an accident does to one database. */
+/** Faults of one database, caused by an administrator or an accident. */
 import { appendFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';

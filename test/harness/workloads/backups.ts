@@ -66,7 +66,7 @@ export const backups: Workload = async (run) => {
       { everyMs: 1000 },
     );
 
-  /** What was saved while this note was parked. It is restored at the end, when the machine has nothing else to do. */
+  /** The backup that was made while this note was parked. It is restored at the end, when the machine is idle. */
   let saved: { readonly id: string; readonly requests: readonly RestoreRequest[] } | undefined;
 
   const parkedDuringBackup: Fault = async ({ place }) => {

@@ -1,0 +1,12 @@
+/**
+ * Runs once before all tests. The workers of Jest share one session, and gateways and replicators run in them. So that
+ * session gets the weight of three: test/harness/priority.ts.
+ */
+import { raisePriority } from '../../test/harness/priority.ts';
+
+export default function setUp() {
+  const priority = raisePriority(process.pid, -5);
+  if (priority === null) return;
+  process.once('exit', () => priority[Symbol.dispose]());
+  for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => process.exit(130));
+}
