@@ -141,8 +141,9 @@ function programProblem([program, ...args], name, where) {
 function chromiumProblem() {
   const folders = (process.env.PATH ?? '').split(delimiter);
   const has = (name) => folders.some((folder) => existsSync(join(folder, name)));
-  if (['chromium', 'chromium-browser', 'google-chrome'].some(has)) return undefined;
-  return 'Chromium is not installed (Debian: apt-get install chromium)';
+  if (['chromium-headless-shell', 'chromium', 'chromium-browser', 'google-chrome'].some(has))
+    return undefined;
+  return 'Chromium is not installed (Debian: apt-get install chromium-headless-shell)';
 }
 
 function kafkaProblem() {

@@ -19,7 +19,8 @@ import type * as Playwright from 'playwright-core';
 
 const require = createRequire(import.meta.url);
 
-const executablePath = ['chromium', 'chromium-browser', 'google-chrome']
+/** The whole browser renders its own toolbars for each new context, which takes longer than most pages of ours. */
+const executablePath = ['chromium-headless-shell', 'chromium', 'chromium-browser', 'google-chrome']
   .flatMap((name) => (process.env['PATH'] ?? '').split(delimiter).map((folder) => join(folder, name)))
   .find((path) => existsSync(path));
 const available =
