@@ -1,6 +1,7 @@
 /**
  * A gateway that gets more requests than it accepts. It must refuse some and say when to retry, and continue to work.
  */
+import { once } from 'node:events';
 import { createConnection } from 'node:net';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
@@ -53,11 +54,11 @@ async function requests(gateway: TestGateway): Promise<string> {
   return `${of('running')} run, ${of('waiting')} wait`;
 }
 
-/** Blocks all writes to docs until the end of the block. */
-async function blockWrites(): Promise<AsyncDisposable> {
+/** Locks the table until the end of the block. */
+async function lock(table: string): Promise<AsyncDisposable> {
   const client = new pg.Client(fresh.nodes[0]!.url);
   await client.connect();
-  await client.query('begin; lock table docs in access exclusive mode');
+  await client.query(`begin; lock table ${table} in access exclusive mode`);
   return { [Symbol.asyncDispose]: () => client.end() };
 }
 
@@ -79,7 +80,7 @@ describe('a gateway that works on three requests at once and has two wait', () =
   test('refuses more with the time to come back, over HTTP and gRPC, and still tells its health', async () => {
     const sent: ReturnType<typeof write>[] = [];
     {
-      await using _blocked = await blockWrites();
+      await using _blocked = await lock('docs');
       for (const who of crowd) sent.push(write(gateway, who, who));
       const refused = await Promise.race(sent);
       expect(refused.status).toBe(503);
@@ -101,7 +102,7 @@ describe('a gateway that works on three requests at once and has two wait', () =
   test('leaves room for others whatever one caller sends', async () => {
     const sent: ReturnType<typeof write>[] = [];
     {
-      await using _blocked = await blockWrites();
+      await using _blocked = await lock('docs');
       for (const id of ['a', 'b', 'c', 'd']) sent.push(write(gateway, id));
       expect((await Promise.race(sent)).body).toMatchObject({ code: 'overloaded' });
       expect(await call(gateway, 'bob')).toBeNull();
@@ -112,7 +113,7 @@ describe('a gateway that works on three requests at once and has two wait', () =
 
   test('counts what it works on for callers that are gone, and nothing for good', async () => {
     {
-      await using _blocked = await blockWrites();
+      await using _blocked = await lock('docs');
       const gone = new AbortController();
       const body = JSON.stringify({ vectors: [{ id: 'g', embedding: [1] }] });
       const sent = fetch(
@@ -141,11 +142,23 @@ describe('a gateway that works on three requests at once and has two wait', () =
     await noneRuns();
   });
 
+  test('a caller that leaves before its body is read keeps no slot', async () => {
+    // The gateway first asks the nodes whether an unknown name is an alias. The caller is gone by then.
+    const socket = createConnection(gateway.gateway.httpPort, '127.0.0.1');
+    const head = 'host: localhost\r\nx-api-key: alice\r\ncontent-type: application/json\r\ncontent-length: 2';
+    await using _locked = await lock('pgquorum.node');
+    socket.end(`POST /v1/collections/unknown/search HTTP/1.1\r\n${head}\r\n\r\n{}`).resume();
+    await once(socket, 'close');
+    // This request waits for the same probe.
+    await gateway.send('GET', '/v1/collections/unknown/vectors/a?timeoutMs=1', as('alice'));
+    await noneRuns();
+  });
+
   test('answers all accepted requests when it closes, but does not wait for idle connections', async () => {
     let sent: ReturnType<typeof write>[];
     let closed: Promise<void>;
     {
-      await using _blocked = await blockWrites();
+      await using _blocked = await lock('docs');
       // One more than the gateway accepts. When one was refused, all others have been accepted.
       sent = crowd.map((who) => write(gateway, who, who));
       expect((await Promise.race(sent)).status).toBe(503);
@@ -173,7 +186,7 @@ test('requests that wait for other zones leave the slots to those that do not', 
   using client = new GrpcClient(gateway.gateway.grpcPort, 'four');
   let stuck: Promise<unknown>[];
   {
-    await using _blocked = await blockWrites();
+    await using _blocked = await lock('docs');
     stuck = [
       send('one', 'POST', 'docs/vectors?consistency=quorum&', { vectors }),
       send('two', 'GET', 'docs/vectors/stuck?consistency=quorum&'),

@@ -103,6 +103,8 @@ async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits:
   const { operation, identity, method } = request;
   const hasBody = method !== 'GET' && method !== 'HEAD';
   if (operation!.stream === true && !hasBody) return;
+  // The framework would wait for the body for ever, and never run the hook that releases the slot.
+  if (reply.raw.closed) throw new PgquorumError('timeout', 'the caller closed the request');
   const room = limits.roomOf(operation);
   const caller = callerOf(identity!);
   const first =
@@ -119,8 +121,7 @@ async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits:
     isHalfDone = true;
   };
   request.answered = onPart;
-  if (reply.raw.closed) onPart();
-  else reply.raw.once('close', onPart);
+  reply.raw.once('close', onPart);
 }
 
 /** If the caller disconnects, the request stops waiting. */
