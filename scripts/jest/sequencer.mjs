@@ -1,10 +1,12 @@
 /**
  * Sets the order in which Jest runs the test files, and divides them into the parts of the rotation.
  *
- * Tests that need no server come first, because they fail fast. Then come all that share the warm cluster. Then come
- * the longest ones, so that no worker still has a long test at the end. Jest's default order uses the times of the last
- * run, which a new clone does not have. If a long test is missing in this list, the run only takes longer, and the
- * parts are less even.
+ * Tests that need no server come first, because they fail fast. Then come all that share the warm cluster. The long
+ * ones begin early, so that no worker still has one at the end. But each is followed by short ones: long tests keep
+ * whole clusters busy for as long as they run, so several at once waste processor time and starve each other.
+ *
+ * Jest's default order uses the times of the last run, which a new clone does not have. If a long test is missing in
+ * this list, the run only takes longer, and the parts are less even.
  */
 import { readFileSync } from 'node:fs';
 import { mistakes } from '../mistakes.mjs';
@@ -33,21 +35,30 @@ const placeOf = (path) => {
   return place < 0 ? longest.length : place;
 };
 
+function byLength(tests) {
+  const known = [...tests].map((test) => ({
+    test,
+    place: placeOf(test.path),
+    size: test.context.hasteFS.getSize(test.path) ?? 0,
+  }));
+  return known.sort((a, b) => a.place - b.place || b.size - a.size || (a.test.path < b.test.path ? -1 : 1));
+}
+
 export default class Sequencer {
   sort(tests) {
-    const known = [...tests].map((test) => ({
-      test,
-      place: placeOf(test.path),
-      size: test.context.hasteFS.getSize(test.path) ?? 0,
-    }));
-    known.sort((a, b) => a.place - b.place || b.size - a.size || (a.test.path < b.test.path ? -1 : 1));
-    return known.map(({ test }) => test);
+    const known = byLength(tests);
+    const first = known.filter(({ place }) => place < 0);
+    const long = known.filter(({ place }) => place >= 0 && place < longest.length);
+    const short = known.filter(({ place }) => place === longest.length);
+    const between = Math.min(2, Math.floor(short.length / (long.length + 2)));
+    const mixed = long.flatMap((one) => [one, ...short.splice(0, between)]);
+    return [...first, ...mixed, ...short].map(({ test }) => test);
   }
 
   /** Deals the files like cards, the longest first. Those that catch a planted mistake belong to every part. */
   shard(tests, { shardIndex, shardCount }) {
     const isAlways = ({ path }) => mistakes.some(({ testFile }) => path.endsWith(`/${testFile}`));
-    const others = this.sort(tests.filter((test) => !isAlways(test)));
+    const others = byLength(tests.filter((test) => !isAlways(test))).map(({ test }) => test);
     return [...tests.filter(isAlways), ...others.filter((_, at) => at % shardCount === shardIndex - 1)];
   }
 
