@@ -92,7 +92,7 @@ async function bench(names) {
 
 /** The long run with all kinds of load and faults: docs/internals/chaos.md. */
 async function soak(args) {
-  const seed = String(Math.floor(Math.random() * 2 ** 31));
+  const seed = process.env.PGQUORUM_TEST_SEED ?? String(Math.floor(Math.random() * 2 ** 31));
   const options = { minutes: { type: 'string', default: '60' }, seed: { type: 'string', default: seed } };
   const { values, positionals } = parseArgs({ args, options, strict: false });
   const isNumber = (text) => /^\d+$/.test(text);

@@ -36,7 +36,7 @@ const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|chang
 /** The chaos run needs all cores, so nothing runs beside it. Its long form has its own command. */
 const chaos = 'test/guarantees/chaos\\.slow\\.test\\.ts$';
 const rest = `(?!${delayed}|${chaos}|test/soak/)${slow}`;
-const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|tidy)';
+const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|soak|tidy)';
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
 
@@ -53,9 +53,11 @@ const options = process.argv.slice(2).filter((argument) => argument.startsWith('
 const words = process.argv.slice(2).filter((argument) => !argument.startsWith('--'));
 const isLong = options.includes('--long');
 const isDaily = words.length === 0 && options.every((one) => one === '--coverage');
-const partOption = options.includes('--rest')
-  ? options.find((one) => /^--part=\d+\/\d+$/.test(one))
-  : undefined;
+const isPart = (option) => {
+  const [, index, count] = /^--part=([1-9]\d*)\/(\d+)$/.exec(option) ?? [];
+  return Number(index) <= Number(count);
+};
+const partOption = options.includes('--rest') && words.length === 0 ? options.find(isPart) : undefined;
 const part = partOption?.slice('--part='.length);
 const unknown = options.filter(
   (one) =>
@@ -175,7 +177,13 @@ async function runJest({ name, isDelayed }, selection) {
   const output = join(results, 'results.json');
   rmSync(output, { force: true });
   const sequencer = '--testSequencer=./scripts/jest/sequencer.mjs';
-  const jest = ['node_modules/jest/bin/jest.js', sequencer, '--json', `--outputFile=${output}`];
+  const jest = [
+    'node_modules/jest/bin/jest.js',
+    sequencer,
+    '--passWithNoTests',
+    '--json',
+    `--outputFile=${output}`,
+  ];
   const env = {
     ...process.env,
     PGQUORUM_TEST_SKIP: [...missing.keys()].join(','),
@@ -189,6 +197,7 @@ async function runJest({ name, isDelayed }, selection) {
   const broken = { path: name, passed: 0, failed: [ended], skipped: [] };
   if (!existsSync(output)) return [broken];
   const { testResults } = JSON.parse(readFileSync(output, 'utf8'));
+  if (testResults.length === 0) return [{ ...broken, failed: [`no test file matches ${words.join(', ')}`] }];
   printTimes(name, testResults);
   const found = testResults.map(resultOf);
   return code === 0 || found.some(({ failed }) => failed.length > 0) ? found : [...found, broken];

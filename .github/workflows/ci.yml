@@ -27,5 +27,5 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      # As root, the script installs what the tests need, and leaves none of them out.
+      # As root, the script installs what the tests need. Its end lists any test that was skipped.
       - run: sudo env "PATH=$PATH" bash .ci/run

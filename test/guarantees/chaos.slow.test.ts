@@ -6,7 +6,7 @@
  *   PGQUORUM_TEST_LOG=kafka      changes travel through a broker, which has faults too
  *   PGQUORUM_TEST_ACTS=<regexp>  plays only the acts with such a fault
  */
-import { test } from '@jest/globals';
+import { expect, test } from '@jest/globals';
 import { actsOf, available, finish, play, startChaosCluster, workloads } from '../harness/chaos.ts';
 import { Run } from '../harness/run.ts';
 
@@ -23,6 +23,7 @@ test('all workloads under all faults lose nothing, and leave all nodes equal', a
   await using cluster = await startChaosCluster({ major: [18, 18, 16, 18], brokers, env });
   const run = await Run.start(cluster, workloads);
   const acts = actsOf(run).filter(({ faults }) => faults.some((name) => chosen.test(name)));
+  expect(acts).not.toEqual([]);
   await play(run, acts, { available });
   await finish(run);
 }, 3_600_000);

@@ -10,6 +10,8 @@ export function raisePriority(pid: number, nice: number): Disposable | null {
   const file = `/proc/${pid}/autogroup`;
   try {
     const before = readFileSync(file, 'utf8').trim().split(' ').at(-1)!;
+    // Another run in the same session has raised it, and will restore it.
+    if (Number(before) <= nice) return { [Symbol.dispose]: () => undefined };
     writeFileSync(file, String(nice));
     return { [Symbol.dispose]: () => writeFileSync(file, before) };
   } catch (cause) {

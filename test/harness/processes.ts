@@ -34,6 +34,7 @@ export class AppProcess {
   readonly #env: Readonly<Record<string, string>>;
   readonly #logFile: string;
   #child: ChildProcess | null = null;
+  #thawer: ChildProcess | undefined;
   #messages: Message[] = [];
   readonly #root: string;
 
@@ -70,6 +71,7 @@ export class AppProcess {
     child.stdout!.on('data', log);
     child.stderr!.on('data', log);
     child.on('message', (message) => this.#messages.push(message as { kind: string }));
+    child.once('exit', () => this.#thawer?.kill('SIGKILL'));
     this.#child = child;
   }
 
@@ -117,7 +119,13 @@ export class AppProcess {
 
   /** Freezes the process or lets it continue. */
   signal(signal: 'SIGSTOP' | 'SIGCONT'): void {
-    if (this.#child?.kill(signal) !== true) throw new Error(`the ${this.#app} is not running`);
+    const child = this.#child;
+    if (child?.kill(signal) !== true) throw new Error(`the ${this.#app} is not running`);
+    this.#thawer?.kill('SIGKILL');
+    if (signal === 'SIGCONT') return;
+    // A frozen child cannot notice the end of this process. This shell does, because its input closes.
+    const script = `read -r _; kill -CONT ${child.pid}`;
+    this.#thawer = spawn('sh', ['-c', script], { stdio: ['pipe', 'ignore', 'ignore'], detached: true });
   }
 
   async kill(signal: 'SIGKILL' | 'SIGTERM'): Promise<number | null> {

@@ -7,6 +7,11 @@ test('the next test gets the same cluster, without the collections, tables and s
   const first = await warmCluster();
   await first.create('docs');
   await first.query(1, `create table others (id int); insert into docs values ('k', '[1,2,3]')`);
+  await first.query(
+    0,
+    `create schema app; create type mood as enum ('good'); create view one as select 1;
+     create function two() returns int return 2`,
+  );
   await (await first.session(2)).query('begin; lock docs');
   await expect(warmCluster()).rejects.toThrow('another test has not disposed');
   await first[Symbol.asyncDispose]();
@@ -14,6 +19,9 @@ test('the next test gets the same cluster, without the collections, tables and s
   await using next = await warmCluster();
   expect(next.name).toBe(first.name);
   expect(await next.everywhere(`select from pg_tables where schemaname = 'public'`)).toEqual([[], [], []]);
+  const left = `select where num_nonnulls(to_regnamespace('app'), to_regtype('mood'), to_regclass('one'),
+    to_regproc('two')) > 0`;
+  expect(await next.query(0, left)).toEqual([]);
 });
 
 test('a test that leaves it unhealthy fails, and the next test gets a new cluster', async () => {

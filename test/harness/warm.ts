@@ -5,7 +5,7 @@
  *     await using cluster = await warmCluster();
  *
  * One test or file has it at a time, and gets it without collections. Disposing of it drops the collections and the
- * tables in `public`, and fails unless the cluster is healthy then. The next test then gets a new cluster.
+ * objects that the test has created. It fails unless the cluster is healthy then, and the next test gets a new one.
  *
  * An idle replicator takes processor time, and its transactions delay the new slots of other clusters. So the files
  * that name `warmCluster` run one after the other, and scripts/jest/environment.mjs ends the cluster after them.
@@ -56,9 +56,18 @@ async function giveBack(warm: Warm, patience: WaitOptions | undefined): Promise<
   }
 }
 
-const dropTablesSql = `do $$ declare name text; begin
-  for name in select tablename from pg_tables where schemaname = 'public' loop
-    execute format('drop table if exists public.%I cascade', name);
+/** Drops the other schemas, and what `public` has besides extensions. */
+const dropObjectsSql = `do $$ declare object record; begin
+  for object in
+    select (pg_identify_object(classid, objid, 0)).* from pg_depend
+      where refclassid = 'pg_namespace'::regclass and refobjid = 'public'::regnamespace
+        and classid <> 'pg_extension'::regclass
+        and (classid, objid) not in (select classid, objid from pg_depend where deptype = 'e')
+    union all
+    select (pg_identify_object(tableoid, oid, 0)).* from pg_namespace
+      where nspname !~ '^(public|pgquorum|information_schema|pg_.*)$'
+  loop
+    execute format('drop %s if exists %s cascade', replace(object.type, 'composite ', ''), object.identity);
   end loop;
 end $$`;
 
@@ -74,5 +83,5 @@ async function clean(cluster: Cluster): Promise<void> {
     const left = (await cluster.everywhere('select from pgquorum.collection')).flat();
     return left.length === 0 && (await cluster.client().collections.list()).length === 0;
   });
-  await cluster.everywhere(dropTablesSql);
+  await cluster.everywhere(dropObjectsSql);
 }

@@ -5,6 +5,7 @@
  *   PGQUORUM_TEST_SOAK_MINUTES=<n>   no act begins after this time
  *   PGQUORUM_TEST_SEED=<seed>        repeats the choices, but not the timing
  */
+import { spawnSync } from 'node:child_process';
 import { join } from 'node:path';
 import { test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
@@ -27,6 +28,7 @@ const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const minutes = Number(process.env['PGQUORUM_TEST_SOAK_MINUTES'] ?? (isLong ? 60 : 2));
 const kafka = await kafkaAvailable();
 if (kafka.kind === 'unavailable') throw new Error(`the long run needs Kafka: ${kafka.reason}`);
+if (spawnSync('adya', ['--version']).status !== 0) throw new Error('the long run needs adya');
 
 const distances = [
   { between: ['eu', 'us'], ms: 70 },

@@ -94,6 +94,7 @@ export const lists =
         const acknowledged = history.flatMap(({ type, value }) => (type === 'ok' ? value : []));
         expect(acknowledged.filter((step) => step[0] === 'append' && !there.has(step[2]))).toEqual([]);
         if (available) expect(await check(history, model)).toEqual({ valid: true, anomalies: {} });
+        else run.say('skipped: the check of the history (adya is not installed)');
       },
     };
   };
