@@ -10,7 +10,7 @@ import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { convergedServers } from '../harness/checkers/states.ts';
 import { whileWriting } from './ddl/users.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { decideOn } from '#core/cluster/control/store.pg.ts';

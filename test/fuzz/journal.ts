@@ -2,7 +2,7 @@
  * Records what the clients did, to explain a failure: the transactions that wrote a key, in the order in which they
  * ended.
  */
-import type { Acknowledged } from '../guarantees/convergence/ledger.ts';
+import type { Acknowledged } from '../harness/checkers/ledger.ts';
 import type { Transaction } from './transactions.ts';
 
 export interface Entry {

@@ -4,7 +4,7 @@
 import type { TestServer } from '#testing/servers.pg.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { query } from '#testing/query.pg.ts';
-import { Ledger } from '../guarantees/convergence/ledger.ts';
+import { Ledger } from '../harness/checkers/ledger.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import type { Journal, Written } from './journal.ts';
 import type { Sighting } from './sightings.ts';

@@ -4,7 +4,7 @@
  */
 import type { TestNode } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import type { FinalRecord, FinalState, FinalVersion } from '../guarantees/convergence/ledger.ts';
+import type { FinalRecord, FinalState, FinalVersion } from '../harness/checkers/ledger.ts';
 import type { Table } from './tables.ts';
 
 /** The columns that statements write, without the key. */

@@ -18,7 +18,7 @@ import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { query } from '#testing/query.pg.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { convergedServers } from '../harness/checkers/states.ts';
 import { AppProcess } from '../harness/processes.ts';
 import { Prng } from '../simulation/prng.ts';
 import { Callers, collections, definitionOf } from './starvation/callers.ts';

@@ -9,7 +9,7 @@ import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
 import { eventually } from '#testing/wait.ts';
-import { withClient } from './convergence/states.ts';
+import { withClient } from '../harness/checkers/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';

@@ -6,7 +6,7 @@
 import { describe, expect, test } from '@jest/globals';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
-import { withClient } from './convergence/states.ts';
+import { withClient } from '../harness/checkers/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import type { Program } from '../harness/program.ts';

@@ -36,8 +36,8 @@ import { startServers, type Servers, type ServersOptions } from '#testing/server
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { eventually, type WaitOptions } from '#testing/wait.ts';
 import { PgquorumClient, type ClientOptions } from '../../libs/client/index.ts';
-import { convergedServers } from '../guarantees/convergence/compare.ts';
-import { placedExactly } from '../shards/placed.ts';
+import { convergedServers } from './checkers/states.ts';
+import { placedExactly } from './checkers/placed.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 import { startNetwork, type BrokerChoice, type Endpoint, type Network } from './network.ts';
 import { Program, type Env } from './program.ts';

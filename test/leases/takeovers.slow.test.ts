@@ -11,7 +11,7 @@ import type { FaultProxy } from '#embedded/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { convergedServers } from '../harness/checkers/states.ts';
 import type { Cluster, ClusterOptions } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
 import { ownLinks, partition } from '../harness/faults/network.ts';

@@ -14,11 +14,10 @@ import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { Prng } from '../simulation/prng.ts';
-import { convergedServers } from '../guarantees/convergence/compare.ts';
-import { Ledger } from '../guarantees/convergence/ledger.ts';
+import { convergedServers, readFinal } from '../harness/checkers/states.ts';
+import { Ledger } from '../harness/checkers/ledger.ts';
 import { AppProcess } from '../harness/processes.ts';
-import { readFinal } from '../guarantees/convergence/states.ts';
-import { RandomWriter } from '../guarantees/convergence/writer.ts';
+import { RandomWriter } from '../harness/workloads/writer.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 

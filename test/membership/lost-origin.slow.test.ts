@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { readState } from '../guarantees/convergence/states.ts';
+import { readState } from '../harness/checkers/states.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 
 const dimension = 768;

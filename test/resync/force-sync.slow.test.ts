@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { convergedServers } from '../harness/checkers/states.ts';
 import { AppProcess } from '../harness/processes.ts';
 import { whileWriting } from '../collections/ddl/users.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';

@@ -13,11 +13,10 @@ import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { Prng } from '../simulation/prng.ts';
-import { convergedServers } from '../guarantees/convergence/compare.ts';
-import { Ledger } from '../guarantees/convergence/ledger.ts';
+import { convergedServers, readFinal, withClient } from '../harness/checkers/states.ts';
+import { Ledger } from '../harness/checkers/ledger.ts';
 import { AppProcess } from '../harness/processes.ts';
-import { readFinal, withClient } from '../guarantees/convergence/states.ts';
-import { RandomWriter } from '../guarantees/convergence/writer.ts';
+import { RandomWriter } from '../harness/workloads/writer.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 
 const collection = 'docs';

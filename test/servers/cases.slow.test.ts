@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { withClient } from '../guarantees/convergence/states.ts';
+import { withClient } from '../harness/checkers/states.ts';
 import { copyFolder, identityOf } from '../identity/copies.ts';
 import { drained, replicates, written } from '../identity/writers.ts';
 import {

@@ -6,9 +6,9 @@ import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { moveJob } from '#core/shards/moves/jobs.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { withClient } from '../guarantees/convergence/states.ts';
+import { withClient } from '../harness/checkers/states.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
-import { placedExactly } from './placed.ts';
+import { placedExactly } from '../harness/checkers/placed.ts';
 import { ShardUsers } from './users.ts';
 import { definition, stoppedCluster } from '../guarantees/failpoints/killing.ts';
 

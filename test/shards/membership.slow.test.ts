@@ -10,7 +10,7 @@ import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { placedExactly } from './placed.ts';
+import { placedExactly } from '../harness/checkers/placed.ts';
 import { ShardUsers } from './users.ts';
 
 const definition = { dimension: 8, shards: 6, replicationFactor: 2, index: { type: 'none' } };

@@ -4,7 +4,7 @@ import type { RebalancePlan } from '#core/shards/plan/plan.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { placedExactly } from './placed.ts';
+import { placedExactly } from '../harness/checkers/placed.ts';
 
 const definition = { dimension: 3, shards: 3, replicationFactor: 2, index: { type: 'none' } };
 

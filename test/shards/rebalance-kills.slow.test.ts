@@ -10,7 +10,7 @@ import type { JobView } from '#core/jobs/job.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { placedExactly } from './placed.ts';
+import { placedExactly } from '../harness/checkers/placed.ts';
 
 const definition = { ...testDefinition, shards: 6, replicationFactor: 3 };
 const oldRows = 240;

@@ -22,7 +22,7 @@ import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
 import { AppProcess } from '../harness/processes.ts';
-import { withClient } from '../guarantees/convergence/states.ts';
+import { withClient } from '../harness/checkers/states.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { baseBackup, copyFolder, identityOf, promote } from '../identity/copies.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';

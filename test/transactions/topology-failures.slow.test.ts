@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { convergedServers } from '../harness/checkers/states.ts';
 import type { Cluster } from '../harness/cluster.ts';
 import { stopLog } from '../harness/faults/database.ts';
 import { createCollection, isWhole, startLeaseCluster } from '../leases/holders/cluster.ts';

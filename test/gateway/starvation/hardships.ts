@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { TestServer } from '#testing/servers.pg.ts';
 import type { AppProcess } from '../../harness/processes.ts';
-import { withClient } from '../../guarantees/convergence/states.ts';
+import { withClient } from '../../harness/checkers/states.ts';
 import type { Prng } from '../../simulation/prng.ts';
 import { collections, pick } from './callers.ts';
 

@@ -3,9 +3,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../../harness/cluster.ts';
-import { Ledger } from '../convergence/ledger.ts';
-import { readFinal } from '../convergence/states.ts';
-import { RandomWriter } from '../convergence/writer.ts';
+import { Ledger } from '../../harness/checkers/ledger.ts';
+import { readFinal } from '../../harness/checkers/states.ts';
+import { RandomWriter } from '../../harness/workloads/writer.ts';
 
 export const definition = { ...testDefinition, dimension: 8, shards: 4 };
 

@@ -13,7 +13,7 @@ import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { difference } from '../../guarantees/convergence/states.ts';
+import { difference } from '../checkers/states.ts';
 import { tablesOf } from '../checkers/cluster.ts';
 import { startJob } from '../faults/topology.ts';
 import { patient, surely, type Fault, type Workload } from '../run.ts';

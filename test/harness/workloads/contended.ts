@@ -3,9 +3,9 @@
  * attached table. Each acknowledged write must be accounted for. Keys that only one node writes must have no conflict.
  */
 import { expect } from '@jest/globals';
-import { Ledger } from '../../guarantees/convergence/ledger.ts';
-import { readFinal } from '../../guarantees/convergence/states.ts';
-import { RandomWriter, type WriterOptions } from '../../guarantees/convergence/writer.ts';
+import { Ledger } from '../checkers/ledger.ts';
+import { readFinal } from '../checkers/states.ts';
+import { RandomWriter, type WriterOptions } from './writer.ts';
 import { surely, type Run, type Workload } from '../run.ts';
 
 /** A vector of this size is stored outside its row, so the WAL leaves it out if an update does not change it. */

@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
-import { withClient } from '../../guarantees/convergence/states.ts';
+import { withClient } from '../checkers/states.ts';
 import { surely, type Client, type Workload } from '../run.ts';
 import { attach } from './contended.ts';
 import * as schema from './shop-schema.ts';

@@ -7,7 +7,7 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
 import { eventually } from '#testing/wait.ts';
-import { withClient } from '../guarantees/convergence/states.ts';
+import { withClient } from './states.ts';
 
 export interface PlacedNode {
   readonly name: string;

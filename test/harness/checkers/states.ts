@@ -1,6 +1,7 @@
-/** Reads the full state of a node, so that nodes can be compared. */
+/** Reads the full state of nodes, and compares them. */
 import pg from 'pg';
 import type { TestNode } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import type { FinalRecord, FinalState, FinalVersion } from './ledger.ts';
 
 export interface ServerState {
@@ -94,4 +95,31 @@ export function difference(a: readonly string[], b: readonly string[]): string[]
     ...a.filter((line) => !right.has(line)).map((line) => `- ${short(line)}`),
     ...b.filter((line) => !left.has(line)).map((line) => `+ ${short(line)}`),
   ].slice(0, 12);
+}
+
+/** Waits until all nodes have the same data. After the time limit, fails with the differences. */
+export async function convergedServers(servers: readonly TestNode[], collection: string): Promise<void> {
+  const areEqual = async (): Promise<boolean> => {
+    const differences = compare(await Promise.all(servers.map((server) => readState(server, collection))));
+    if (differences.length > 0) throw new Error(differences.join('\n'));
+    return true;
+  };
+  await eventually(`the nodes have the same ${collection}`, areEqual, { everyMs: 500 });
+}
+
+function compare(states: readonly ServerState[]): string[] {
+  const [first, ...others] = states;
+  const found: string[] = [];
+  others.forEach((other, at) => {
+    for (const what of ['rows', 'versions', 'records'] as const) {
+      const lines = difference(first![what], other[what]);
+      if (lines.length > 0) found.push(`${what} of node 1 (-) and ${at + 2} (+):`, ...lines);
+    }
+  });
+  for (const [at, state] of states.entries()) {
+    if (state.parked > 0) found.push(`node ${at + 1} has ${state.parked} parked changes`);
+    if (state.deadLetters > 0) found.push(`node ${at + 1} has ${state.deadLetters} dead letters`);
+    found.push(...state.problems.map((problem) => `node ${at + 1} says of origin ${problem}`));
+  }
+  return found;
 }

@@ -2,7 +2,7 @@
 import pg from 'pg';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
-import type { Ledger } from './ledger.ts';
+import type { Ledger } from '../checkers/ledger.ts';
 
 export interface WriterOptions {
   readonly servers: readonly TestNode[];
