@@ -156,12 +156,12 @@ test('each needs its capability', async () => {
   });
 });
 
-test('requests have a limit, half of it per caller, and a client that left does not count', async () => {
+test('requests have a limit, each caller gets half of what others leave, and a client that left does not count', async () => {
   const gone = new AbortController();
-  for (const caller of ['root', 'writer']) {
+  for (const [caller, share] of Object.entries({ root: 8, writer: 4 })) {
     const open = () =>
       openImport(gateway, 'docs', stuck(lines(1)), { headers: as(caller), signal: gone.signal });
-    const answers = await Promise.all(Array.from({ length: 8 }, open));
+    const answers = await Promise.all(Array.from({ length: share }, open));
     expect(answers.map(({ status }) => status)).toEqual(answers.map(() => 200));
     const refused = await openImport(gateway, 'docs', lines(1), { headers: as(caller) });
     expect([refused.status, ((await refused.json()) as { code: string }).code]).toEqual([503, 'overloaded']);
