@@ -45,7 +45,7 @@ x-node: &node
     interval: 2s
     timeout: 3s
     retries: 30
-    start_period: 60s
+    start_period: 5m
   # Parallel builds of HNSW indexes share their graph through /dev/shm, of which a container has 64 MB by default.
   shm_size: 1gb
   stop_grace_period: 1m
@@ -96,7 +96,7 @@ x-replicator: &replicator
     interval: 5s
     timeout: 3s
     retries: 12
-    start_period: 60s
+    start_period: 5m
 
 services:
   n1:
@@ -143,7 +143,7 @@ services:
       interval: 2s
       timeout: 3s
       retries: 30
-      start_period: 60s
+      start_period: 5m
     stop_grace_period: 1m
     restart: unless-stopped
 
@@ -199,7 +199,7 @@ services:
       interval: 5s
       timeout: 3s
       retries: 12
-      start_period: 60s
+      start_period: 5m
 
 volumes:
   n1:
