@@ -12,16 +12,19 @@ import { readFileSync } from 'node:fs';
 import { mistakes } from '../mistakes.mjs';
 
 const longest = `
-  containers/cluster schemas/replay backup/moments guarantees/failpoints-replication transactions/topology
-  schemas/fuzz transactions/bank leases/takeovers shards/membership simulation/leases guarantees/convergence
-  transactions/backup transactions/recovery console/operations documents/ten-minutes deployment/package console/frame
-  cli/commands console/collections cluster/unwritable-node gateway/starvation shards/rebalance-kills
-  guarantees/failpoints-membership cluster/liveness cluster/control-plane health/control attach/foreign-clients
-  shards/filling shards/cleaning cluster/witness fuzz/fuzz shards/removal shards/rebalance-automatic gateway/far-nodes
-  schemas/clashes attach/whole-schema leases/leased-collections console/overview membership/remove-node search/filters
-  backup/take containers/embedded membership/add-node simulation/simulation servers/cases security/tenants
-  shards/moves leases/leases identity/identity regions/quorum-writes guarantees/network-faults backup/complete
-  upgrade/data-folder gateway/large-requests
+  python/package schemas/applications containers/cluster servers/cases regions/idle simulation/leases console/operations
+  schemas/fuzz transactions/in-doubt leases/takeovers schemas/clashes console/collections transactions/recovery
+  documents/whole-database upgrade/rolling backup/moments schemas/replay shards/filling attach/foreign-clients
+  guarantees/failpoints-replication schemas/partitions transactions/backup transactions/topology cli/commands
+  attach/whole-schema shards/rebalance-kills rows/rows shards/membership guarantees/failpoints-membership console/frame
+  verify/continuous kafka/outage transactions/bank backup/schedule gateway/starvation membership/add-node
+  schemas/restore deployment/package guarantees/convergence upgrade/data-folder cluster/unwritable-node
+  leases/leased-collections backup/restore-procedure health/control membership/open-cluster documents/ten-minutes
+  kafka/change-formats schemas/origin upgrade/too-old cluster/control-plane regions/control health/causes backup/restore
+  cluster/liveness shards/rebalance-automatic transactions/histories membership/lost-node console/overview
+  containers/embedded backup/complete gateway/failover transactions/locks membership/remove-node apply/trouble
+  schemas/tables backup/archive-faults guarantees/five-nodes kafka/data-loss shards/moves leases/leases
+  identity/identity
 `
   .trim()
   .split(/\s+/);

@@ -161,6 +161,7 @@ describeWithPython('the Python package', () => {
         ...plugins,
         '-q',
         '--tb=short',
+        '--color=no',
         join(source, 'tests', file),
       ]);
       expect(printed).toMatch(/^\d+ passed(, \d+ warnings?)? in /m);
