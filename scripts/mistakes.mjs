@@ -153,8 +153,8 @@ export const mistakes = [
     file: `${core}/replication/apply/parking/waits.ts`,
     text: '[...collectionsOf(changes)].flatMap((collection) =>',
     replacement: '[...this.#ties.keys()].flatMap((collection) =>',
-    testFile: 'test/apply/trouble.test.ts',
-    test: 'a column that the target lacks pauses only that collection, which resumes without loss',
+    testFile: `${core}/replication/apply/parking/waits.test.ts`,
+    test: 'a paused collection holds its later transactions, and those of other collections pass',
   },
   {
     guarantee: 'Whole transactions',
