@@ -1,5 +1,6 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { spawn } from 'node:child_process';
+import { randomUUID } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { type Admin, Kafka, logLevel } from 'kafkajs';
 import { sharedKafka, startKafka } from '#testing/broker.kafka.ts';
@@ -21,21 +22,27 @@ function client(brokers: string[]): Kafka {
   });
 }
 
-async function readAll(kafka: Kafka, topic: string, count: number): Promise<string[]> {
-  const consumer = kafka.consumer({ groupId: `${topic}-readers` });
-  const values: string[] = [];
-  await consumer.connect();
-  await consumer.subscribe({ topic, fromBeginning: true });
-  await new Promise<void>((resolve, reject) => {
+/** A broker that has just started has no coordinator for groups yet. The consumer then gives up, and is made again. */
+const readAll = (kafka: Kafka, topic: string, count: number): Promise<string[]> =>
+  eventually(`${topic} is read`, async () => {
+    const consumer = kafka.consumer({
+      groupId: randomUUID(),
+      retry: { restartOnFailure: () => Promise.resolve(false) },
+    });
+    const values: string[] = [];
+    const { promise, resolve, reject } = Promise.withResolvers<string[]>();
+    consumer.on(consumer.events.CRASH, ({ payload }) => reject(payload.error));
     const eachMessage = async ({ message }: { message: { value: Buffer | null } }): Promise<void> => {
-      values.push(String(message.value));
-      if (values.length === count) resolve();
+      if (values.push(String(message.value)) === count) resolve(values);
     };
-    consumer.run({ eachMessage }).catch(reject);
+    try {
+      await consumer.connect();
+      await consumer.subscribe({ topic, fromBeginning: true });
+      return (await Promise.all([promise, consumer.run({ eachMessage })]))[0];
+    } finally {
+      await consumer.disconnect();
+    }
   });
-  await consumer.disconnect();
-  return values;
-}
 
 async function produce(kafka: Kafka, topic: string, values: string[]): Promise<void> {
   const producer = kafka.producer();

@@ -49,9 +49,12 @@ describeKafka('with Kafka as the change log', () => {
     await broker.kill9();
     await broker.loseData();
     const reason = /created again|has no partition|no longer has partition|ends before/;
-    await showsAndRepairs(writing, { from: 'n1', to: 1, reason }, () => broker.start());
     expect(await has(servers[2]!, missed)).toBe(false);
-    await replicators[2]!.start();
+    // Without the third replicator, the other replicas would show its edges as down, which hides a resync.
+    await showsAndRepairs(writing, { from: 'n1', to: 1, reason }, async () => {
+      await broker.start();
+      await replicators[2]!.start();
+    });
     await arrives(servers[2]!, missed);
     await allReady(writing);
     await finish(writing);
