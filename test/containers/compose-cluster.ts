@@ -29,7 +29,7 @@ import {
 
 process.env['TESTCONTAINERS_RYUK_DISABLED'] ??= 'true';
 
-const startMsMax = 180_000;
+const startMsMax = 360_000;
 const label = 'pgquorum-test';
 const gigabyte = 1024 ** 3;
 
