@@ -66,6 +66,8 @@ test('a body of 100 MB, and a small one that becomes as large, are never held', 
   const collectGarbage = runInNewContext('gc') as () => void;
   const held = (): number => {
     collectGarbage();
+    // Another thread frees the buffers. They count until that has ended, for which the next collection waits.
+    collectGarbage();
     const { heapUsed, external } = process.memoryUsage();
     return heapUsed + external;
   };
@@ -156,7 +158,7 @@ test('each needs its capability', async () => {
   });
 });
 
-test('requests have a limit, each caller gets half of what others leave, and a client that left does not count', async () => {
+test('each caller gets half of the streams that others leave, and a client that left does not count', async () => {
   const gone = new AbortController();
   for (const [caller, share] of Object.entries({ root: 8, writer: 4 })) {
     const open = () =>
