@@ -25,7 +25,8 @@ jobs:
           scripts=$({
             printf '%s\n' soak test:mistakes
             basename -s .bench.ts bench/*.bench.ts | sed 's/^/bench -- /'
-            git grep -lE 'PGQUORUM_TEST_(LONG|LARGE)|changeLogs\(\[' 'test/*.test.ts' ':!test/soak' | sed 's/^/test:long -- /'
+            git grep -lE 'PGQUORUM_TEST_(LONG|LARGE)|changeLogs\(\[' 'test/*.test.ts' ':!test/soak' |
+              sed 's/^/test:long -- /'
           } | jq -cnR '[inputs]')
           echo "scripts=$scripts" >>"$GITHUB_OUTPUT"
 
