@@ -214,14 +214,15 @@ test('a node that is done waits in its transaction longer than its server allows
     await gateway.sql(
       place,
       `create function slowly(jsonb) returns text immutable language sql return case
-        when pg_sleep(${place === 1 ? 1.5 : 0}) is null then '' else $1 ->> 'lang' end`,
+        when pg_sleep(${place === 1 ? 6 : 0}) is null then '' else $1 ->> 'lang' end`,
     );
   await gateway.sql(0, `insert into uneven (id, metadata) values ('a', '{"lang": "en"}')`);
   await settles('uneven');
   const nodes = servers.nodes.map((address, place) => ({ ...address, number: place + 1, address }));
   const { signal } = new AbortController();
   await withNodes(nodes as unknown as JobNode[], signal, async (place) => {
-    for (const { client } of place.open) await client.query('set idle_in_transaction_session_timeout = 500');
+    // On a busy machine this process may stall for a second. That must not count as frozen.
+    for (const { client } of place.open) await client.query(`set idle_in_transaction_session_timeout = '4s'`);
     const statement = 'alter table uneven add lang text generated always as (slowly(metadata)) stored';
     const report = (): Promise<void> => Promise.resolve();
     await alterOnAll(place, {
