@@ -35,7 +35,9 @@ const slow = '.*\\.(slow|property)\\.test\\.ts$';
 const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|changelog/feed)\\.test\\.ts$';
 /** The chaos run needs all cores, so nothing runs beside it. Its long form has its own command. */
 const chaos = 'test/guarantees/chaos\\.slow\\.test\\.ts$';
-const rest = `(?!${delayed}|${chaos}|test/soak/)${slow}`;
+/** Containers run by themselves. Each one changes the network interfaces, and Chromium then aborts its requests. */
+const containers = 'test/containers/.*\\.slow\\.test\\.ts$';
+const rest = `(?!${delayed}|${chaos}|${containers}|test/soak/)${slow}`;
 const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|soak|tidy)';
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
@@ -97,9 +99,10 @@ function runsOf() {
     isDelayed: true,
   };
   if (options.includes('--delayed')) return [again];
-  const of = (name) => ({ name, patterns: [{ daily, rest, chaos }[name]] });
-  if (options.includes('--rest')) return [{ ...of('rest'), part }, of('chaos')];
-  return options.includes('--all') || isLong ? [of('daily'), of('rest'), of('chaos'), again] : [of('daily')];
+  const of = (name) => ({ name, patterns: [{ daily, rest, containers, chaos }[name]] });
+  const slowRuns = [{ ...of('rest'), part }, { ...of('containers'), part }, of('chaos')];
+  if (options.includes('--rest')) return slowRuns;
+  return options.includes('--all') || isLong ? [of('daily'), ...slowRuns, again] : [of('daily')];
 }
 
 /**
@@ -172,7 +175,7 @@ function runFiles(run) {
   return runJest(run, [`--maxWorkers=${workers}`, ...coverage, ...shard, '--testPathPatterns', ...paths]);
 }
 
-async function runJest({ name, isDelayed }, selection) {
+async function runJest({ name, patterns, isDelayed }, selection) {
   process.stderr.write(`\n=== ${name}\n`);
   const output = join(results, 'results.json');
   rmSync(output, { force: true });
@@ -197,7 +200,11 @@ async function runJest({ name, isDelayed }, selection) {
   const broken = { path: name, passed: 0, failed: [ended], skipped: [] };
   if (!existsSync(output)) return [broken];
   const { testResults } = JSON.parse(readFileSync(output, 'utf8'));
-  if (testResults.length === 0) return [{ ...broken, failed: [`no test file matches ${words.join(', ')}`] }];
+  // A part of the rotation may have no containers.
+  if (testResults.length === 0)
+    return name === 'containers'
+      ? []
+      : [{ ...broken, failed: [`no test file matches ${patterns.join(', ')}`] }];
   printTimes(name, testResults);
   const found = testResults.map(resultOf);
   return code === 0 || found.some(({ failed }) => failed.length > 0) ? found : [...found, broken];
