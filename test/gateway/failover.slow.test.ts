@@ -270,7 +270,7 @@ test('a node that answers nothing any more holds a write up only until it is fou
 test('writes that queue for a far node when it falls silent go to another node, and are not refused', async () => {
   await using fresh = await freshNodes({ count: 2 });
   await using proxy = await FaultProxy.beforeUrl(fresh.nodes[0]!.url);
-  proxy.toServer.delayMs = proxy.toClient.delayMs = 150;
+  proxy.toServer.delayMs = proxy.toClient.delayMs = 220;
   await using gateway = await startGateway({
     nodes: [{ name: 'n1', zone: 'z', url: proxy.through(fresh.nodes[0]!.url) }, fresh.nodes[1]!],
     cluster: fresh.cluster,
@@ -282,7 +282,7 @@ test('writes that queue for a far node when it falls silent go to another node, 
     return far.length >= 5 && far.slice(0, 5);
   });
   // The silence is noticed last if it begins just after a probe was answered. Probes are sent at whole seconds.
-  await delay(1400 - (Date.now() % 1000));
+  await delay(1520 - (Date.now() % 1000));
   proxy.blackHole();
   // Two groups take the sessions. The later writes wait behind them.
   const answers = await Promise.all(ids.map((id, at) => delay(20 * at).then(() => upsert(gateway, [id]))));
