@@ -5,17 +5,22 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 
-/** Returns null if this machine has no such priorities, or this account may not raise them. */
+/**
+ * Returns null if this machine has no such priorities, or this account may not raise them. It also does so for a process
+ * that is still in the session of init, as under some CI runners. Each of its threads counts as a session already.
+ */
 export function raisePriority(pid: number, nice: number): Disposable | null {
   const file = `/proc/${pid}/autogroup`;
   try {
     const before = readFileSync(file, 'utf8').trim().split(' ').at(-1)!;
+    if (before === '') return null;
     // Another run in the same session has raised it, and will restore it.
     if (Number(before) <= nice) return { [Symbol.dispose]: () => undefined };
     writeFileSync(file, String(nice));
     return { [Symbol.dispose]: () => writeFileSync(file, before) };
   } catch (cause) {
-    if (!['ENOENT', 'EPERM', 'EACCES'].includes((cause as NodeJS.ErrnoException).code ?? '')) throw cause;
+    if (!['ENOENT', 'EPERM', 'EACCES', 'EROFS'].includes((cause as NodeJS.ErrnoException).code ?? ''))
+      throw cause;
     return null;
   }
 }
