@@ -180,7 +180,7 @@ export class Node implements StatusSession {
       patience: 'brief',
     });
     this.connections = new ConnectionBudget({ pool: this.pool, othersMax });
-    this.#callers = callersOf(this.pool, node.address);
+    this.#callers = callersOf(this);
     this.address = othersMax === 0 ? node.address : { ...node.address, places: this.connections };
     this.statusPool = createPool(node.address, {
       application: `${application} status`,
@@ -645,14 +645,16 @@ export class Node implements StatusSession {
 }
 
 /** Callers wait here as long as they would for the pool. The gateway limits their number. */
-const callersOf = (pool: pg.Pool, server: Server): WaitingRoom =>
+const callersOf = (node: { readonly pool: pg.Pool; readonly connectionWaitMs: number }): WaitingRoom =>
   new WaitingRoom({
     get runningMax() {
-      return Math.max(1, poolMaxOf(pool));
+      return Math.max(1, poolMaxOf(node.pool));
     },
     share: largeShare,
     waitingMax: Infinity,
-    waitMs: connectTimeoutMs(server, 'brief'),
+    get waitMs() {
+      return node.connectionWaitMs;
+    },
   });
 
 type Use = StatusSession['useStatus'];

@@ -7,7 +7,7 @@
 import type pg from 'pg';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import { until } from '../../platform/loops.ts';
-import { clearTimer, pause, setTimer } from '../../platform/runtime.ts';
+import { clearTimer, setTimer } from '../../platform/runtime.ts';
 import { flushSql } from '../../postgres/flush.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 
@@ -49,15 +49,13 @@ export class StalledCommits {
     const { signal } = this.#end;
     const connection = { application: 'pgquorum gateway commits', signal };
     const isWell = async (): Promise<boolean> => {
-      try {
-        await withConnection(this.#server, connection, (client) => this.#untilQuick(client));
-        this.#isStalled = false;
-      } catch {
-        await pause(tryEveryMs, signal); // the breaker handles nodes that cannot be reached
-      }
+      await withConnection(this.#server, connection, (client) => this.#untilQuick(client)).then(
+        () => (this.#isStalled = false),
+        () => undefined, // the breaker handles nodes that cannot be reached
+      );
       return !this.#isStalled;
     };
-    await until(isWell, { everyMs: 0, stop: signal });
+    await until(isWell, { everyMs: tryEveryMs, stop: signal });
     this.#isTesting = false;
   }
 
