@@ -83,7 +83,10 @@ export function kafkaAvailable(): Promise<KafkaAvailability> {
 
 async function findKafka(): Promise<KafkaAvailability> {
   const java = await javaProblem();
-  return java === undefined ? kafkaJars() : { kind: 'unavailable', reason: java };
+  const found: KafkaAvailability =
+    java === undefined ? await kafkaJars() : { kind: 'unavailable', reason: java };
+  if (found.kind === 'unavailable') process.stderr.write(`skipped: what needs Kafka (${found.reason})\n`);
+  return found;
 }
 
 /** Kafka 4 needs Java 17. */

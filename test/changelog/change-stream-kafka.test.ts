@@ -18,8 +18,6 @@ import { ChangeListener, listen } from './change-listener.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: streams of changes from Kafka (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 describeWithKafka('streams of changes from Kafka', () => {

@@ -23,8 +23,6 @@ import {
 } from './kafka-log-fixture.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: the Kafka change log (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 describeWithKafka('the topic of an origin', () => {

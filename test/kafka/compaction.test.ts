@@ -15,8 +15,6 @@ import { BatchSource } from '../changelog/log-batches.ts';
 import { codeOf, heldAfter, keysOf, read } from './kafka-log-fixture.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: compaction (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 const topic = `pgquorum.test.${randomUUID()}`;
 const compactConfig = {

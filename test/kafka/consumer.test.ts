@@ -12,8 +12,6 @@ import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: consumers of the topics (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 const origin = 2 as NodeNumber;

@@ -22,8 +22,6 @@ import { arrives, has, written, type Writer, type WrittenCluster } from '../iden
 import { allReady, finish, happened, showsAndRepairs, sourceOn, startWithKafka } from './gaps.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: gaps of Kafka (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 /** If set, the expensive tests run too. */
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';

@@ -20,8 +20,6 @@ import { arrives, goBack, has, settled, Writer, written, type WrittenCluster } f
 import { allReady, finish, happened, readinessOf, showsAndRepairs, startWithKafka } from './gaps.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: identity with Kafka (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 /** If set, the expensive tests run too. */
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';

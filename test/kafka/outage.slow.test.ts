@@ -12,8 +12,6 @@ import { beginning, heldAfter, keysOf, openReader, openWriter, read, type Log } 
 import { Origin, writeOf } from './origin.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: outages of Kafka (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 describeWithKafka('while the broker is killed and comes back', () => {

@@ -10,8 +10,6 @@ import { eventually } from '#testing/wait.ts';
 import { closing, newLog, openWriter, partitions, withAdmin } from './kafka-log-fixture.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: the producer for Kafka (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 function batchOf(partition: number, count: number, valueBytes = 10): PartitionBatch {

@@ -11,8 +11,6 @@ import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { beginning, keysOf, newLog, openReader, openWriter, read, type Log } from './kafka-log-fixture.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: transactions in Kafka (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 const settings = { partitions: 1 };

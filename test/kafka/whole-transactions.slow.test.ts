@@ -20,8 +20,6 @@ import { BatchSource } from '../changelog/log-batches.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: whole transactions through Kafka (${availability.reason})\n`);
 const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
 
 describeWithKafka('through Kafka', () => {

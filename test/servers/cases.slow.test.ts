@@ -22,8 +22,6 @@ import {
 } from './stage.ts';
 
 const availability = await kafkaAvailable();
-if (availability.kind === 'unavailable')
-  process.stderr.write(`skipped: upgrades of Postgres with Kafka (${availability.reason})\n`);
 const testWithKafka = availability.kind === 'available' ? test : test.skip;
 
 const done = { code: 0 };

@@ -99,12 +99,17 @@ export function difference(a: readonly string[], b: readonly string[]): string[]
 
 /** Waits until all nodes have the same data. After the time limit, fails with the differences. */
 export async function convergedServers(servers: readonly TestNode[], collection: string): Promise<void> {
-  const areEqual = async (): Promise<boolean> => {
-    const differences = compare(await Promise.all(servers.map((server) => readState(server, collection))));
+  const areEqual = async () => {
+    const states = await Promise.allSettled(servers.map((server) => readState(server, collection)));
+    // A read that fails ends the wait.
+    const failed = states.find((state) => state.status === 'rejected');
+    if (failed !== undefined) return failed;
+    const differences = compare(states.flatMap((state) => (state.status === 'fulfilled' ? state.value : [])));
     if (differences.length > 0) throw new Error(differences.join('\n'));
     return true;
   };
-  await eventually(`the nodes have the same ${collection}`, areEqual, { everyMs: 500 });
+  const outcome = await eventually(`the nodes have the same ${collection}`, areEqual, { everyMs: 500 });
+  if (outcome !== true) throw outcome.reason;
 }
 
 function compare(states: readonly ServerState[]): string[] {

@@ -28,6 +28,11 @@ function remember(links: readonly FaultProxy[]): Heal {
     });
 }
 
+function refuse(link: FaultProxy): void {
+  link.refuse = true;
+  link.reset();
+}
+
 /** Makes these links silent. */
 export function partition(links: readonly FaultProxy[]): Heal {
   const restore = remember(links);
@@ -56,10 +61,7 @@ export const twoNodesLostOneWay: Fault<'cluster' | 'place' | 'choice'> = ({ clus
   const others = cluster.places.filter((one) => cluster.regionOf(one) !== region);
   const links = choice.some(others, 2).map((one) => cluster.regions.link(region, cluster.nodes[one]!.name));
   const restore = remember(links);
-  for (const link of links) {
-    link.refuse = true;
-    link.reset();
-  }
+  links.forEach(refuse);
   return restore;
 };
 
@@ -81,7 +83,7 @@ const afflictions: readonly ((link: FaultProxy, choice: Choice) => unknown)[] = 
     [toServer, toClient].map((one) => Object.assign(one, { delayMs: 150, jitterMs: 150 })),
   ({ toServer, toClient }) => (toServer.bytesPerSecond = toClient.bytesPerSecond = 20_000),
   (link) => link.reset(),
-  (link) => [(link.refuse = true), link.reset()],
+  refuse,
   // Connections are cut in the middle of an answer, or of a commit.
   ({ toClient }, choice) => (toClient.cutWithin = () => choice.chance(2)),
   ({ toServer }) => (toServer.cutWithin = (piece) => piece.includes('commit')),
