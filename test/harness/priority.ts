@@ -6,8 +6,8 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 
 /**
- * Returns null if this machine has no such priorities, or this account may not raise them. It also does so for a process
- * that is still in the session of init, as under some CI runners. Each of its threads counts as a session already.
+ * Returns null if this machine has no such priorities, or this account may not raise them. It also does so for a
+ * process that is still in the session of init, as under some CI runners. Each of its threads counts as a session.
  */
 export function raisePriority(pid: number, nice: number): Disposable | null {
   const file = `/proc/${pid}/autogroup`;
