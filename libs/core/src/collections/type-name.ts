@@ -11,6 +11,19 @@ export const baseTypeNameSql = (alias: string): string =>
    ) select u.name::text from under u where u.kind <> 'd')`;
 
 /**
+ * SQL: the type of a row of pg_attribute, as SQL writes it. For a domain this is its base type, with the length or
+ * precision of the domain.
+ */
+export const columnBaseTypeSql = (alias: string): string =>
+  `case when ${alias}.atttypid < 16384 then format_type(${alias}.atttypid, ${alias}.atttypmod) else (
+     with recursive under (type, modifier) as (select ${alias}.atttypid, ${alias}.atttypmod union all
+       select d.typbasetype, d.typtypmod from under u join pg_type d on d.oid = u.type and d.typtype = 'd'
+     ) select format_type(u.type, u.modifier) from under u join pg_type b on b.oid = u.type and b.typtype <> 'd') end`;
+
+/** Whether a column of this base type may have the numbers of large objects. So does pgquorum.names_large_objects. */
+export const namesLargeObjects = (baseTypeName: string): boolean => /^(_?oid|_lo)$/.test(baseTypeName);
+
+/**
  * SQL: whether a value of the type contains the oid of a catalog object (`regclass`, `regconfig` …), directly or inside
  * an array, domain, composite or range. The same oid means another object on another node. So these values are sent as
  * text, which contains the object's name.

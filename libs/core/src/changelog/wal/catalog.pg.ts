@@ -6,9 +6,10 @@ import type pg from 'pg';
 import type { TableImage } from '../../model/changes/change.ts';
 import { columnsMarkSql } from '../../collections/columns-mark.ts';
 import { widestType } from '../../collections/key-types.ts';
-import { baseTypeNameSql, namesObjectsSql } from '../../collections/type-name.ts';
+import { baseTypeNameSql, columnBaseTypeSql, namesObjectsSql } from '../../collections/type-name.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry, until } from '../../platform/loops.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -92,12 +93,61 @@ export const isReadOutdated = (cause: unknown): boolean =>
 
 const readTries = 3;
 
+type FormerTable = Pick<KnownCollection, 'collection' | 'keyColumns'> & { readonly relation: number };
+
+/** The ids of transactions have 32 bits in the WAL. No server uses half of them in this time. */
+const snapshotMsMax = 600_000;
+
+/** Whether a transaction had ended when the snapshot was taken. `snapshot` is the text of a pg_snapshot. */
+function hasSeen(snapshot: string, xid: number): boolean {
+  const [, next, ...running] = snapshot
+    .match(/\d+/g)!
+    .map((text) => Number(BigInt.asUintN(32, BigInt(text))));
+  return ((xid - next!) | 0) < 0 && !running.includes(xid);
+}
+
+interface CatalogRow {
+  /** Null in the only row of a node without collections. */
+  name: string | null;
+  table_schema: string;
+  table_name: string;
+  key_columns: string[];
+  columns: (ReadColumn & { full: string; oid: string })[] | null;
+  columns_mark: string;
+  table_oid: string;
+  versions_oid: string | null;
+  replicates_schema: boolean;
+  snapshot: string;
+}
+
+/**
+ * Do not call functions that look up names here. If one schema cannot be used any more, they would fail the statement
+ * for all collections.
+ */
+const catalogSql = `select c.name, c.table_schema, c.table_name, c.key_columns, r.oid::text as table_oid,
+   v.oid::text as versions_oid, s.snapshot,
+   exists (select from pgquorum.schema_change) as replicates_schema,
+    (select jsonb_agg(jsonb_build_object('name', a.attname, 'type', ${baseTypeNameSql('t')}, 'send',
+    nullif(t.typsend, 0)::regproc::text, 'named', ${namesObjectsSql('t')}, 'oid', t.oid,
+    'full', ${columnBaseTypeSql('a')}) order by a.attnum)
+     from pg_attribute a join pg_type t on t.oid = a.atttypid
+     where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '') as columns,
+    ${columnsMarkSql('r.oid')} as columns_mark
+  from (select pg_current_snapshot()::text) s (snapshot) left join pgquorum.collection c on true
+    left join pg_class v on v.relnamespace = 'pgquorum'::regnamespace and v.relname = 'version_' || c.name
+    left join pg_namespace n on n.nspname = c.table_schema
+    left join pg_class r on r.relnamespace = n.oid and r.relname = c.table_name and r.oid = c.relation`;
+
 export class OriginCatalog {
   private readonly client: Pick<pg.ClientBase, 'query'>;
   /** Only collections whose table exists. */
   private collections = new Map<string, PublishedCollection>();
   private known = new Map<string, KnownCollection>();
   private types: Map<number, string> | null = null;
+  /** For the oid of a type, whether its values name database objects. */
+  private naming = new Map<number, boolean>();
+  private former: Map<number, FormerTable[]> | null = null;
+  private loaded: { readonly snapshot: string; readonly atMs: number } | null = null;
   /** False if the node is known to have no replicated schema change. */
   replicatesSchema = false;
 
@@ -105,45 +155,38 @@ export class OriginCatalog {
     this.client = client;
   }
 
-  /** Call this after each relation message: its table may be new or altered. */
+  /**
+   * Call this after each relation message: its table may be new or altered. It asks the origin only if the last answer
+   * is older than the transaction. So a migration of many tables, or a backlog of migrations, costs one round trip.
+   */
+  async reloadFor(xid: number): Promise<void> {
+    if (!this.shows(xid)) await this.reload();
+  }
+
+  private shows(xid: number): boolean {
+    const { loaded } = this;
+    return loaded !== null && monotonicMs() - loaded.atMs < snapshotMsMax && hasSeen(loaded.snapshot, xid);
+  }
+
   async reload(): Promise<void> {
-    const rows = await this.client.query<{
-      name: string;
-      table_schema: string;
-      table_name: string;
-      key_columns: string[];
-      columns: (ReadColumn & { full: string })[] | null;
-      columns_mark: string;
-      table_oid: string;
-      versions_oid: string | null;
-      replicates_schema: boolean;
-    }>(
-      // Do not call functions that look up names here. If one schema cannot be used any more, they would fail the
-      // statement for all collections.
-      `select c.name, c.table_schema, c.table_name, c.key_columns, r.oid::text as table_oid,
-        v.oid::text as versions_oid,
-        exists (select from pgquorum.schema_change) as replicates_schema,
-         (select jsonb_agg(jsonb_build_object('name', a.attname, 'type', ${baseTypeNameSql('t')}, 'send',
-         nullif(t.typsend, 0)::regproc::text, 'named', ${namesObjectsSql('t')}, 'full',
-         format_type(a.atttypid, a.atttypmod)) order by a.attnum)
-          from pg_attribute a join pg_type t on t.oid = a.atttypid
-          where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '') as columns,
-         ${columnsMarkSql('r.oid')} as columns_mark
-       from pgquorum.collection c
-         left join pg_class v on v.relnamespace = 'pgquorum'::regnamespace and v.relname = 'version_' || c.name
-         left join pg_namespace n on n.nspname = c.table_schema
-         left join pg_class r on r.relnamespace = n.oid and r.relname = c.table_name and r.oid = c.relation`,
-    );
+    const atMs = monotonicMs();
+    const rows = await this.client.query<CatalogRow>(catalogSql);
     this.collections = new Map();
     this.known = new Map();
-    this.replicatesSchema = rows.rows[0]?.replicates_schema ?? true;
+    this.naming = new Map();
+    this.former = null;
+    const { snapshot, replicates_schema: replicatesSchema, name: anyName } = rows.rows[0]!;
+    this.loaded = { snapshot, atMs };
+    this.replicatesSchema = replicatesSchema || anyName === null;
     for (const row of rows.rows) {
       const { name: collection, table_schema: schema, table_name: table, key_columns: keyColumns } = row;
+      if (collection === null) continue;
       const tableOid = row.columns === null ? null : Number(row.table_oid);
       const versionsOid = Number(row.versions_oid);
       this.known.set(collection, { collection, schema, table, keyColumns, tableOid, versionsOid });
       if (row.columns === null) continue;
       const columns = row.columns;
+      for (const { oid, named } of columns) this.naming.set(Number(oid), named);
       const image: TableImage = {
         collection,
         columns: columns.map(({ name, type }) => ({ name, type, isKey: keyColumns.includes(name) })),
@@ -169,10 +212,8 @@ export class OriginCatalog {
    * A commit is in the WAL a moment before other sessions see it. Without this wait, the tables that its schema change
    * has made would not be found, and their rows would be left out.
    */
-  async waitForSchemaChange(number: number, signal: AbortSignal): Promise<void> {
-    const sql = 'select from pgquorum.schema_change s where s.number = $1';
-    const isVisible = async () => (await this.client.query(sql, [number])).rows.length > 0;
-    await until(isVisible, { everyMs: 20, signal });
+  async waitFor(xid: number, signal: AbortSignal): Promise<void> {
+    await until(() => this.reloadFor(xid).then(() => this.shows(xid)), { everyMs: 20, signal });
   }
 
   /** Undefined if the node has no such collection, or if its table is missing. */
@@ -219,12 +260,15 @@ export class OriginCatalog {
    * no longer exists may have named objects, so it counts as one that does.
    */
   private async nameObjects(types: readonly number[]): Promise<boolean> {
-    const { rows } = await this.client.query<{ named: boolean }>(
-      `select coalesce(bool_or(t.oid is null or ${namesObjectsSql('t')}), false) as named
-       from unnest($1::oid[]) u(oid) left join pg_type t on t.oid = u.oid`,
-      [types],
-    );
-    return rows[0]!.named;
+    if (!types.every((oid) => this.naming.has(oid))) {
+      const { rows } = await this.client.query<{ oid: number; named: boolean }>(
+        `select u.oid, t.oid is null or ${namesObjectsSql('t')} as named
+         from unnest($1::oid[]) u(oid) left join pg_type t on t.oid = u.oid`,
+        [types],
+      );
+      for (const { oid, named } of rows) this.naming.set(oid, named);
+    }
+    return types.some((oid) => this.naming.get(oid) !== false);
   }
 
   /**
@@ -241,20 +285,30 @@ export class OriginCatalog {
   }
 
   /**
-   * Finds a relation that a schema change has dropped since, or whose key columns it has renamed. Its rows still have
-   * to reach the other nodes, because the statements between may need them.
+   * Finds the collection and the key that a relation had when the WAL was written. A schema change may have dropped it
+   * since, or changed its key. Its rows still have to reach the other nodes, because the statements between may need
+   * them.
    */
-  private async formerOf({
-    id,
-    columns,
-  }: Relation): Promise<Pick<KnownCollection, 'collection' | 'keyColumns'> | undefined> {
-    if (!this.replicatesSchema) return undefined;
-    const { rows } = await this.client.query<{ collection: string; keyColumns: string[] }>(
-      `select f.collection, f.key_columns as "keyColumns" from pgquorum.former_table f
-        where f.relation = $1 and f.key_columns <@ $2::text[] collate "C"`,
-      [id, columns.map(({ name }) => name)],
-    );
-    return rows[0];
+  private async ownerOf(
+    relation: Relation,
+    isVersions: boolean,
+  ): Promise<Omit<FormerTable, 'relation'> | undefined> {
+    type Keyed = Pick<FormerTable, 'keyColumns'>;
+    const names = relation.columns.map(({ name }) => name);
+    const identity = relation.columns.flatMap(({ name, isKey }) => (isKey ? name : []));
+    const fits = ({ keyColumns }: Keyed): boolean => keyColumns.every((name) => names.includes(name));
+    const isIdentity = ({ keyColumns }: Keyed): boolean =>
+      keyColumns.length === identity.length && keyColumns.every((name) => identity.includes(name));
+    const present = this.presentOf(relation, isVersions);
+    if (!this.replicatesSchema || (present && (isVersions ? fits : isIdentity)(present))) return present;
+    const fitting = [...(present ? [present] : []), ...(await this.formerOf(relation))].filter(fits);
+    return fitting.find(isIdentity) ?? fitting[0] ?? present;
+  }
+
+  private async formerOf({ id }: Relation): Promise<FormerTable[]> {
+    const sql = 'select f.relation, f.collection, f.key_columns as "keyColumns" from pgquorum.former_table f';
+    this.former ??= Map.groupBy((await this.client.query<FormerTable>(sql)).rows, ({ relation }) => relation);
+    return this.former.get(id) ?? [];
   }
 
   async roleOf(relation: Relation, announced: ReadonlyMap<number, string>): Promise<RelationRole> {
@@ -274,9 +328,7 @@ export class OriginCatalog {
     if (relation.schema === 'pgquorum' && relation.name === 'request_record')
       return { kind: 'requests', table: { collection: '', columns } };
     const versions = relation.schema === 'pgquorum' && relation.name.startsWith('version_');
-    const present = this.presentOf(relation, versions);
-    const fits = present?.keyColumns.every((name) => name in at) === true;
-    const found = fits ? present : ((await this.formerOf(relation)) ?? present);
+    const found = await this.ownerOf(relation, versions);
     if (found === undefined) return { kind: 'other' };
     const keyAt = found.keyColumns.map((name) => at[name]!);
     const table: TableImage = { collection: found.collection, columns };

@@ -62,11 +62,11 @@ const chunkBytes = 8 * 1024 * 1024;
 
 interface OpenTransaction {
   readonly join: TransactionJoin;
+  readonly xid: number;
   readonly commitLsn: bigint;
   readonly commitTimeMs: number;
   /** Whether a part of it was returned. Such a part waits for a position, even if the rest is empty. */
   hasParts: boolean;
-  hasSchemaChange: boolean;
 }
 
 export class WalChangeLog implements ChangeLogReader {
@@ -259,7 +259,7 @@ class Reading {
             spill: () => (this.catalog.replicatesSchema ? (this.spilled = new SpilledRows()) : null),
           }),
           hasParts: false,
-          hasSchemaChange: false,
+          xid: message.xid,
           commitLsn: message.commitLsn,
           commitTimeMs: message.commitTimeMs,
         };
@@ -267,7 +267,7 @@ class Reading {
       case 'commit':
         return this.commit(message.endLsn);
       case 'relation':
-        return this.catalog.reload().then(async () => {
+        return this.catalog.reloadFor(this.current().xid).then(async () => {
           this.roles.set(message.relation.id, await this.catalog.roleOf(message.relation, this.types));
           return null;
         });
@@ -281,10 +281,7 @@ class Reading {
 
   /** Rows are never joined across a schema change. */
   private async schemaChanged(joined: Joined): Promise<LogBatch | null> {
-    const transaction = this.current();
-    if (!transaction.hasSchemaChange)
-      await this.catalog.waitForSchemaChange(joined.schema!.number, this.options.signal);
-    transaction.hasSchemaChange = true;
+    await this.catalog.waitFor(this.current().xid, this.options.signal);
     return this.finish(joined, null);
   }
 

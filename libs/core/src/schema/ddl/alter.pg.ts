@@ -19,12 +19,13 @@ import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { retry, until } from '../../platform/loops.ts';
-import { clearTimer, jittered, monotonicMs, setRepeatingTimer } from '../../platform/runtime.ts';
+import { jittered, monotonicMs } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { waitForCatchUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
+import { keepAwake } from '../../postgres/keep-awake.pg.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -85,7 +86,11 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
     // Do not wait for parked keys. They may be parked until the statement has run.
     await waitForCatchUp(await markNow(open), open, { collection: name, keys: [], ...patience });
   }
-  using _awake = stayAwake(open, options);
+  // Some nodes may have to rewrite the table for hours after others are done.
+  using _awake = keepAwake(
+    open.map(({ client }) => client),
+    options.awakeEveryMs ?? awakeEveryMs,
+  );
   const isAltered = await retry(() => alterOnce(place, options), {
     on: isLockConflict,
     everyMs: lockPauseMs,
@@ -143,22 +148,6 @@ async function alterOnce(place: Place, options: AlterOptions): Promise<boolean> 
 
 export const hasStatement = ({ live }: DecidedCollection, job: string): boolean =>
   live?.statements.some((statement) => statement.job === job) ?? false;
-
-/**
- * The server ends a session that is idle in a transaction, which is right if this process has frozen. These queries
- * show that it has not. Some nodes may have to rewrite the table for hours after others are done.
- */
-function stayAwake(open: readonly OpenNode[], options: AlterOptions): Disposable {
-  const free = new Set(open);
-  const timer = setRepeatingTimer(() => {
-    for (const node of free) {
-      free.delete(node);
-      const again = (): unknown => free.add(node);
-      node.client.query('select').then(again, again); // the next statement reports a lost connection
-    }
-  }, options.awakeEveryMs ?? awakeEveryMs);
-  return { [Symbol.dispose]: () => clearTimer(timer) };
-}
 
 const lockSql = ({ table, admitsUsers = false }: AlterOptions): string =>
   `lock table ${table} in ${admitsUsers ? 'share update' : 'access'} exclusive mode`;

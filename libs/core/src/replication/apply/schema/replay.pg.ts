@@ -14,6 +14,7 @@ import type { DataChange, LogBatch } from '../../../model/changes/change.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { monotonicMs } from '../../../platform/runtime.ts';
 import { destroySocket } from '../../../postgres/driver/fields.pg.ts';
+import { keepAwake } from '../../../postgres/keep-awake.pg.ts';
 import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { applyInParts, splitBatch } from '../parking/apply-in-parts.pg.ts';
 import { park, recordMissed, type ApplyItem } from '../parking/parking.pg.ts';
@@ -57,10 +58,15 @@ const parkedSql = `select c.name from pgquorum.collection c
   and exists (select from pgquorum.parked p where p.collection = c.name and p.origin = $1 and p.transaction > 0)
   and not exists (select from pgquorum.pause u where u.collection = c.name and u.origin = $1 and not u.missed)`;
 
+/** Well below the time that a session with the lock of an edge may be idle (postgres/node-lock.pg.ts). */
+const awakeEveryMs = 2000;
+
 export class SchemaReplay {
   readonly #options: ReplayOptions;
   readonly #abort = (): void => void (this.#open !== null && destroySocket(this.#open.session.client));
   #open: OpenTransaction | null = null;
+  /** Set while the open transaction waits for its next batch, which a slow link may delay. */
+  #awake: Disposable | undefined;
   /** The schema change at which the edge has stopped before, or 0. */
   readonly #stoppedAt: number;
 
@@ -86,6 +92,7 @@ export class SchemaReplay {
   }
 
   async apply(batch: LogBatch): Promise<void> {
+    this.#awake?.[Symbol.dispose]();
     let rows: DataChange[] = [];
     for (const change of batch.changes) {
       if (change.kind === 'write' || change.kind === 'conflict') rows.push(change);
@@ -109,6 +116,7 @@ export class SchemaReplay {
     }
     await this.#applyRows(rows, batch);
     if (batch.position !== null) await this.#commit(batch, batch.position);
+    else if (this.#open !== null) this.#awake = keepAwake([this.#open.session.client], awakeEveryMs);
   }
 
   /** Does not wait for other nodes later, when the transaction holds locks. */
@@ -221,6 +229,7 @@ export class SchemaReplay {
 
   async #close(): Promise<void> {
     const open = this.#open;
+    this.#awake?.[Symbol.dispose]();
     this.#open = null;
     await open?.session.close();
   }

@@ -1,0 +1,40 @@
+/** Migrations between regions that are far apart. */
+import { expect, test } from '@jest/globals';
+import { totalTraffic } from '#embedded/fault-proxy.ts';
+import { eventually } from '#testing/wait.ts';
+import { asApp, startApplication } from './application.ts';
+
+const many = process.env['PGQUORUM_TEST_LONG'] === '1' ? 200 : 30;
+
+test(`a migration of ${many} tables arrives at 150 ms, in as many round trips as one of 2`, async () => {
+  await using cluster = await startApplication({
+    count: 2,
+    regions: true,
+    shape: (regions) => regions.shape({ roundTripMs: 150 }),
+  });
+  await cluster.ready();
+  const link = cluster.regions.link('n2', 'n1');
+  const arrives = (table: string) =>
+    eventually(
+      `n2 has the row of ${table}`,
+      async () => (await asApp(cluster, 1, `table ${table}`)).length > 0,
+    );
+  const roundTripsOf = async (prefix: string, count: number): Promise<number> => {
+    const tables = Array.from({ length: count }, (_, at) => `${prefix}_${at}`);
+    link.clearTraffic();
+    await asApp(
+      cluster,
+      0,
+      tables
+        .map((table) => `create table ${table} (id int primary key); insert into ${table} values (1)`)
+        .join(';'),
+    );
+    await arrives(tables.at(-1)!);
+    // The reader of the WAL asks on this session. The others ask at intervals, however long the migration takes.
+    const reader = [...link.traffic].filter(([application]) => application.endsWith(' re-read'));
+    expect(reader).toHaveLength(1);
+    return totalTraffic(reader.map(([, traffic]) => traffic)).roundTrips;
+  };
+  const few = await roundTripsOf('few', 2);
+  expect(await roundTripsOf('many', many)).toBeLessThanOrEqual(few + 10);
+});
