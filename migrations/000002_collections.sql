@@ -15,6 +15,29 @@ create function pgquorum.key_hash(key text) returns bigint
 comment on function pgquorum.key_hash(text) is
   'The first 32 bits of the sha256 of a key''s canonical text. Gateways compute the same.';
 
+create function pgquorum.base_type(of_type oid) returns oid
+  language plpgsql stable set search_path = pg_catalog, pg_temp as $$
+begin
+  return coalesce((select pgquorum.base_type(t.typbasetype) from pg_type t where t.oid = of_type and t.typtype = 'd'),
+    of_type);
+end
+$$;
+comment on function pgquorum.base_type(oid) is 'The type itself, or for a domain the type under it.';
+
+create function pgquorum.key_type(of_type oid) returns oid
+  language sql stable
+  return case when of_type in ('smallint'::regtype, 'integer'::regtype) then 'bigint'::regtype::oid
+    when of_type = 'varchar'::regtype then 'text'::regtype::oid else of_type end;
+comment on function pgquorum.key_type(oid) is
+  'The type in which version tables hold a key column of this type: the widest one of its kind.';
+
+create function pgquorum.names_large_objects(of_type oid) returns boolean
+  language sql stable set search_path = pg_catalog, pg_temp
+  return (select 'oid'::regtype in (t.oid, pgquorum.base_type(t.typelem)) from pg_type t
+    where t.oid = pgquorum.base_type(of_type));
+comment on function pgquorum.names_large_objects(oid) is
+  'Whether a column of this type may have the numbers of large objects, which are not replicated.';
+
 -- What is replicated
 -- ---------------------------------------------------------------------------------------------------------------------
 
@@ -87,13 +110,10 @@ select * from (
   left join lateral (
     select k.name, a.atttypid is null as is_lacking from unnest(c.key_columns) k(name)
     left join lateral (
-      select a.atttypid from pg_attribute a where a.attrelid = own.oid and a.attname = k.name::name limit 1
+      select case when a.atttypid < 16384 then a.atttypid else pgquorum.base_type(a.atttypid) end as atttypid
+      from pg_attribute a where a.attrelid = own.oid and a.attname = k.name::name limit 1
     ) a on true
-    where a.atttypid is null or case
-      when a.atttypid in ('smallint'::regtype, 'integer'::regtype) then 'bigint'::regtype::oid
-      when a.atttypid = 'varchar'::regtype then 'text'::regtype::oid
-      else a.atttypid
-    end <> (
+    where a.atttypid is null or pgquorum.key_type(a.atttypid) <> (
       select v.atttypid from pg_attribute v where v.attname = k.name::name and v.attrelid = (
         select r.oid from pg_class r
         where r.relname = ('version_' || c.name)::name and r.relnamespace = 'pgquorum'::regnamespace
@@ -224,12 +244,82 @@ create table pgquorum.sequence_problem (
 comment on table pgquorum.sequence_problem is 'What pgquorum.correct_sequences has last found. Health reports it.';
 comment on column pgquorum.sequence_problem.problem is 'Why it cannot be corrected. Null if it is near its end.';
 
-create function pgquorum.correct_sequence(s pg_sequence, columns jsonb, has_new_rows boolean,
-    out stood_at bigint, out goes_on_at bigint)
+create table pgquorum.new_sequence (
+  relation oid not null,
+  constraint new_sequence_pkey primary key (relation)
+);
+comment on table pgquorum.new_sequence is
+  'The sequences that CREATE SEQUENCE has made on this node as the schema node, until they are first set or used.';
+
+-- libs/core/src/schema/tables/sequence-ranges.ts describes ranges.
+create function pgquorum.range_end(of_range numeric) returns numeric
+  language sql immutable return (of_range + 1) * 100000000 - 1000003;
+comment on function pgquorum.range_end(numeric) is 'The maximum of a sequence that draws from this range.';
+
+create function pgquorum.range_of(s pg_sequence) returns numeric
+  language sql immutable return case when s.seqincrement > 1
+    and s.seqmax = pgquorum.range_end(s.seqmax / 100000000) then greatest(0, s.seqstart / 100000000) end;
+comment on function pgquorum.range_of(pg_sequence) is 'The range from which this node draws. Null if it has steps.';
+
+create function pgquorum.type_max(s pg_sequence) returns bigint
+  language sql immutable return case s.seqtypid when 'int2'::regtype then 32767 when 'int4'::regtype then 2147483647
+    else 9223372036854775807 end;
+comment on function pgquorum.type_max(pg_sequence) is 'The highest number of the type of a sequence.';
+
+create function pgquorum.used_number(s pg_sequence) returns numeric
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  used numeric;
+begin
+  execute format('select last_value::numeric - (not is_called)::integer from %s', s.seqrelid::regclass) into used;
+  return used;
+end
+$$;
+comment on function pgquorum.used_number(pg_sequence) is 'The highest number that a sequence has passed on this node.';
+
+create function pgquorum.skip_numbers(s pg_sequence, used numeric, last_number numeric default null) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   -- Other sessions cannot draw so many numbers between two statements of this function.
   far constant integer := 100000;
+  own numeric;
+  wanted numeric;
+  first numeric;
+begin
+  -- Another session may have moved it to its next range since the caller has read it.
+  perform pg_advisory_xact_lock(hashtextextended('pgquorum sequences', 0));
+  select * into s from pg_sequence q where q.seqrelid = s.seqrelid;
+  if not found then return; end if;
+  own := pgquorum.range_of(s);
+  -- A node has every twentieth range, and leaves one when four fifths of it are used.
+  wanted := own + 20 * greatest(0, ceil((div(used + 20000000, 100000000) - own) / 20));
+  first := wanted * 100000000 + 1;
+  if wanted > own and pgquorum.range_end(wanted) <= least(last_number, pgquorum.type_max(s)) then
+    execute format('alter sequence %s minvalue %s maxvalue %s start with %s restart', s.seqrelid::regclass,
+      case own when 0 then 0 else s.seqmin end + (wanted - own) * 100000000, pgquorum.range_end(wanted), first);
+    s.seqmax := pgquorum.range_end(wanted);
+    s.seqstart := first;
+  elsif s.seqmax > pgquorum.range_end(own) then
+    if used > pgquorum.range_end(own) then perform setval(s.seqrelid, pgquorum.range_end(own)::bigint); end if;
+    s.seqmax := pgquorum.range_end(own);
+    execute format('alter sequence %s maxvalue %s', s.seqrelid::regclass, s.seqmax);
+  end if;
+  if pgquorum.used_number(s) >= used then return; end if;
+  used := s.seqstart + s.seqincrement * ceil((used - s.seqstart) / s.seqincrement);
+  if used >= s.seqmax - s.seqincrement or used - pgquorum.used_number(s) > far::numeric * s.seqincrement then
+    perform setval(s.seqrelid, least(used, s.seqmax)::bigint);
+  else
+    while nextval(s.seqrelid) < used loop end loop;
+  end if;
+end
+$$;
+comment on function pgquorum.skip_numbers(pg_sequence, numeric, numeric) is
+  'Makes a sequence go on above a number, with numbers of this node. If it has none there, the sequence ends.';
+
+create function pgquorum.correct_sequence(s pg_sequence, columns jsonb, has_new_rows boolean,
+    out stood_at bigint, out goes_on_at bigint)
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
   position_sql text := format('select last_value, last_value::numeric + is_called::integer * %s from %s',
     s.seqincrement, s.seqrelid::regclass);
   next numeric;
@@ -237,7 +327,7 @@ declare
   one record;
 begin
   execute position_sql into stood_at, next;
-  if (next - s.seqstart) % s.seqincrement <> 0 then
+  if pgquorum.range_of(s) is null and (next - s.seqstart) % s.seqincrement <> 0 then
     -- What others draw meanwhile is no number of this node, so this cannot repeat one.
     next := s.seqstart + s.seqincrement * (floor((stood_at::numeric - s.seqstart) / s.seqincrement) + 1);
     goes_on_at := setval(s.seqrelid, next::bigint, false);
@@ -255,11 +345,7 @@ begin
     execute format('select max(%1$I) from %2$s where %1$I between $1 and $2 and (%1$I - $1) %% $3 = 0',
       one.name, one.relation::regclass) into taken using next::bigint, s.seqmax, s.seqincrement;
     continue when taken is null;
-    if taken - next > far::numeric * s.seqincrement then
-      perform setval(s.seqrelid, taken::bigint);
-    else
-      while nextval(s.seqrelid) < taken loop end loop;
-    end if;
+    perform pgquorum.skip_numbers(s, taken);
     next := taken + s.seqincrement;
     goes_on_at := least(next, s.seqmax);
   end loop;
@@ -272,7 +358,8 @@ comment on function pgquorum.correct_sequence(pg_sequence, jsonb, boolean) is
 create function pgquorum.stepped_sequences()
   returns table (state pg_sequence, last_number numeric, columns jsonb)
   language sql stable set search_path = pg_catalog, pg_temp as $$
-  select s, least(s.seqmax, u.type_max, case when s.seqstart < 2 ^ 53 then 9007199254740991 end), u.columns
+  select s, least(case when pgquorum.range_of(s) is null then s.seqmax else pgquorum.type_max(s) end, u.type_max,
+    case when s.seqstart < 2 ^ 53 then 9007199254740991 end), u.columns
   from pg_sequence s join pg_class r on r.oid = s.seqrelid
   cross join lateral (
     select count(*) as users, count(c.name) as replicated,
@@ -317,7 +404,18 @@ begin
     sequence := (one.state).seqrelid::regclass;
     begin
       select * into stood_at, goes_on_at from pgquorum.correct_sequence(one.state, one.columns, has_new_rows);
-      if stood_at > 0.8 * one.last_number then problems := problems || jsonb_build_object(sequence, null); end if;
+      -- The range of a new sequence has no end until the other nodes know where it stands.
+      if pgquorum.range_of(one.state) is not null
+        and not exists (select from pgquorum.new_sequence n where n.relation = (one.state).seqrelid)
+      then
+        perform pgquorum.skip_numbers(s, pgquorum.used_number(s), one.last_number) from pg_sequence s
+          where s.seqrelid = (one.state).seqrelid;
+      end if;
+      if stood_at > 0.8 * one.last_number or exists (select from pg_sequence s where s.seqrelid = (one.state).seqrelid
+        and stood_at between pgquorum.range_end(pgquorum.range_of(s)) - 10000000 and s.seqmax)
+      then
+        problems := problems || jsonb_build_object(sequence, null);
+      end if;
       if goes_on_at is not null then return next; end if;
     exception
       when lock_not_available or undefined_table or undefined_column or syntax_error then
@@ -339,5 +437,5 @@ end
 $$;
 comment on function pgquorum.correct_sequences() is
   'Corrects all stepped sequences, and returns those that it has moved. Records those that need an operator.';
-revoke execute on function pgquorum.correct_sequence, pgquorum.stepped_sequences, pgquorum.correct_sequences
-  from public;
+revoke execute on function pgquorum.used_number, pgquorum.skip_numbers, pgquorum.correct_sequence,
+  pgquorum.stepped_sequences, pgquorum.correct_sequences from public;

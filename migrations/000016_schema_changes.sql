@@ -16,6 +16,8 @@ create table pgquorum.schema_change (
   collections jsonb not null,
   fingerprint jsonb not null,
   sequences jsonb,
+  schemas jsonb,
+  copies jsonb,
   signature text collate "C" not null,
   constraint schema_change_pkey primary key (number)
 );
@@ -26,7 +28,12 @@ comment on column pgquorum.schema_change.query is
 comment on column pgquorum.schema_change.ordinal is
   'Which of the statements in the query it is. Only those count that fire event triggers.';
 comment on column pgquorum.schema_change.collections is 'The collections that it has made, changed or dropped.';
-comment on column pgquorum.schema_change.sequences is 'The sequences that it has made, and the place of each node.';
+comment on column pgquorum.schema_change.sequences is
+  'The sequences that it has made, and the place of each node. With the tag SETVAL, the numbers that are used.';
+comment on column pgquorum.schema_change.schemas is 'The schemas that it has created (true) or dropped (false).';
+comment on column pgquorum.schema_change.copies is
+  'Tables whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False:'
+  ' they are deleted if the statement fails because of them.';
 comment on column pgquorum.schema_change.fingerprint is 'For each table that it has changed, the state afterwards.';
 
 create table pgquorum.signing_key (
@@ -74,6 +81,9 @@ create table pgquorum.quiet (
   holder integer,
   expires_at timestamptz,
   since timestamptz not null default clock_timestamp(),
+  absent text collate "C",
+  merge text collate "C",
+  positions jsonb,
   constraint quiet_pkey primary key (id),
   constraint quiet_state check (state in ('closing', 'quiet', 'closed'))
 );
@@ -81,6 +91,21 @@ create unique index quiet_one_permit on pgquorum.quiet ((true)) where state <> '
 comment on table pgquorum.quiet is
   'The runs of "pgquorum migrate". The schema node has closing and then quiet. The other nodes have closed.';
 comment on column pgquorum.quiet.holder is 'On the schema node: the server process of the command, which renews this.';
+
+comment on column pgquorum.quiet.absent is 'On the schema node: the nodes that are down, and so are not closed.';
+comment on column pgquorum.quiet.merge is 'On the schema node: the option --merge of the command.';
+comment on column pgquorum.quiet.positions is 'On the schema node: where each sequence stood when the command began.';
+
+create table pgquorum.keyless_table (
+  permit uuid not null,
+  relation oid not null,
+  filled_on text[] collate "C",
+  constraint keyless_table_pkey primary key (permit, relation)
+);
+comment on table pgquorum.keyless_table is
+  'While "pgquorum migrate" runs: the tables that are no collections, and have rows on other nodes than this one.';
+comment on column pgquorum.keyless_table.filled_on is
+  'The nodes that have rows of their own. Null if the table was a collection, so that they have copies.';
 
 create sequence pgquorum.closed as smallint minvalue 0 start 0;
 comment on sequence pgquorum.closed is
@@ -131,7 +156,8 @@ begin
       where c.table_schema in (select s.name from pgquorum_ddl.replicated_schema s)) w
     full join (select g.tgrelid from pg_trigger g where g.tgname = 'pgquorum_wait' and g.tgparentid = 0
       and g.tgfoid = 'pgquorum.wait_while_closed'::regproc) g on g.tgrelid = w.oid
-    where w.oid is null or g.tgrelid is null order by 1
+    -- A table that has lost its key stays closed, because its rows may still be replaced.
+    where g.tgrelid is null or w.oid is null and coalesce(pg_sequence_last_value('pgquorum.closed'), 0) = 0 order by 1
   loop
     -- Another session may do the same while this one waits for the table.
     execute format(case when one.is_wanted then
@@ -161,31 +187,36 @@ comment on function pgquorum.require_quiet(text) is 'Raises an error unless the 
 -- What a table is like
 -- ---------------------------------------------------------------------------------------------------------------------
 
+create function pgquorum.comparable(definition text) returns text
+  language sql immutable
+  return regexp_replace(definition, e'(::character varying(?:\\(\\d+\\))?)::text\\M|(\\])::text\\[\\]', e'\\1\\2', 'g');
+comment on function pgquorum.comparable(text) is
+  'A pretty definition without what pg_dump changes (libs/core/src/postgres/comparable.ts).';
+
 create function pgquorum.table_fingerprint(of_table regclass) returns text
   language sql stable set search_path = pg_catalog, pg_temp set timezone = 'UTC' set datestyle = 'ISO, YMD'
   set intervalstyle = postgres set extra_float_digits = 1 set bytea_output = hex set quote_all_identifiers = off
   set standard_conforming_strings = on as $$
-  select md5(string_agg(p.part, e'\n' order by p.part collate "C")) from (
+  select md5(string_agg(c.part, e'\n' order by c.part collate "C")) from (
     select concat_ws(' ', quote_ident(a.attname), format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity,
-      a.attgenerated, nullif(a.attcollation, 0)::regcollation, pg_get_expr(f.adbin, f.adrelid))
+      a.attgenerated, nullif(a.attcollation, 0)::regcollation, pg_get_expr(f.adbin, f.adrelid, true))
     from pg_attribute a left join pg_attrdef f on f.adrelid = a.attrelid and f.adnum = a.attnum
     where a.attrelid = of_table and a.attnum > 0 and not a.attisdropped
-    union all select k.conname || ' ' || pg_get_constraintdef(k.oid) from pg_constraint k
+    union all select k.conname || ' ' || pg_get_constraintdef(k.oid, true) from pg_constraint k
     where k.conrelid = of_table and k.contype in ('p', 'u', 'x', 'c', 'f')
-    union all select pg_get_indexdef(i.indexrelid) from pg_index i
+    union all select pg_get_indexdef(i.indexrelid, 0, true) from pg_index i
     where i.indrelid = of_table and i.indisunique and i.indisvalid
     union all select pg_get_partkeydef(of_table)
     union all select pg_get_expr(r.relpartbound, r.oid) from pg_class r where r.oid = of_table
-  ) p (part)
+  ) p (part), pgquorum.comparable(p.part) c (part)
 $$;
 comment on function pgquorum.table_fingerprint(regclass) is
   'A hash of the columns, constraints and unique indexes of a table. Null if there is no such table.';
 
 create function pgquorum.key_of(of_table oid) returns jsonb
   language sql stable set search_path = pg_catalog, pg_temp as $$
-  select jsonb_agg(jsonb_strip_nulls(jsonb_build_object('name', a.attname, 'type', case
-      when a.atttypid in ('smallint'::regtype, 'integer'::regtype) then 'bigint'
-      when a.atttypid = 'varchar'::regtype then 'text' else format_type(a.atttypid, -1) end,
+  select jsonb_agg(jsonb_strip_nulls(jsonb_build_object('name', a.attname,
+    'type', format_type(pgquorum.key_type(pgquorum.base_type(a.atttypid)), -1),
     'collation', (select format('%s.%I', l.collnamespace::regnamespace, l.collname) from pg_collation l
       where l.oid = a.attcollation))) order by c.place)
   from pg_constraint k, unnest(k.conkey) with ordinality c (attnum, place), pg_attribute a
@@ -197,7 +228,7 @@ create function pgquorum.template_for(key jsonb) returns pgquorum.install_templa
   language sql stable set search_path = pg_catalog, pg_temp as $$
   select t from pgquorum.install_template t where t.key_types = array(
     select case when jsonb_array_length(key) = 1 and k ->> 'type' in ('bigint', 'uuid') then k ->> 'type'
-      when k ->> 'type' in ('bigint', 'uuid', 'text', 'bpchar', 'boolean', 'date', 'bytea', 'numeric',
+      when k ->> 'type' in ('bigint', 'uuid', 'text', 'bpchar', 'boolean', 'date', 'bytea', 'numeric', 'inet',
         'real', 'double precision', 'timestamp with time zone', 'timestamp without time zone') then 'any' else '?'
     end from jsonb_array_elements(key) k)
 $$;
@@ -221,6 +252,8 @@ create function pgquorum.why_unfit(of_table regclass) returns text
     union all
     select format('column %I ', a.attname) || case
       when t.typsend = 0 then 'has a type that Postgres cannot send in binary format: use text'
+      when pgquorum.names_large_objects(t.oid) then
+        'has a type that names large objects, which are not replicated: use bytea'
       when (a.attnum = any (k.conkey)) is not true then
         case a.attidentity when 'a' then 'is generated always as identity: write "generated by default"' end
       when a.attgenerated <> '' then 'is generated and part of the key: choose another key'
@@ -393,9 +426,16 @@ begin
   if place >= (made ->> 'places')::integer then
     raise exception 'the new sequences have no numbers left for this node' using errcode = 'PQ062';
   end if;
-  for one in select * from jsonb_to_recordset(made -> 'all') as s (name text, first numeric, increment numeric) loop
-    execute format('alter sequence %s increment by %s start with %s restart', one.name::regclass,
-      one.increment * (made ->> 'places')::integer, one.first + one.increment * place);
+  for one in select * from jsonb_to_recordset(made -> 'all')
+    as s (name text, first numeric, increment numeric, range numeric, last_range numeric)
+  loop
+    execute format('alter sequence %s ', one.name::regclass) || case
+      when one.range is null then format('increment by %s start with %s restart',
+        one.increment * (made ->> 'places')::integer, one.first + one.increment * place)
+      when place = 0 and one.range = 0 then format('maxvalue %s', pgquorum.range_end(one.last_range))
+      else format('minvalue %s maxvalue %s %s', (one.range + place) * 100000000 - one.range % 20,
+        pgquorum.range_end(case place when 0 then one.last_range else one.range + place end),
+        case when place > 0 then format('start with %s restart', (one.range + place) * 100000000 + 1) end) end;
   end loop;
 end
 $$;
@@ -420,21 +460,78 @@ end
 $$;
 comment on function pgquorum.place_moved_triggers() is 'Makes our triggers follow partitions. False if none has moved.';
 
-create function pgquorum.finish_schema_change(change pgquorum.schema_change) returns void
+create function pgquorum.restore_triggers(change pgquorum.schema_change, of_table oid) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  statement text;
+begin
+  if change.query !~* 'able[[:space:]]+trigger[[:space:]]+(user|all)[[:>:]]' then return; end if;
+  for statement in
+    select format('alter table %s enable %s trigger %I', g.tgrelid::regclass, w.mode, g.tgname)
+    from pg_trigger g join pg_proc p on p.oid = g.tgfoid,
+      lateral (select case when g.tgname like 'pgquorum%' then 'always' end) w (mode)
+    where g.tgrelid = any (pgquorum.tree_of(of_table)) and p.pronamespace = 'pgquorum'::regnamespace
+      and g.tgenabled <> case when w.mode is null then 'O' else 'A' end
+  loop
+    execute statement;
+  end loop;
+end
+$$;
+comment on function pgquorum.restore_triggers(pgquorum.schema_change, oid) is
+  'DISABLE TRIGGER USER and ENABLE TRIGGER USER mean the triggers of the application. This undoes them for ours.';
+
+create function pgquorum.follow_schemas(made jsonb) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  insert into pgquorum_ddl.replicated_schema select m.key, s.schema_node, s.is_here, s.revision
+    from jsonb_each(made) m, (select * from pgquorum_ddl.replicated_schema limit 1) s where m.value = 'true'
+    on conflict do nothing;
+  delete from pgquorum_ddl.replicated_schema s where made -> s.name = 'false';
+end
+$$;
+comment on function pgquorum.follow_schemas(jsonb) is
+  'A schema that a schema change creates is replicated from the same transaction on. The topology follows later.';
+
+create function pgquorum.write_again(of_table regclass) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set row_security = off as $$
+declare
+  was text := current_setting('session_replication_role');
+begin
+  -- Neither the triggers of users nor foreign keys must see this. An update would leave long values out of the WAL.
+  set local session_replication_role = replica;
+  execute (select format('with gone as (delete from %1$s returning %2$s)
+      insert into %1$s (%2$s) overriding system value table gone', of_table, string_agg(quote_ident(a.attname), ', '))
+    from pg_attribute a where a.attrelid = of_table and a.attnum > 0 and not a.attisdropped and a.attgenerated = '');
+  perform set_config('session_replication_role', was, true);
+end
+$$;
+comment on function pgquorum.write_again(regclass) is
+  'Puts all rows of a new collection into the WAL, so that they reach the other nodes before the next statement.';
+
+create function pgquorum.finish_schema_change(change pgquorum.schema_change, is_origin boolean) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set standard_conforming_strings = on
   set datestyle = 'ISO, YMD' set timezone = 'UTC' set bytea_output = hex set extra_float_digits = 1 as $$
 declare
   entry jsonb;
 begin
+  if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
-  if change.sequences is not null then perform pgquorum.step_sequences(change.sequences); end if;
+  if change.tag = 'SETVAL' then
+    perform pgquorum.skip_numbers(s, u.value::numeric)
+      from jsonb_each_text(change.sequences) u join pg_sequence s on s.seqrelid = to_regclass(u.key);
+  elsif change.sequences is not null then
+    perform pgquorum.step_sequences(change.sequences);
+  end if;
   insert into pgquorum.schema_change select (change).*;
   for entry in select e from jsonb_array_elements(change.collections) e where e -> 'isNew' = 'true' loop
+    if is_origin and entry ? 'hasRows' then
+      perform pgquorum.write_again(c.relation) from pgquorum.collection c where c.name = entry ->> 'name';
+    end if;
     execute pgquorum.fill_template((pgquorum.template_for(entry #> '{live,table,key}')).stamp, entry);
   end loop;
 end
 $$;
-comment on function pgquorum.finish_schema_change(pgquorum.schema_change) is
+comment on function pgquorum.finish_schema_change(pgquorum.schema_change, boolean) is
   'Writes the row of a schema change, and then gives versions to the rows of the tables that it has made collections.';
 
 -- On the schema node
@@ -448,14 +545,29 @@ end
 $$;
 comment on function pgquorum.refuse_schema_change(text, text) is 'Raises the error that undoes a schema change.';
 
-create function pgquorum.check_statement(event jsonb) returns void
+create function pgquorum.is_joining() returns boolean
+  language sql set search_path = pg_catalog, pg_temp as $$
+  select not pg_try_advisory_xact_lock_shared(hashtextextended('pgquorum joining', 0))
+    or exists (select from pgquorum.topology_node n where n.state = 'joining')
+$$;
+comment on function pgquorum.is_joining() is
+  'If false, no node begins to join in this transaction (libs/core/src/membership/joining/schema-pause.pg.ts).';
+
+create function pgquorum.made_schemas(event jsonb) returns jsonb
+  language sql stable set search_path = pg_catalog, pg_temp as $$
+  select jsonb_object_agg(o ->> 'schema', not o ? 'names') from jsonb_array_elements(event -> 'objects') o
+  where o ->> 'type' = 'schema' and case event ->> 'tag' when 'CREATE SCHEMA' then true when 'DROP SCHEMA' then
+    exists (select from pgquorum.schema_change c where c.schemas ? (o ->> 'schema')) end
+$$;
+comment on function pgquorum.made_schemas(jsonb) is
+  'The value of pgquorum.schema_change.schemas. A schema change may drop only a schema that another one has created.';
+
+create function pgquorum.check_statement(event jsonb, made jsonb) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   tag text := event ->> 'tag';
 begin
-  -- See libs/core/src/membership/joining/schema-pause.pg.ts.
-  if not pg_try_advisory_xact_lock_shared(hashtextextended('pgquorum joining', 0))
-    or exists (select from pgquorum.topology_node n where n.state = 'joining') then
+  if pgquorum.is_joining() then
     raise exception 'schema changes are replicated, and a node is joining' using errcode = 'PQ063',
       hint = 'Try again when it has joined, or remove it: pgquorum status shows it.';
   end if;
@@ -468,12 +580,14 @@ begin
   elsif tag like '% FOREIGN %' or tag = 'DROP OWNED' then
     perform pgquorum.refuse_schema_change(tag || ' depends on objects that each node has for itself',
       'Keep such objects in a schema that is not replicated.');
-  elsif exists (select from pgquorum_ddl.replicated_schema s where to_regnamespace(quote_ident(s.name)) is null) then
+  elsif exists (select from pgquorum_ddl.replicated_schema s where to_regnamespace(quote_ident(s.name)) is null
+    and made -> s.name is null) then
     perform pgquorum.refuse_schema_change('it drops or renames a replicated schema',
       'Drop its tables instead, or first run: pgquorum schema-changes off');
   elsif tag not in ('GRANT', 'REVOKE') and exists (
     select from jsonb_array_elements(event -> 'objects') o where o -> 'isNamed' = 'true'
       and o ->> 'schema' not in (select s.name from pgquorum_ddl.replicated_schema s)
+      and made -> (o ->> 'schema') is null
   ) then
     perform pgquorum.refuse_schema_change('it also changes objects of a schema that is not replicated',
       'Use one statement for each schema, and do not move objects between them.');
@@ -486,7 +600,7 @@ begin
   end if;
 end
 $$;
-comment on function pgquorum.check_statement(jsonb) is 'The refusals that do not depend on a table.';
+comment on function pgquorum.check_statement(jsonb, jsonb) is 'The refusals that do not depend on a table.';
 
 create function pgquorum.new_sequences(event jsonb) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -496,9 +610,11 @@ declare
   places integer := greatest(20, cardinality(members));
   one record;
   first numeric;
+  range numeric;
   made jsonb := '[]';
 begin
-  for one in select s.*, bool_or(o ->> 'tag' = 'CREATE SEQUENCE') over (partition by s.seqrelid) as is_new,
+  for one in select s.*, pgquorum.type_max(s),
+      bool_or(o ->> 'tag' = 'CREATE SEQUENCE') over (partition by s.seqrelid) as is_new,
       row_number() over (partition by s.seqrelid) as nth
     from jsonb_array_elements(event -> 'objects') o join pg_sequence s on s.seqrelid = (o ->> 'id')::oid
     where o ->> 'type' = 'sequence' and o ->> 'tag' in ('CREATE SEQUENCE', 'ALTER SEQUENCE')
@@ -507,11 +623,23 @@ begin
       ~* 'alter[[:space:]][^;]*[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]' then
       perform pgquorum.refuse_schema_change(
         format('all nodes would draw the same numbers from %s', one.seqrelid::regclass),
-        'Each node has its own steps. To skip numbers, call setval on each node, with a number of that node.');
+        'Each node has its own numbers. To skip numbers, call setval under pgquorum migrate.');
     end if;
     continue when not one.is_new or one.nth > 1;
     execute format('select last_value::numeric + case when is_called then $1 else 0 end from %s',
       one.seqrelid::regclass) into first using one.seqincrement;
+    if event ->> 'tag' = 'CREATE SEQUENCE' and one.seqincrement > 0 and not one.seqcycle then
+      insert into pgquorum.new_sequence values (one.seqrelid) on conflict do nothing;
+    end if;
+    range := greatest(0, div(first, 100000000));
+    if one.seqincrement between 2 and 500000 and not one.seqcycle and one.seqmax = one.type_max
+      and first < pgquorum.range_end(range) and pgquorum.range_end(range + places - 1) <= one.seqmax
+    then
+      -- A migration may set its new sequence to any number. So the range ends only when that is known.
+      made := made || jsonb_build_object('name', one.seqrelid::regclass, 'range', range::text, 'last_range',
+        case event ->> 'tag' when 'CREATE SEQUENCE' then one.seqmax / 100000000 - 1 else range end::text);
+      continue;
+    end if;
     if one.seqincrement > 0 then
       -- The next number of place 0, as in schema/tables/sequence-steps.ts.
       first := first + one.seqincrement * mod(places - mod(floor((first - 1) / one.seqincrement), places), places);
@@ -664,6 +792,78 @@ $$;
 comment on function pgquorum.ended_collection(pgquorum.collection, text) is
   'The entry of pgquorum.schema_change.collections for a table that stops being a collection.';
 
+create function pgquorum.require_all_nodes(of_table regclass) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  perform pgquorum.require_quiet(format('it changes the primary key of %s, which has rows', of_table));
+  perform pgquorum.refuse_schema_change(
+    format('it changes the primary key of %s, of which node %s may have rows, and is down', of_table, q.absent),
+    'Start the node or remove it, and repeat the command.') from pgquorum.quiet q where q.absent is not null;
+end
+$$;
+comment on function pgquorum.require_all_nodes(regclass) is 'Raises an error unless all other nodes are closed.';
+
+create function pgquorum.has_copies(of_table oid) returns boolean
+  language sql set search_path = pg_catalog, pg_temp as $$
+  select pgquorum.is_just_made(of_table, 0) or exists (select from pgquorum.keyless_table k
+    join pgquorum.quiet q on q.id = k.permit where k.relation = of_table and k.filled_on is null)
+$$;
+comment on function pgquorum.has_copies(oid) is
+  'Whether the rows that other nodes have of a table that is no collection are only copies of rows of this node.';
+
+create function pgquorum.lose_key(here pgquorum.collection) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  if pgquorum.is_just_made(here.relation, 0) then return; end if;
+  perform pgquorum.require_all_nodes(here.relation);
+  if here.definition ?| '{replicationFactor,tenant}' or here.definition ->> 'writes' = 'leased' then
+    perform pgquorum.refuse_schema_change(
+      format('the shards or the tenants of collection %s depend on its primary key', here.name),
+      'Create a table with the new key, and import the rows.');
+  elsif exists (select from pgquorum.conflict c where c.collection = here.name and c.state = 'open') then
+    perform pgquorum.refuse_schema_change(
+      format('the losing rows of the open conflicts of collection %s would be lost with its primary key', here.name),
+      'First run: pgquorum conflicts resolve --collection ' || here.name);
+  end if;
+  insert into pgquorum.keyless_table select q.id, here.relation from pgquorum.quiet q where q.state = 'quiet'
+    on conflict (permit, relation) do update set filled_on = null;
+end
+$$;
+comment on function pgquorum.lose_key(pgquorum.collection) is
+  'Checks that a collection with rows may lose its key. The other nodes have the same rows then, and are closed.';
+
+create function pgquorum.gain_key(of_table regclass) returns jsonb
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  has_rows boolean := pgquorum.has_rows(of_table);
+  only_here text := 'only:' || (select n.name from pgquorum.node n);
+  others text[];
+  wanted text;
+begin
+  select k.filled_on, q.merge into others, wanted
+    from pgquorum.keyless_table k join pgquorum.quiet q on q.id = k.permit where k.relation = of_table;
+  if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
+  -- If they are copies of each other, a new key may make several rows of each.
+  if cardinality(others) + has_rows::integer > 1 and wanted is null then
+    perform pgquorum.refuse_schema_change(
+      format('table %s gets a primary key, and has rows on several nodes, also on %s', of_table,
+        array_to_string(others, ', ')),
+      format('To keep only the rows of this node: pgquorum migrate --merge %s. To keep those of all nodes:'
+        ' pgquorum migrate --merge all', only_here));
+  elsif cardinality(others) + has_rows::integer > 1 and wanted = 'all' and exists (
+    select from jsonb_array_elements(pgquorum.key_of(of_table)) k
+    where pg_get_serial_sequence(of_table::text, k ->> 'name') is not null
+  ) then
+    perform pgquorum.refuse_schema_change(format('each node would number its rows of %s from the same start', of_table),
+      'Use a key of type uuid with the default gen_random_uuid().');
+  end if;
+  return jsonb_strip_nulls(jsonb_build_object('hasRows', nullif(has_rows, false),
+    'replacesRows', nullif(wanted = only_here or pgquorum.has_copies(of_table), false)));
+end
+$$;
+comment on function pgquorum.gain_key(regclass) is
+  'Applies the rules of attach to a table that becomes a collection. Returns a part of its entry.';
+
 create function pgquorum.changed_collection(here pgquorum.collection, event jsonb) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
@@ -702,11 +902,7 @@ begin
       or entry #>> '{live,table,table}' <> here.table_name
       or jsonb_path_query_array(key, '$[*].name') <> to_jsonb(here.key_columns) then entry end;
   end if;
-  if exists_now and pgquorum.has_rows(of_table) then
-    perform pgquorum.refuse_schema_change(format('it changes the primary key of %s, which has rows', named),
-      'Under pgquorum migrate, create a table with the new key, copy the rows, drop the old table, and rename the new'
-      ' one.');
-  end if;
+  if exists_now and pgquorum.has_rows(of_table) then perform pgquorum.lose_key(here); end if;
   return pgquorum.ended_collection(here, format('it drops %s or its key', named));
 end
 $$;
@@ -731,7 +927,8 @@ begin
   end if;
   if template.statements is null then
     reason := 'its key has other types than smallint, integer, bigint, uuid, text, varchar, char, boolean, date,'
-      ' timestamp, timestamptz, numeric, real, double precision and bytea, or too many columns: choose another key';
+      ' timestamp, timestamptz, numeric, real, double precision, bytea and inet, or too many columns: choose another'
+      ' key';
   end if;
   if reason is not null then
     perform pgquorum.refuse_schema_change(format('table %s cannot be a collection: %s', of_table, reason),
@@ -755,7 +952,8 @@ declare
   reason text;
   entry jsonb;
   entries jsonb := '[]';
-  is_new boolean := event ->> 'tag' = 'CREATE TABLE' and exists (select from jsonb_array_elements(event -> 'objects') o
+  is_new boolean := event ->> 'tag' in ('CREATE TABLE', 'CREATE SCHEMA') and exists (
+    select from jsonb_array_elements(event -> 'objects') o
     where o ->> 'tag' = 'CREATE TABLE' and (o ->> 'id')::oid = of_table);
 begin
   select * into here from pgquorum.collection c where c.relation = of_table;
@@ -777,6 +975,13 @@ begin
         'Or detach the collection first: pgquorum detach ' || whole);
     end if;
   end if;
+  -- The other nodes would check the new rows of this table against their old rows of that one.
+  perform pgquorum.refuse_schema_change(
+    format('foreign key %I refers to %s, which has no primary key now', k.conname, k.confrelid::regclass),
+    'Add the primary key first.') from pg_constraint k join pgquorum.keyless_table l on l.relation = k.confrelid
+    where whole is not null and k.conrelid = of_table and k.convalidated and l.filled_on is null
+      and before -> 'constraints' -> k.oid::text is distinct from 'true' and before is not null
+      and pgquorum.key_of(k.confrelid) is null;
   if here.name is not null then entry := pgquorum.changed_collection(here, event); end if;
   -- Nothing is under way for a table that is no collection. If it is empty here, a tool is still building it.
   if whole is not null or not exists_now or pgquorum.has_rows(of_table) then
@@ -792,6 +997,7 @@ begin
   then
     entry := pgquorum.new_collection(of_table);
     if entry is not null then
+      entry := entry || pgquorum.gain_key(of_table);
       perform pgquorum.follow_collection(entry);
       entries := entries || entry;
     end if;
@@ -883,6 +1089,25 @@ $$;
 comment on function pgquorum.send_made_values(pgquorum.collection, jsonb) is
   'Values that a statement has computed are not in the WAL, and may differ on another node. This sends their rows.';
 
+create function pgquorum.next_schema_change(tag text) returns pgquorum.schema_change
+  language sql set search_path = pg_catalog, pg_temp as $$
+  select jsonb_populate_record(null::pgquorum.schema_change, jsonb_build_object('tag', next_schema_change.tag,
+    'number', coalesce(max(c.number), 0) + 1, 'node', (select n.name from pgquorum.node n), 'made_at', clock_timestamp()
+  ) || '{"query": "", "nested": false, "ordinal": 0, "settings": {}, "collections": [], "fingerprint": {}}')
+  from pgquorum.schema_change c
+$$;
+comment on function pgquorum.next_schema_change(text) is 'An empty schema change. The caller has the collections lock.';
+
+create function pgquorum.send_schema_change(change pgquorum.schema_change) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  insert into pgquorum.signing_key select where not exists (select from pgquorum.signing_key);
+  change.signature := pgquorum.signature_of(change, (select k.key from pgquorum.signing_key k order by 1 limit 1));
+  perform pgquorum.finish_schema_change(change, true);
+end
+$$;
+comment on function pgquorum.send_schema_change(pgquorum.schema_change) is 'Signs a schema change, and writes it.';
+
 create function pgquorum.record_schema_change(event jsonb) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set quote_all_identifiers = off as $$
 declare
@@ -891,17 +1116,21 @@ declare
   changed oid[] := '{}';
   moved pgquorum.collection[];
   here pgquorum.collection;
+  made jsonb := pgquorum.made_schemas(event);
+  entries jsonb;
+  is_replaced boolean;
 begin
   perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
   -- The foreign keys of our own tables must act. The setting ends with the refresh in which this runs.
   set local session_replication_role = origin;
-  perform pgquorum.check_statement(event);
+  perform pgquorum.check_statement(event, made);
+  if event ->> 'tag' = 'CREATE SCHEMA' then perform pgquorum.follow_schemas(made); end if;
   moved := array(select c from pgquorum.repartitioned_by_migration() c);
   delete from pgquorum.just_made m where m.transaction <> pg_current_xact_id();
-  select coalesce(max(c.number), 0) + 1, (select n.name from pgquorum.node n), clock_timestamp(), event ->> 'tag',
-    coalesce(nullif(substr(event ->> 'context', length('SQL statement "') + 1), ''), event ->> 'query'),
-    event ->> 'context' <> '', event ->> 'ordinal', event -> 'settings', '[]', '{}', pgquorum.new_sequences(event)
-    into change from pgquorum.schema_change c;
+  change := pgquorum.next_schema_change(event ->> 'tag');
+  select coalesce(nullif(substr(event ->> 'context', length('SQL statement "') + 1), ''), event ->> 'query'),
+    event ->> 'context' <> '', event ->> 'ordinal', event -> 'settings', pgquorum.new_sequences(event), made
+    into change.query, change.nested, change.ordinal, change.settings, change.sequences, change.schemas;
   foreach here in array moved loop
     change.collections := change.collections || pgquorum.repartition(here);
   end loop;
@@ -923,7 +1152,15 @@ begin
         in (select quote_ident(s.name) from pgquorum_ddl.replicated_schema s)
     order by 2
   loop
-    change.collections := change.collections || pgquorum.follow_table(one.oid, event);
+    perform pgquorum.restore_triggers(change, one.oid);
+    entries := pgquorum.follow_table(one.oid, event);
+    change.collections := change.collections || entries;
+    is_replaced := entries @> '[{"replacesRows": true}]';
+    if event ->> 'tag' in ('ALTER TABLE', 'CREATE INDEX')
+      and (is_replaced or pgquorum.has_copies(one.oid) and pgquorum.key_of(one.oid) is null)
+    then
+      change.copies := coalesce(change.copies, '{}') || jsonb_build_object(one.named, is_replaced);
+    end if;
     change.fingerprint := change.fingerprint || jsonb_build_object(one.named, pgquorum.table_fingerprint(one.oid));
     changed := changed || one.oid;
   end loop;
@@ -937,18 +1174,135 @@ begin
       from pgquorum.schema_change s, jsonb_each_text(s.fingerprint) f order by f.key, s.number desc
     ) l, pgquorum.table_fingerprint(to_regclass(l.name)) n (value) where l.value is distinct from n.value;
   end if;
-  insert into pgquorum.signing_key select where not exists (select from pgquorum.signing_key);
-  change.signature := pgquorum.signature_of(change, (select k.key from pgquorum.signing_key k order by 1 limit 1));
-  perform pgquorum.finish_schema_change(change);
+  perform pgquorum.send_schema_change(change);
   perform pgquorum.write_appeared(c) from pgquorum.repartitioned_by_migration() c;
-  perform pgquorum.send_made_values(c, event) from pgquorum.collection c where c.relation = any (changed);
+  perform pgquorum.send_made_values(c, event) from pgquorum.collection c where c.relation = any (changed)
+    and not change.collections @> jsonb_build_array(jsonb_build_object('name', c.name, 'hasRows', true));
 end
 $$;
 comment on function pgquorum.record_schema_change(jsonb) is
   'The event trigger calls this at the end of a statement that has changed a replicated schema. An error undoes it.';
 
+-- Postgres has no hook for setval. So the schema node tells the others where its sequences stand afterwards.
+-- ---------------------------------------------------------------------------------------------------------------------
+
+create function pgquorum.sequence_positions() returns jsonb
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  return (select coalesce(jsonb_object_agg(s.seqrelid, pgquorum.used_number(s)), '{}')
+    from pgquorum_ddl.replicated_schema p join pg_namespace n on n.nspname = p.name
+    join pg_class r on r.relnamespace = n.oid and pg_has_role(r.relowner, 'usage')
+    join pg_sequence s on s.seqrelid = r.oid and s.seqincrement > 1 and not s.seqcycle);
+end
+$$;
+comment on function pgquorum.sequence_positions() is 'The highest used number of each replicated sequence, by oid.';
+
+create function pgquorum.send_sequences(moved oid[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set quote_all_identifiers = off as $$
+declare
+  change pgquorum.schema_change := pgquorum.next_schema_change('SETVAL');
+  s pg_sequence;
+  used numeric;
+begin
+  delete from pgquorum.new_sequence n where n.relation = any (moved);
+  for s in select * from pg_sequence q where q.seqrelid = any (moved) order by q.seqrelid loop
+    used := pgquorum.used_number(s);
+    begin
+      if pgquorum.range_of(s) is null then
+        perform pgquorum.correct_sequence(s, '[]', false);
+      else
+        perform pgquorum.skip_numbers(s, used);
+      end if;
+    exception when data_exception then
+      null; -- it is at its end, which pgquorum.correct_sequences reports
+    end;
+    -- No other node draws the numbers of this node's range.
+    continue when used <= pgquorum.range_end(pgquorum.range_of(s));
+    change.sequences := coalesce(change.sequences, '{}') || jsonb_build_object(s.seqrelid::regclass::text, used::text);
+  end loop;
+  if change.sequences is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
+  perform from pgquorum_ddl.replicated_schema p where p.is_here for share;
+  if found then perform pgquorum.send_schema_change(change); end if;
+end
+$$;
+comment on function pgquorum.send_sequences(oid[]) is
+  'Makes all nodes go on above the numbers at which these sequences stand here. The caller has the collections lock.';
+
+create function pgquorum.send_new_sequences() returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = 100 as $$
+declare
+  moved oid[];
+begin
+  delete from pgquorum.new_sequence n where not exists (
+    select from pg_sequence s join pg_class r on r.oid = s.seqrelid and pg_has_role(r.relowner, 'usage')
+    where s.seqrelid = n.relation and s.seqincrement > 1);
+  moved := array(select n.relation from pgquorum.new_sequence n
+    where (select pgquorum.used_number(s) >= s.seqstart from pg_sequence s where s.seqrelid = n.relation));
+  if moved = '{}' or exists (select from pgquorum.quiet q where q.state = 'quiet') then return; end if;
+  if pg_try_advisory_xact_lock(hashtextextended('pgquorum collections', 0)) and not pgquorum.is_joining() then
+    perform pgquorum.send_sequences(moved);
+  end if;
+exception when lock_not_available or undefined_table then
+  return; -- a sequence is being changed, or was dropped
+end
+$$;
+comment on function pgquorum.send_new_sequences() is
+  'For a migration that runs without "pgquorum migrate": sends each new sequence once, when it has been set or used.';
+
+create function pgquorum.end_permit(of_id uuid) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  before jsonb;
+begin
+  -- A schema change takes this lock before it locks the permit.
+  perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
+  delete from pgquorum.keyless_table k where k.permit = of_id;
+  delete from pgquorum.quiet q where q.id = of_id returning q.positions into before;
+  if before is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
+  perform pgquorum.send_sequences(array(
+    select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
+    join pg_sequence s on s.seqrelid = p.key::oid
+    where p.value::numeric > coalesce((before ->> p.key)::numeric, s.seqstart - 1)));
+end
+$$;
+comment on function pgquorum.end_permit(uuid) is
+  'Ends a run of "pgquorum migrate" on the schema node. The other nodes open when they have its last schema change.';
+
 -- On the other nodes
 -- ---------------------------------------------------------------------------------------------------------------------
+
+create function pgquorum.run_as_migration_role(change pgquorum.schema_change, statement text) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  migration_role name := pgquorum_ddl.role_of('as_migration_role');
+  -- The role has this right on the schema node. Here the database may have another owner.
+  is_lent boolean := change.tag in ('CREATE SCHEMA', 'CREATE EXTENSION', 'ALTER EXTENSION')
+    and not has_database_privilege(migration_role, current_database(), 'create');
+begin
+  if is_lent then execute format('grant create on database %I to %I', current_database(), migration_role); end if;
+  -- Functions that check their caller look at the setting "role", and otherwise at the role that has logged in.
+  insert into pgquorum_ddl.pending values ('as_migration_role', change.settings, statement);
+  perform set_config('role', migration_role, true);
+  refresh materialized view pgquorum_ddl.as_migration_role;
+  perform set_config('role', 'none', true);
+  delete from pgquorum_ddl.pending p where p.view = 'as_migration_role';
+  if is_lent then execute format('revoke create on database %I from %I', current_database(), migration_role); end if;
+end
+$$;
+comment on function pgquorum.run_as_migration_role(pgquorum.schema_change, text) is 'Runs the statement of a change.';
+
+create function pgquorum.delete_copies(change pgquorum.schema_change, is_replaced boolean) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set row_security = off as $$
+declare
+  one regclass;
+begin
+  -- The session is one of replication, so foreign keys do not act.
+  for one in select to_regclass(c.key) from jsonb_each(change.copies) c where c.value = to_jsonb(is_replaced) loop
+    if one is not null then execute format('delete from %s', one); end if;
+  end loop;
+end
+$$;
+comment on function pgquorum.delete_copies(pgquorum.schema_change, boolean) is 'See pgquorum.schema_change.copies.';
 
 create function pgquorum.run_schema_change(given jsonb, statement text) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -964,14 +1318,22 @@ begin
   if last < change.number - 1 then
     raise exception 'schema change % must wait for %', change.number, last + 1 using errcode = 'PQ061';
   end if;
-  if statement is not null then
-    -- Functions that check their caller look at the setting "role", and otherwise at the role that has logged in.
-    insert into pgquorum_ddl.pending values ('as_migration_role', change.settings, statement);
-    perform set_config('role', pgquorum_ddl.role_of('as_migration_role'), true);
-    refresh materialized view pgquorum_ddl.as_migration_role;
-    perform set_config('role', 'none', true);
-    delete from pgquorum_ddl.pending p where p.view = 'as_migration_role';
+  -- Somebody has prepared this node for the schema.
+  if change.tag = 'CREATE SCHEMA' and exists (select from pg_namespace n where change.schemas ? n.nspname::text) then
+    statement := null;
   end if;
+  perform pgquorum.delete_copies(change, true);
+  if statement is not null and jsonb_path_exists(change.copies, '$.* ? (@ == false)') then
+    -- The migration may have corrected the rows while the table had no key, which no other node has seen.
+    begin
+      perform pgquorum.run_as_migration_role(change, statement);
+      statement := null;
+    exception when integrity_constraint_violation or data_exception then
+      perform pgquorum.delete_copies(change, false);
+    end;
+  end if;
+  if statement is not null then perform pgquorum.run_as_migration_role(change, statement); end if;
+  perform pgquorum.restore_triggers(change, to_regclass(f)) from jsonb_object_keys(change.fingerprint) f;
   select string_agg(f.key, ', ') into differing from jsonb_each_text(change.fingerprint) f
     where f.value is distinct from pgquorum.table_fingerprint(to_regclass(f.key));
   if differing is not null then
@@ -983,7 +1345,7 @@ begin
   perform pgquorum.place_moved_triggers();
   perform pgquorum.follow_collection(e.value) from jsonb_array_elements(change.collections) e;
   if was_replica then set local session_replication_role = replica; end if;
-  perform pgquorum.finish_schema_change(change);
+  perform pgquorum.finish_schema_change(change, false);
   return true;
 end
 $$;
@@ -993,4 +1355,7 @@ comment on function pgquorum.run_schema_change(jsonb, text) is
 revoke execute on function pgquorum.place_wait_triggers, pgquorum.require_quiet, pgquorum.has_rows,
   pgquorum.step_sequences, pgquorum.new_sequences, pgquorum.place_moved_triggers, pgquorum.repartition,
   pgquorum.follow_rename, pgquorum.follow_collection, pgquorum.finish_schema_change, pgquorum.follow_table,
-  pgquorum.send_made_values, pgquorum.record_schema_change, pgquorum.run_schema_change from public;
+  pgquorum.send_made_values, pgquorum.record_schema_change, pgquorum.run_schema_change, pgquorum.restore_triggers,
+  pgquorum.follow_schemas, pgquorum.write_again, pgquorum.is_joining, pgquorum.require_all_nodes, pgquorum.lose_key,
+  pgquorum.gain_key, pgquorum.send_schema_change, pgquorum.sequence_positions, pgquorum.send_sequences,
+  pgquorum.send_new_sequences, pgquorum.end_permit, pgquorum.run_as_migration_role, pgquorum.delete_copies from public;

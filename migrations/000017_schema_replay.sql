@@ -9,7 +9,7 @@ create table pgquorum.former_table (
   constraint former_table_pkey primary key (relation, key_columns)
 );
 comment on table pgquorum.former_table is
-  'Tables and version tables that a schema change has dropped, or whose key columns it has renamed. Capture reads their'
+  'Tables and version tables that a schema change has dropped, or whose key it has changed. Capture reads their'
   ' changes from the WAL afterwards.';
 
 create table pgquorum.replaced_statement (

@@ -163,6 +163,26 @@ $$;
 COMMENT ON FUNCTION pgquorum.await_decision(of_id uuid, within_ms double precision) IS 'The decision, as soon as this node has it.';
 
 --
+-- Name: base_type(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.base_type(of_type oid) RETURNS oid
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return coalesce((select pgquorum.base_type(t.typbasetype) from pg_type t where t.oid = of_type and t.typtype = 'd'),
+    of_type);
+end
+$$;
+
+--
+-- Name: FUNCTION base_type(of_type oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.base_type(of_type oid) IS 'The type itself, or for a domain the type under it.';
+
+--
 -- Name: collection; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -276,11 +296,7 @@ begin
       or entry #>> '{live,table,table}' <> here.table_name
       or jsonb_path_query_array(key, '$[*].name') <> to_jsonb(here.key_columns) then entry end;
   end if;
-  if exists_now and pgquorum.has_rows(of_table) then
-    perform pgquorum.refuse_schema_change(format('it changes the primary key of %s, which has rows', named),
-      'Under pgquorum migrate, create a table with the new key, copy the rows, drop the old table, and rename the new'
-      ' one.');
-  end if;
+  if exists_now and pgquorum.has_rows(of_table) then perform pgquorum.lose_key(here); end if;
   return pgquorum.ended_collection(here, format('it drops %s or its key', named));
 end
 $_$;
@@ -478,19 +494,17 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_shards(of_collection text, wanted integer[], epochs bigint[]) IS 'For one node that writes or reads: raises an error unless it is a replica of all these shards, in these epochs (null = any). It stays one until the end of the transaction.';
 
 --
--- Name: check_statement(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: check_statement(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.check_statement(event jsonb) RETURNS void
+CREATE FUNCTION pgquorum.check_statement(event jsonb, made jsonb) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
   tag text := event ->> 'tag';
 begin
-  -- See libs/core/src/membership/joining/schema-pause.pg.ts.
-  if not pg_try_advisory_xact_lock_shared(hashtextextended('pgquorum joining', 0))
-    or exists (select from pgquorum.topology_node n where n.state = 'joining') then
+  if pgquorum.is_joining() then
     raise exception 'schema changes are replicated, and a node is joining' using errcode = 'PQ063',
       hint = 'Try again when it has joined, or remove it: pgquorum status shows it.';
   end if;
@@ -503,12 +517,14 @@ begin
   elsif tag like '% FOREIGN %' or tag = 'DROP OWNED' then
     perform pgquorum.refuse_schema_change(tag || ' depends on objects that each node has for itself',
       'Keep such objects in a schema that is not replicated.');
-  elsif exists (select from pgquorum_ddl.replicated_schema s where to_regnamespace(quote_ident(s.name)) is null) then
+  elsif exists (select from pgquorum_ddl.replicated_schema s where to_regnamespace(quote_ident(s.name)) is null
+    and made -> s.name is null) then
     perform pgquorum.refuse_schema_change('it drops or renames a replicated schema',
       'Drop its tables instead, or first run: pgquorum schema-changes off');
   elsif tag not in ('GRANT', 'REVOKE') and exists (
     select from jsonb_array_elements(event -> 'objects') o where o -> 'isNamed' = 'true'
       and o ->> 'schema' not in (select s.name from pgquorum_ddl.replicated_schema s)
+      and made -> (o ->> 'schema') is null
   ) then
     perform pgquorum.refuse_schema_change('it also changes objects of a schema that is not replicated',
       'Use one statement for each schema, and do not move objects between them.');
@@ -523,10 +539,10 @@ end
 $$;
 
 --
--- Name: FUNCTION check_statement(event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION check_statement(event jsonb, made jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_statement(event jsonb) IS 'The refusals that do not depend on a table.';
+COMMENT ON FUNCTION pgquorum.check_statement(event jsonb, made jsonb) IS 'The refusals that do not depend on a table.';
 
 --
 -- Name: check_writer(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -638,6 +654,20 @@ $$;
 COMMENT ON FUNCTION pgquorum.columns_mark(of_table oid) IS 'A text that changes when a column of the table is added, dropped, renamed or gets another type.';
 
 --
+-- Name: comparable(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.comparable(definition text) RETURNS text
+    LANGUAGE sql IMMUTABLE
+    RETURN regexp_replace(definition, '(::character varying(?:\(\d+\))?)::text\M|(\])::text\[\]'::text, '\1\2'::text, 'g'::text);
+
+--
+-- Name: FUNCTION comparable(definition text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.comparable(definition text) IS 'A pretty definition without what pg_dump changes (libs/core/src/postgres/comparable.ts).';
+
+--
 -- Name: complete_record(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -741,8 +771,6 @@ CREATE FUNCTION pgquorum.correct_sequence(s pg_sequence, columns jsonb, has_new_
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $_$
 declare
-  -- Other sessions cannot draw so many numbers between two statements of this function.
-  far constant integer := 100000;
   position_sql text := format('select last_value, last_value::numeric + is_called::integer * %s from %s',
     s.seqincrement, s.seqrelid::regclass);
   next numeric;
@@ -750,7 +778,7 @@ declare
   one record;
 begin
   execute position_sql into stood_at, next;
-  if (next - s.seqstart) % s.seqincrement <> 0 then
+  if pgquorum.range_of(s) is null and (next - s.seqstart) % s.seqincrement <> 0 then
     -- What others draw meanwhile is no number of this node, so this cannot repeat one.
     next := s.seqstart + s.seqincrement * (floor((stood_at::numeric - s.seqstart) / s.seqincrement) + 1);
     goes_on_at := setval(s.seqrelid, next::bigint, false);
@@ -768,11 +796,7 @@ begin
     execute format('select max(%1$I) from %2$s where %1$I between $1 and $2 and (%1$I - $1) %% $3 = 0',
       one.name, one.relation::regclass) into taken using next::bigint, s.seqmax, s.seqincrement;
     continue when taken is null;
-    if taken - next > far::numeric * s.seqincrement then
-      perform setval(s.seqrelid, taken::bigint);
-    else
-      while nextval(s.seqrelid) < taken loop end loop;
-    end if;
+    perform pgquorum.skip_numbers(s, taken);
     next := taken + s.seqincrement;
     goes_on_at := least(next, s.seqmax);
   end loop;
@@ -807,7 +831,18 @@ begin
     sequence := (one.state).seqrelid::regclass;
     begin
       select * into stood_at, goes_on_at from pgquorum.correct_sequence(one.state, one.columns, has_new_rows);
-      if stood_at > 0.8 * one.last_number then problems := problems || jsonb_build_object(sequence, null); end if;
+      -- The range of a new sequence has no end until the other nodes know where it stands.
+      if pgquorum.range_of(one.state) is not null
+        and not exists (select from pgquorum.new_sequence n where n.relation = (one.state).seqrelid)
+      then
+        perform pgquorum.skip_numbers(s, pgquorum.used_number(s), one.last_number) from pg_sequence s
+          where s.seqrelid = (one.state).seqrelid;
+      end if;
+      if stood_at > 0.8 * one.last_number or exists (select from pg_sequence s where s.seqrelid = (one.state).seqrelid
+        and stood_at between pgquorum.range_end(pgquorum.range_of(s)) - 10000000 and s.seqmax)
+      then
+        problems := problems || jsonb_build_object(sequence, null);
+      end if;
       if goes_on_at is not null then return next; end if;
     exception
       when lock_not_available or undefined_table or undefined_column or syntax_error then
@@ -1579,6 +1614,106 @@ $_$;
 COMMENT ON FUNCTION pgquorum.definition_for(of_table oid, definition jsonb) IS 'The definition of a collection, with the columns for embeddings and metadata that its table has now.';
 
 --
+-- Name: schema_change; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.schema_change (
+    number bigint NOT NULL,
+    node text NOT NULL COLLATE pg_catalog."C",
+    made_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    tag text NOT NULL COLLATE pg_catalog."C",
+    query text NOT NULL COLLATE pg_catalog."C",
+    nested boolean NOT NULL,
+    ordinal integer NOT NULL,
+    settings jsonb NOT NULL,
+    collections jsonb NOT NULL,
+    fingerprint jsonb NOT NULL,
+    sequences jsonb,
+    schemas jsonb,
+    copies jsonb,
+    signature text NOT NULL COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE schema_change; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.schema_change IS 'The schema changes that have run on this node, numbered without gaps.';
+
+--
+-- Name: COLUMN schema_change.node; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.node IS 'Where the application has run it.';
+
+--
+-- Name: COLUMN schema_change.query; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.query IS 'The query string with all its statements. If nested, the text that a function has run, and the context after it.';
+
+--
+-- Name: COLUMN schema_change.ordinal; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.ordinal IS 'Which of the statements in the query it is. Only those count that fire event triggers.';
+
+--
+-- Name: COLUMN schema_change.collections; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.collections IS 'The collections that it has made, changed or dropped.';
+
+--
+-- Name: COLUMN schema_change.fingerprint; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.fingerprint IS 'For each table that it has changed, the state afterwards.';
+
+--
+-- Name: COLUMN schema_change.sequences; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.sequences IS 'The sequences that it has made, and the place of each node. With the tag SETVAL, the numbers that are used.';
+
+--
+-- Name: COLUMN schema_change.schemas; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.schemas IS 'The schemas that it has created (true) or dropped (false).';
+
+--
+-- Name: COLUMN schema_change.copies; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.schema_change.copies IS 'Tables whose rows on the other nodes are only old copies. True: they are deleted, and the new rows follow. False: they are deleted if the statement fails because of them.';
+
+--
+-- Name: delete_copies(pgquorum.schema_change, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.delete_copies(change pgquorum.schema_change, is_replaced boolean) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET row_security TO 'off'
+    AS $$
+declare
+  one regclass;
+begin
+  -- The session is one of replication, so foreign keys do not act.
+  for one in select to_regclass(c.key) from jsonb_each(change.copies) c where c.value = to_jsonb(is_replaced) loop
+    if one is not null then execute format('delete from %s', one); end if;
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION delete_copies(change pgquorum.schema_change, is_replaced boolean); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.delete_copies(change pgquorum.schema_change, is_replaced boolean) IS 'See pgquorum.schema_change.copies.';
+
+--
 -- Name: delete_vanished(pgquorum.collection, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1698,6 +1833,35 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.empty_number_cache() IS 'Runs when the node gets another number or is prepared for pg_upgrade, or its start is no longer confirmed.';
+
+--
+-- Name: end_permit(uuid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.end_permit(of_id uuid) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  before jsonb;
+begin
+  -- A schema change takes this lock before it locks the permit.
+  perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
+  delete from pgquorum.keyless_table k where k.permit = of_id;
+  delete from pgquorum.quiet q where q.id = of_id returning q.positions into before;
+  if before is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
+  perform pgquorum.send_sequences(array(
+    select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
+    join pg_sequence s on s.seqrelid = p.key::oid
+    where p.value::numeric > coalesce((before ->> p.key)::numeric, s.seqstart - 1)));
+end
+$$;
+
+--
+-- Name: FUNCTION end_permit(of_id uuid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.end_permit(of_id uuid) IS 'Ends a run of "pgquorum migrate" on the schema node. The other nodes open when they have its last schema change.';
 
 --
 -- Name: ended_collection(pgquorum.collection, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1905,71 +2069,10 @@ $_$;
 COMMENT ON FUNCTION pgquorum.fill_template(statement text, entry jsonb) IS 'Puts the names of a collection into a statement. describe_collection has refused names that would need escapes.';
 
 --
--- Name: schema_change; Type: TABLE; Schema: pgquorum; Owner: -
+-- Name: finish_schema_change(pgquorum.schema_change, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE TABLE pgquorum.schema_change (
-    number bigint NOT NULL,
-    node text NOT NULL COLLATE pg_catalog."C",
-    made_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    tag text NOT NULL COLLATE pg_catalog."C",
-    query text NOT NULL COLLATE pg_catalog."C",
-    nested boolean NOT NULL,
-    ordinal integer NOT NULL,
-    settings jsonb NOT NULL,
-    collections jsonb NOT NULL,
-    fingerprint jsonb NOT NULL,
-    sequences jsonb,
-    signature text NOT NULL COLLATE pg_catalog."C"
-);
-
---
--- Name: TABLE schema_change; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.schema_change IS 'The schema changes that have run on this node, numbered without gaps.';
-
---
--- Name: COLUMN schema_change.node; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.node IS 'Where the application has run it.';
-
---
--- Name: COLUMN schema_change.query; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.query IS 'The query string with all its statements. If nested, the text that a function has run, and the context after it.';
-
---
--- Name: COLUMN schema_change.ordinal; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.ordinal IS 'Which of the statements in the query it is. Only those count that fire event triggers.';
-
---
--- Name: COLUMN schema_change.collections; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.collections IS 'The collections that it has made, changed or dropped.';
-
---
--- Name: COLUMN schema_change.fingerprint; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.fingerprint IS 'For each table that it has changed, the state afterwards.';
-
---
--- Name: COLUMN schema_change.sequences; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.schema_change.sequences IS 'The sequences that it has made, and the place of each node.';
-
---
--- Name: finish_schema_change(pgquorum.schema_change); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.finish_schema_change(change pgquorum.schema_change) RETURNS void
+CREATE FUNCTION pgquorum.finish_schema_change(change pgquorum.schema_change, is_origin boolean) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET standard_conforming_strings TO 'on'
@@ -1981,20 +2084,29 @@ CREATE FUNCTION pgquorum.finish_schema_change(change pgquorum.schema_change) RET
 declare
   entry jsonb;
 begin
+  if change.schemas is not null then perform pgquorum.follow_schemas(change.schemas); end if;
   if pgquorum.place_moved_triggers() or change.collections <> '[]' then perform pgquorum.place_wait_triggers(); end if;
-  if change.sequences is not null then perform pgquorum.step_sequences(change.sequences); end if;
+  if change.tag = 'SETVAL' then
+    perform pgquorum.skip_numbers(s, u.value::numeric)
+      from jsonb_each_text(change.sequences) u join pg_sequence s on s.seqrelid = to_regclass(u.key);
+  elsif change.sequences is not null then
+    perform pgquorum.step_sequences(change.sequences);
+  end if;
   insert into pgquorum.schema_change select (change).*;
   for entry in select e from jsonb_array_elements(change.collections) e where e -> 'isNew' = 'true' loop
+    if is_origin and entry ? 'hasRows' then
+      perform pgquorum.write_again(c.relation) from pgquorum.collection c where c.name = entry ->> 'name';
+    end if;
     execute pgquorum.fill_template((pgquorum.template_for(entry #> '{live,table,key}')).stamp, entry);
   end loop;
 end
 $$;
 
 --
--- Name: FUNCTION finish_schema_change(change pgquorum.schema_change); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION finish_schema_change(change pgquorum.schema_change, is_origin boolean); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.finish_schema_change(change pgquorum.schema_change) IS 'Writes the row of a schema change, and then gives versions to the rows of the tables that it has made collections.';
+COMMENT ON FUNCTION pgquorum.finish_schema_change(change pgquorum.schema_change, is_origin boolean) IS 'Writes the row of a schema change, and then gives versions to the rows of the tables that it has made collections.';
 
 --
 -- Name: follow_collection(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2119,6 +2231,28 @@ $$;
 COMMENT ON FUNCTION pgquorum.follow_rename(here pgquorum.collection, live jsonb) IS 'Renews the triggers of a collection after its table or one of its key columns was renamed.';
 
 --
+-- Name: follow_schemas(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.follow_schemas(made jsonb) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  insert into pgquorum_ddl.replicated_schema select m.key, s.schema_node, s.is_here, s.revision
+    from jsonb_each(made) m, (select * from pgquorum_ddl.replicated_schema limit 1) s where m.value = 'true'
+    on conflict do nothing;
+  delete from pgquorum_ddl.replicated_schema s where made -> s.name = 'false';
+end
+$$;
+
+--
+-- Name: FUNCTION follow_schemas(made jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.follow_schemas(made jsonb) IS 'A schema that a schema change creates is replicated from the same transaction on. The topology follows later.';
+
+--
 -- Name: follow_table(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2136,7 +2270,8 @@ declare
   reason text;
   entry jsonb;
   entries jsonb := '[]';
-  is_new boolean := event ->> 'tag' = 'CREATE TABLE' and exists (select from jsonb_array_elements(event -> 'objects') o
+  is_new boolean := event ->> 'tag' in ('CREATE TABLE', 'CREATE SCHEMA') and exists (
+    select from jsonb_array_elements(event -> 'objects') o
     where o ->> 'tag' = 'CREATE TABLE' and (o ->> 'id')::oid = of_table);
 begin
   select * into here from pgquorum.collection c where c.relation = of_table;
@@ -2158,6 +2293,13 @@ begin
         'Or detach the collection first: pgquorum detach ' || whole);
     end if;
   end if;
+  -- The other nodes would check the new rows of this table against their old rows of that one.
+  perform pgquorum.refuse_schema_change(
+    format('foreign key %I refers to %s, which has no primary key now', k.conname, k.confrelid::regclass),
+    'Add the primary key first.') from pg_constraint k join pgquorum.keyless_table l on l.relation = k.confrelid
+    where whole is not null and k.conrelid = of_table and k.convalidated and l.filled_on is null
+      and before -> 'constraints' -> k.oid::text is distinct from 'true' and before is not null
+      and pgquorum.key_of(k.confrelid) is null;
   if here.name is not null then entry := pgquorum.changed_collection(here, event); end if;
   -- Nothing is under way for a table that is no collection. If it is empty here, a tool is still building it.
   if whole is not null or not exists_now or pgquorum.has_rows(of_table) then
@@ -2173,6 +2315,7 @@ begin
   then
     entry := pgquorum.new_collection(of_table);
     if entry is not null then
+      entry := entry || pgquorum.gain_key(of_table);
       perform pgquorum.follow_collection(entry);
       entries := entries || entry;
     end if;
@@ -2208,6 +2351,48 @@ $$;
 COMMENT ON FUNCTION pgquorum.forget_secret() IS 'Deletes the secret of a job that ends.';
 
 --
+-- Name: gain_key(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.gain_key(of_table regclass) RETURNS jsonb
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  has_rows boolean := pgquorum.has_rows(of_table);
+  only_here text := 'only:' || (select n.name from pgquorum.node n);
+  others text[];
+  wanted text;
+begin
+  select k.filled_on, q.merge into others, wanted
+    from pgquorum.keyless_table k join pgquorum.quiet q on q.id = k.permit where k.relation = of_table;
+  if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
+  -- If they are copies of each other, a new key may make several rows of each.
+  if cardinality(others) + has_rows::integer > 1 and wanted is null then
+    perform pgquorum.refuse_schema_change(
+      format('table %s gets a primary key, and has rows on several nodes, also on %s', of_table,
+        array_to_string(others, ', ')),
+      format('To keep only the rows of this node: pgquorum migrate --merge %s. To keep those of all nodes:'
+        ' pgquorum migrate --merge all', only_here));
+  elsif cardinality(others) + has_rows::integer > 1 and wanted = 'all' and exists (
+    select from jsonb_array_elements(pgquorum.key_of(of_table)) k
+    where pg_get_serial_sequence(of_table::text, k ->> 'name') is not null
+  ) then
+    perform pgquorum.refuse_schema_change(format('each node would number its rows of %s from the same start', of_table),
+      'Use a key of type uuid with the default gen_random_uuid().');
+  end if;
+  return jsonb_strip_nulls(jsonb_build_object('hasRows', nullif(has_rows, false),
+    'replacesRows', nullif(wanted = only_here or pgquorum.has_copies(of_table), false)));
+end
+$$;
+
+--
+-- Name: FUNCTION gain_key(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.gain_key(of_table regclass) IS 'Applies the rules of attach to a table that becomes a collection. Returns a part of its entry.';
+
+--
 -- Name: guard_partitions(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2226,6 +2411,24 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.guard_partitions(of_table regclass) IS 'Like has_own_triggers, for all partitions. The lock keeps new triggers out until the transaction ends.';
+
+--
+-- Name: has_copies(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.has_copies(of_table oid) RETURNS boolean
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select pgquorum.is_just_made(of_table, 0) or exists (select from pgquorum.keyless_table k
+    join pgquorum.quiet q on q.id = k.permit where k.relation = of_table and k.filled_on is null)
+$$;
+
+--
+-- Name: FUNCTION has_copies(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.has_copies(of_table oid) IS 'Whether the rows that other nodes have of a table that is no collection are only copies of rows of this node.';
 
 --
 -- Name: has_its_key(text, regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2337,6 +2540,24 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.hold_shards(of_collection text, wanted integer[]) IS 'The roles of this node for these shards. They stay the same until the end of the transaction.';
+
+--
+-- Name: is_joining(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.is_joining() RETURNS boolean
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select not pg_try_advisory_xact_lock_shared(hashtextextended('pgquorum joining', 0))
+    or exists (select from pgquorum.topology_node n where n.state = 'joining')
+$$;
+
+--
+-- Name: FUNCTION is_joining(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.is_joining() IS 'If false, no node begins to join in this transaction (libs/core/src/membership/joining/schema-pause.pg.ts).';
 
 --
 -- Name: is_just_made(oid, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2486,9 +2707,8 @@ CREATE FUNCTION pgquorum.key_of(of_table oid) RETURNS jsonb
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
-  select jsonb_agg(jsonb_strip_nulls(jsonb_build_object('name', a.attname, 'type', case
-      when a.atttypid in ('smallint'::regtype, 'integer'::regtype) then 'bigint'
-      when a.atttypid = 'varchar'::regtype then 'text' else format_type(a.atttypid, -1) end,
+  select jsonb_agg(jsonb_strip_nulls(jsonb_build_object('name', a.attname,
+    'type', format_type(pgquorum.key_type(pgquorum.base_type(a.atttypid)), -1),
     'collation', (select format('%s.%I', l.collnamespace::regnamespace, l.collname) from pg_collation l
       where l.oid = a.attcollation))) order by c.place)
   from pg_constraint k, unnest(k.conkey) with ordinality c (attnum, place), pg_attribute a
@@ -2514,6 +2734,20 @@ CREATE FUNCTION pgquorum.key_text(VARIADIC texts text[]) RETURNS text
 --
 
 COMMENT ON FUNCTION pgquorum.key_text(VARIADIC texts text[]) IS 'The canonical text of a key: that of its column, or the JSON array of the texts of its columns.';
+
+--
+-- Name: key_type(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.key_type(of_type oid) RETURNS oid
+    LANGUAGE sql STABLE
+    RETURN CASE WHEN (of_type = ANY (ARRAY[('smallint'::regtype)::oid, ('integer'::regtype)::oid])) THEN ('bigint'::regtype)::oid WHEN (of_type = ('character varying'::regtype)::oid) THEN ('text'::regtype)::oid ELSE of_type END;
+
+--
+-- Name: FUNCTION key_type(of_type oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.key_type(of_type oid) IS 'The type in which version tables hold a key column of this type: the widest one of its kind.';
 
 --
 -- Name: lease_turn_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2641,6 +2875,56 @@ END;
 COMMENT ON FUNCTION pgquorum.lock_sessions(lock_key bigint) IS 'The other sessions that hold this advisory lock or wait for it. `ours`: sessions of pgquorum''s own role.';
 
 --
+-- Name: lose_key(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.lose_key(here pgquorum.collection) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  if pgquorum.is_just_made(here.relation, 0) then return; end if;
+  perform pgquorum.require_all_nodes(here.relation);
+  if here.definition ?| '{replicationFactor,tenant}' or here.definition ->> 'writes' = 'leased' then
+    perform pgquorum.refuse_schema_change(
+      format('the shards or the tenants of collection %s depend on its primary key', here.name),
+      'Create a table with the new key, and import the rows.');
+  elsif exists (select from pgquorum.conflict c where c.collection = here.name and c.state = 'open') then
+    perform pgquorum.refuse_schema_change(
+      format('the losing rows of the open conflicts of collection %s would be lost with its primary key', here.name),
+      'First run: pgquorum conflicts resolve --collection ' || here.name);
+  end if;
+  insert into pgquorum.keyless_table select q.id, here.relation from pgquorum.quiet q where q.state = 'quiet'
+    on conflict (permit, relation) do update set filled_on = null;
+end
+$$;
+
+--
+-- Name: FUNCTION lose_key(here pgquorum.collection); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.lose_key(here pgquorum.collection) IS 'Checks that a collection with rows may lose its key. The other nodes have the same rows then, and are closed.';
+
+--
+-- Name: made_schemas(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.made_schemas(event jsonb) RETURNS jsonb
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select jsonb_object_agg(o ->> 'schema', not o ? 'names') from jsonb_array_elements(event -> 'objects') o
+  where o ->> 'type' = 'schema' and case event ->> 'tag' when 'CREATE SCHEMA' then true when 'DROP SCHEMA' then
+    exists (select from pgquorum.schema_change c where c.schemas ? (o ->> 'schema')) end
+$$;
+
+--
+-- Name: FUNCTION made_schemas(event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.made_schemas(event jsonb) IS 'The value of pgquorum.schema_change.schemas. A schema change may drop only a schema that another one has created.';
+
+--
 -- Name: mark_transaction(uuid, text, double precision, smallint, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2709,6 +2993,21 @@ $$;
 COMMENT ON FUNCTION pgquorum.merge_patch(target jsonb, patch jsonb) IS 'A JSON merge patch (RFC 7386): objects are merged, null removes a field, anything else replaces what is there.';
 
 --
+-- Name: names_large_objects(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.names_large_objects(of_type oid) RETURNS boolean
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    RETURN (SELECT ((('oid'::regtype)::oid = t.oid) OR (('oid'::regtype)::oid = pgquorum.base_type(t.typelem))) FROM pg_type t WHERE (t.oid = pgquorum.base_type(names_large_objects.of_type)));
+
+--
+-- Name: FUNCTION names_large_objects(of_type oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.names_large_objects(of_type oid) IS 'Whether a column of this type may have the numbers of large objects, which are not replicated.';
+
+--
 -- Name: new_collection(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2732,7 +3031,8 @@ begin
   end if;
   if template.statements is null then
     reason := 'its key has other types than smallint, integer, bigint, uuid, text, varchar, char, boolean, date,'
-      ' timestamp, timestamptz, numeric, real, double precision and bytea, or too many columns: choose another key';
+      ' timestamp, timestamptz, numeric, real, double precision, bytea and inet, or too many columns: choose another'
+      ' key';
   end if;
   if reason is not null then
     perform pgquorum.refuse_schema_change(format('table %s cannot be a collection: %s', of_table, reason),
@@ -2762,9 +3062,11 @@ declare
   places integer := greatest(20, cardinality(members));
   one record;
   first numeric;
+  range numeric;
   made jsonb := '[]';
 begin
-  for one in select s.*, bool_or(o ->> 'tag' = 'CREATE SEQUENCE') over (partition by s.seqrelid) as is_new,
+  for one in select s.*, pgquorum.type_max(s),
+      bool_or(o ->> 'tag' = 'CREATE SEQUENCE') over (partition by s.seqrelid) as is_new,
       row_number() over (partition by s.seqrelid) as nth
     from jsonb_array_elements(event -> 'objects') o join pg_sequence s on s.seqrelid = (o ->> 'id')::oid
     where o ->> 'type' = 'sequence' and o ->> 'tag' in ('CREATE SEQUENCE', 'ALTER SEQUENCE')
@@ -2773,11 +3075,23 @@ begin
       ~* 'alter[[:space:]][^;]*[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]' then
       perform pgquorum.refuse_schema_change(
         format('all nodes would draw the same numbers from %s', one.seqrelid::regclass),
-        'Each node has its own steps. To skip numbers, call setval on each node, with a number of that node.');
+        'Each node has its own numbers. To skip numbers, call setval under pgquorum migrate.');
     end if;
     continue when not one.is_new or one.nth > 1;
     execute format('select last_value::numeric + case when is_called then $1 else 0 end from %s',
       one.seqrelid::regclass) into first using one.seqincrement;
+    if event ->> 'tag' = 'CREATE SEQUENCE' and one.seqincrement > 0 and not one.seqcycle then
+      insert into pgquorum.new_sequence values (one.seqrelid) on conflict do nothing;
+    end if;
+    range := greatest(0, div(first, 100000000));
+    if one.seqincrement between 2 and 500000 and not one.seqcycle and one.seqmax = one.type_max
+      and first < pgquorum.range_end(range) and pgquorum.range_end(range + places - 1) <= one.seqmax
+    then
+      -- A migration may set its new sequence to any number. So the range ends only when that is known.
+      made := made || jsonb_build_object('name', one.seqrelid::regclass, 'range', range::text, 'last_range',
+        case event ->> 'tag' when 'CREATE SEQUENCE' then one.seqmax / 100000000 - 1 else range end::text);
+      continue;
+    end if;
     if one.seqincrement > 0 then
       -- The next number of place 0, as in schema/tables/sequence-steps.ts.
       first := first + one.seqincrement * mod(places - mod(floor((first - 1) / one.seqincrement), places), places);
@@ -2801,6 +3115,26 @@ $_$;
 --
 
 COMMENT ON FUNCTION pgquorum.new_sequences(event jsonb) IS 'The value of pgquorum.schema_change.sequences for a statement.';
+
+--
+-- Name: next_schema_change(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.next_schema_change(tag text) RETURNS pgquorum.schema_change
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select jsonb_populate_record(null::pgquorum.schema_change, jsonb_build_object('tag', next_schema_change.tag,
+    'number', coalesce(max(c.number), 0) + 1, 'node', (select n.name from pgquorum.node n), 'made_at', clock_timestamp()
+  ) || '{"query": "", "nested": false, "ordinal": 0, "settings": {}, "collections": [], "fingerprint": {}}')
+  from pgquorum.schema_change c
+$$;
+
+--
+-- Name: FUNCTION next_schema_change(tag text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.next_schema_change(tag text) IS 'An empty schema change. The caller has the collections lock.';
 
 --
 -- Name: note_lost_writes(text, text, jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3160,7 +3494,8 @@ begin
       where c.table_schema in (select s.name from pgquorum_ddl.replicated_schema s)) w
     full join (select g.tgrelid from pg_trigger g where g.tgname = 'pgquorum_wait' and g.tgparentid = 0
       and g.tgfoid = 'pgquorum.wait_while_closed'::regproc) g on g.tgrelid = w.oid
-    where w.oid is null or g.tgrelid is null order by 1
+    -- A table that has lost its key stays closed, because its rows may still be replaced.
+    where g.tgrelid is null or w.oid is null and coalesce(pg_sequence_last_value('pgquorum.closed'), 0) = 0 order by 1
   loop
     -- Another session may do the same while this one waits for the table.
     execute format(case when one.is_wanted then
@@ -3177,6 +3512,34 @@ $_$;
 --
 
 COMMENT ON FUNCTION pgquorum.place_wait_triggers() IS 'Puts wait_while_closed on the collections of replicated schemas, and on no other table.';
+
+--
+-- Name: range_end(numeric); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.range_end(of_range numeric) RETURNS numeric
+    LANGUAGE sql IMMUTABLE
+    RETURN (((of_range + (1)::numeric) * (100000000)::numeric) - (1000003)::numeric);
+
+--
+-- Name: FUNCTION range_end(of_range numeric); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.range_end(of_range numeric) IS 'The maximum of a sequence that draws from this range.';
+
+--
+-- Name: range_of(pg_sequence); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.range_of(s pg_sequence) RETURNS numeric
+    LANGUAGE sql IMMUTABLE
+    RETURN CASE WHEN (((s).seqincrement > 1) AND (((s).seqmax)::numeric = pgquorum.range_end((((s).seqmax / 100000000))::numeric))) THEN GREATEST((0)::bigint, ((s).seqstart / 100000000)) ELSE NULL::bigint END;
+
+--
+-- Name: FUNCTION range_of(s pg_sequence); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.range_of(s pg_sequence) IS 'The range from which this node draws. Null if it has steps.';
 
 --
 -- Name: received(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3327,17 +3690,21 @@ declare
   changed oid[] := '{}';
   moved pgquorum.collection[];
   here pgquorum.collection;
+  made jsonb := pgquorum.made_schemas(event);
+  entries jsonb;
+  is_replaced boolean;
 begin
   perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
   -- The foreign keys of our own tables must act. The setting ends with the refresh in which this runs.
   set local session_replication_role = origin;
-  perform pgquorum.check_statement(event);
+  perform pgquorum.check_statement(event, made);
+  if event ->> 'tag' = 'CREATE SCHEMA' then perform pgquorum.follow_schemas(made); end if;
   moved := array(select c from pgquorum.repartitioned_by_migration() c);
   delete from pgquorum.just_made m where m.transaction <> pg_current_xact_id();
-  select coalesce(max(c.number), 0) + 1, (select n.name from pgquorum.node n), clock_timestamp(), event ->> 'tag',
-    coalesce(nullif(substr(event ->> 'context', length('SQL statement "') + 1), ''), event ->> 'query'),
-    event ->> 'context' <> '', event ->> 'ordinal', event -> 'settings', '[]', '{}', pgquorum.new_sequences(event)
-    into change from pgquorum.schema_change c;
+  change := pgquorum.next_schema_change(event ->> 'tag');
+  select coalesce(nullif(substr(event ->> 'context', length('SQL statement "') + 1), ''), event ->> 'query'),
+    event ->> 'context' <> '', event ->> 'ordinal', event -> 'settings', pgquorum.new_sequences(event), made
+    into change.query, change.nested, change.ordinal, change.settings, change.sequences, change.schemas;
   foreach here in array moved loop
     change.collections := change.collections || pgquorum.repartition(here);
   end loop;
@@ -3359,7 +3726,15 @@ begin
         in (select quote_ident(s.name) from pgquorum_ddl.replicated_schema s)
     order by 2
   loop
-    change.collections := change.collections || pgquorum.follow_table(one.oid, event);
+    perform pgquorum.restore_triggers(change, one.oid);
+    entries := pgquorum.follow_table(one.oid, event);
+    change.collections := change.collections || entries;
+    is_replaced := entries @> '[{"replacesRows": true}]';
+    if event ->> 'tag' in ('ALTER TABLE', 'CREATE INDEX')
+      and (is_replaced or pgquorum.has_copies(one.oid) and pgquorum.key_of(one.oid) is null)
+    then
+      change.copies := coalesce(change.copies, '{}') || jsonb_build_object(one.named, is_replaced);
+    end if;
     change.fingerprint := change.fingerprint || jsonb_build_object(one.named, pgquorum.table_fingerprint(one.oid));
     changed := changed || one.oid;
   end loop;
@@ -3373,11 +3748,10 @@ begin
       from pgquorum.schema_change s, jsonb_each_text(s.fingerprint) f order by f.key, s.number desc
     ) l, pgquorum.table_fingerprint(to_regclass(l.name)) n (value) where l.value is distinct from n.value;
   end if;
-  insert into pgquorum.signing_key select where not exists (select from pgquorum.signing_key);
-  change.signature := pgquorum.signature_of(change, (select k.key from pgquorum.signing_key k order by 1 limit 1));
-  perform pgquorum.finish_schema_change(change);
+  perform pgquorum.send_schema_change(change);
   perform pgquorum.write_appeared(c) from pgquorum.repartitioned_by_migration() c;
-  perform pgquorum.send_made_values(c, event) from pgquorum.collection c where c.relation = any (changed);
+  perform pgquorum.send_made_values(c, event) from pgquorum.collection c where c.relation = any (changed)
+    and not change.collections @> jsonb_build_array(jsonb_build_object('name', c.name, 'hasRows', true));
 end
 $$;
 
@@ -3881,6 +4255,28 @@ $$;
 COMMENT ON FUNCTION pgquorum.request_lease(resource text, holder text, ttl_ms integer, wait_ms integer) IS 'A part of pgquorum.acquire_lease. Grant execute on it to the roles that may hold leases.';
 
 --
+-- Name: require_all_nodes(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.require_all_nodes(of_table regclass) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  perform pgquorum.require_quiet(format('it changes the primary key of %s, which has rows', of_table));
+  perform pgquorum.refuse_schema_change(
+    format('it changes the primary key of %s, of which node %s may have rows, and is down', of_table, q.absent),
+    'Start the node or remove it, and repeat the command.') from pgquorum.quiet q where q.absent is not null;
+end
+$$;
+
+--
+-- Name: FUNCTION require_all_nodes(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.require_all_nodes(of_table regclass) IS 'Raises an error unless all other nodes are closed.';
+
+--
 -- Name: require_quiet(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3905,13 +4301,74 @@ $$;
 COMMENT ON FUNCTION pgquorum.require_quiet(reason text) IS 'Raises an error unless the other nodes are closed and drained.';
 
 --
+-- Name: restore_triggers(pgquorum.schema_change, oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.restore_triggers(change pgquorum.schema_change, of_table oid) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  statement text;
+begin
+  if change.query !~* 'able[[:space:]]+trigger[[:space:]]+(user|all)[[:>:]]' then return; end if;
+  for statement in
+    select format('alter table %s enable %s trigger %I', g.tgrelid::regclass, w.mode, g.tgname)
+    from pg_trigger g join pg_proc p on p.oid = g.tgfoid,
+      lateral (select case when g.tgname like 'pgquorum%' then 'always' end) w (mode)
+    where g.tgrelid = any (pgquorum.tree_of(of_table)) and p.pronamespace = 'pgquorum'::regnamespace
+      and g.tgenabled <> case when w.mode is null then 'O' else 'A' end
+  loop
+    execute statement;
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION restore_triggers(change pgquorum.schema_change, of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.restore_triggers(change pgquorum.schema_change, of_table oid) IS 'DISABLE TRIGGER USER and ENABLE TRIGGER USER mean the triggers of the application. This undoes them for ours.';
+
+--
+-- Name: run_as_migration_role(pgquorum.schema_change, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.run_as_migration_role(change pgquorum.schema_change, statement text) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  migration_role name := pgquorum_ddl.role_of('as_migration_role');
+  -- The role has this right on the schema node. Here the database may have another owner.
+  is_lent boolean := change.tag in ('CREATE SCHEMA', 'CREATE EXTENSION', 'ALTER EXTENSION')
+    and not has_database_privilege(migration_role, current_database(), 'create');
+begin
+  if is_lent then execute format('grant create on database %I to %I', current_database(), migration_role); end if;
+  -- Functions that check their caller look at the setting "role", and otherwise at the role that has logged in.
+  insert into pgquorum_ddl.pending values ('as_migration_role', change.settings, statement);
+  perform set_config('role', migration_role, true);
+  refresh materialized view pgquorum_ddl.as_migration_role;
+  perform set_config('role', 'none', true);
+  delete from pgquorum_ddl.pending p where p.view = 'as_migration_role';
+  if is_lent then execute format('revoke create on database %I from %I', current_database(), migration_role); end if;
+end
+$$;
+
+--
+-- Name: FUNCTION run_as_migration_role(change pgquorum.schema_change, statement text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.run_as_migration_role(change pgquorum.schema_change, statement text) IS 'Runs the statement of a change.';
+
+--
 -- Name: run_schema_change(jsonb, text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
 CREATE FUNCTION pgquorum.run_schema_change(given jsonb, statement text) RETURNS boolean
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
+    AS $_$
 declare
   change pgquorum.schema_change := jsonb_populate_record(null::pgquorum.schema_change, given);
   last bigint;
@@ -3924,14 +4381,22 @@ begin
   if last < change.number - 1 then
     raise exception 'schema change % must wait for %', change.number, last + 1 using errcode = 'PQ061';
   end if;
-  if statement is not null then
-    -- Functions that check their caller look at the setting "role", and otherwise at the role that has logged in.
-    insert into pgquorum_ddl.pending values ('as_migration_role', change.settings, statement);
-    perform set_config('role', pgquorum_ddl.role_of('as_migration_role'), true);
-    refresh materialized view pgquorum_ddl.as_migration_role;
-    perform set_config('role', 'none', true);
-    delete from pgquorum_ddl.pending p where p.view = 'as_migration_role';
+  -- Somebody has prepared this node for the schema.
+  if change.tag = 'CREATE SCHEMA' and exists (select from pg_namespace n where change.schemas ? n.nspname::text) then
+    statement := null;
   end if;
+  perform pgquorum.delete_copies(change, true);
+  if statement is not null and jsonb_path_exists(change.copies, '$.* ? (@ == false)') then
+    -- The migration may have corrected the rows while the table had no key, which no other node has seen.
+    begin
+      perform pgquorum.run_as_migration_role(change, statement);
+      statement := null;
+    exception when integrity_constraint_violation or data_exception then
+      perform pgquorum.delete_copies(change, false);
+    end;
+  end if;
+  if statement is not null then perform pgquorum.run_as_migration_role(change, statement); end if;
+  perform pgquorum.restore_triggers(change, to_regclass(f)) from jsonb_object_keys(change.fingerprint) f;
   select string_agg(f.key, ', ') into differing from jsonb_each_text(change.fingerprint) f
     where f.value is distinct from pgquorum.table_fingerprint(to_regclass(f.key));
   if differing is not null then
@@ -3943,10 +4408,10 @@ begin
   perform pgquorum.place_moved_triggers();
   perform pgquorum.follow_collection(e.value) from jsonb_array_elements(change.collections) e;
   if was_replica then set local session_replication_role = replica; end if;
-  perform pgquorum.finish_schema_change(change);
+  perform pgquorum.finish_schema_change(change, false);
   return true;
 end
-$$;
+$_$;
 
 --
 -- Name: FUNCTION run_schema_change(given jsonb, statement text); Type: COMMENT; Schema: pgquorum; Owner: -
@@ -4013,6 +4478,101 @@ $_$;
 COMMENT ON FUNCTION pgquorum.send_made_values(here pgquorum.collection, event jsonb) IS 'Values that a statement has computed are not in the WAL, and may differ on another node. This sends their rows.';
 
 --
+-- Name: send_new_sequences(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.send_new_sequences() RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET lock_timeout TO '100'
+    AS $$
+declare
+  moved oid[];
+begin
+  delete from pgquorum.new_sequence n where not exists (
+    select from pg_sequence s join pg_class r on r.oid = s.seqrelid and pg_has_role(r.relowner, 'usage')
+    where s.seqrelid = n.relation and s.seqincrement > 1);
+  moved := array(select n.relation from pgquorum.new_sequence n
+    where (select pgquorum.used_number(s) >= s.seqstart from pg_sequence s where s.seqrelid = n.relation));
+  if moved = '{}' or exists (select from pgquorum.quiet q where q.state = 'quiet') then return; end if;
+  if pg_try_advisory_xact_lock(hashtextextended('pgquorum collections', 0)) and not pgquorum.is_joining() then
+    perform pgquorum.send_sequences(moved);
+  end if;
+exception when lock_not_available or undefined_table then
+  return; -- a sequence is being changed, or was dropped
+end
+$$;
+
+--
+-- Name: FUNCTION send_new_sequences(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.send_new_sequences() IS 'For a migration that runs without "pgquorum migrate": sends each new sequence once, when it has been set or used.';
+
+--
+-- Name: send_schema_change(pgquorum.schema_change); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.send_schema_change(change pgquorum.schema_change) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  insert into pgquorum.signing_key select where not exists (select from pgquorum.signing_key);
+  change.signature := pgquorum.signature_of(change, (select k.key from pgquorum.signing_key k order by 1 limit 1));
+  perform pgquorum.finish_schema_change(change, true);
+end
+$$;
+
+--
+-- Name: FUNCTION send_schema_change(change pgquorum.schema_change); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.send_schema_change(change pgquorum.schema_change) IS 'Signs a schema change, and writes it.';
+
+--
+-- Name: send_sequences(oid[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.send_sequences(moved oid[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET quote_all_identifiers TO 'off'
+    AS $$
+declare
+  change pgquorum.schema_change := pgquorum.next_schema_change('SETVAL');
+  s pg_sequence;
+  used numeric;
+begin
+  delete from pgquorum.new_sequence n where n.relation = any (moved);
+  for s in select * from pg_sequence q where q.seqrelid = any (moved) order by q.seqrelid loop
+    used := pgquorum.used_number(s);
+    begin
+      if pgquorum.range_of(s) is null then
+        perform pgquorum.correct_sequence(s, '[]', false);
+      else
+        perform pgquorum.skip_numbers(s, used);
+      end if;
+    exception when data_exception then
+      null; -- it is at its end, which pgquorum.correct_sequences reports
+    end;
+    -- No other node draws the numbers of this node's range.
+    continue when used <= pgquorum.range_end(pgquorum.range_of(s));
+    change.sequences := coalesce(change.sequences, '{}') || jsonb_build_object(s.seqrelid::regclass::text, used::text);
+  end loop;
+  if change.sequences is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
+  perform from pgquorum_ddl.replicated_schema p where p.is_here for share;
+  if found then perform pgquorum.send_schema_change(change); end if;
+end
+$$;
+
+--
+-- Name: FUNCTION send_sequences(moved oid[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.send_sequences(moved oid[]) IS 'Makes all nodes go on above the numbers at which these sequences stand here. The caller has the collections lock.';
+
+--
 -- Name: sendable(bytea); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4032,6 +4592,28 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.sendable(value bytea) IS 'The value. Raises an error when it is too long for a replicator to read.';
+
+--
+-- Name: sequence_positions(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.sequence_positions() RETURNS jsonb
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return (select coalesce(jsonb_object_agg(s.seqrelid, pgquorum.used_number(s)), '{}')
+    from pgquorum_ddl.replicated_schema p join pg_namespace n on n.nspname = p.name
+    join pg_class r on r.relnamespace = n.oid and pg_has_role(r.relowner, 'usage')
+    join pg_sequence s on s.seqrelid = r.oid and s.seqincrement > 1 and not s.seqcycle);
+end
+$$;
+
+--
+-- Name: FUNCTION sequence_positions(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.sequence_positions() IS 'The highest used number of each replicated sequence, by oid.';
 
 --
 -- Name: server_start_us(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4209,6 +4791,55 @@ $$;
 COMMENT ON FUNCTION pgquorum.signature_of(change pgquorum.schema_change, key uuid) IS 'The value of pgquorum.schema_change.signature. It leaves out the time, which a change log rounds.';
 
 --
+-- Name: skip_numbers(pg_sequence, numeric, numeric); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.skip_numbers(s pg_sequence, used numeric, last_number numeric DEFAULT NULL::numeric) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  -- Other sessions cannot draw so many numbers between two statements of this function.
+  far constant integer := 100000;
+  own numeric;
+  wanted numeric;
+  first numeric;
+begin
+  -- Another session may have moved it to its next range since the caller has read it.
+  perform pg_advisory_xact_lock(hashtextextended('pgquorum sequences', 0));
+  select * into s from pg_sequence q where q.seqrelid = s.seqrelid;
+  if not found then return; end if;
+  own := pgquorum.range_of(s);
+  -- A node has every twentieth range, and leaves one when four fifths of it are used.
+  wanted := own + 20 * greatest(0, ceil((div(used + 20000000, 100000000) - own) / 20));
+  first := wanted * 100000000 + 1;
+  if wanted > own and pgquorum.range_end(wanted) <= least(last_number, pgquorum.type_max(s)) then
+    execute format('alter sequence %s minvalue %s maxvalue %s start with %s restart', s.seqrelid::regclass,
+      case own when 0 then 0 else s.seqmin end + (wanted - own) * 100000000, pgquorum.range_end(wanted), first);
+    s.seqmax := pgquorum.range_end(wanted);
+    s.seqstart := first;
+  elsif s.seqmax > pgquorum.range_end(own) then
+    if used > pgquorum.range_end(own) then perform setval(s.seqrelid, pgquorum.range_end(own)::bigint); end if;
+    s.seqmax := pgquorum.range_end(own);
+    execute format('alter sequence %s maxvalue %s', s.seqrelid::regclass, s.seqmax);
+  end if;
+  if pgquorum.used_number(s) >= used then return; end if;
+  used := s.seqstart + s.seqincrement * ceil((used - s.seqstart) / s.seqincrement);
+  if used >= s.seqmax - s.seqincrement or used - pgquorum.used_number(s) > far::numeric * s.seqincrement then
+    perform setval(s.seqrelid, least(used, s.seqmax)::bigint);
+  else
+    while nextval(s.seqrelid) < used loop end loop;
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION skip_numbers(s pg_sequence, used numeric, last_number numeric); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.skip_numbers(s pg_sequence, used numeric, last_number numeric) IS 'Makes a sequence go on above a number, with numbers of this node. If it has none there, the sequence ends.';
+
+--
 -- Name: step_sequences(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4228,9 +4859,16 @@ begin
   if place >= (made ->> 'places')::integer then
     raise exception 'the new sequences have no numbers left for this node' using errcode = 'PQ062';
   end if;
-  for one in select * from jsonb_to_recordset(made -> 'all') as s (name text, first numeric, increment numeric) loop
-    execute format('alter sequence %s increment by %s start with %s restart', one.name::regclass,
-      one.increment * (made ->> 'places')::integer, one.first + one.increment * place);
+  for one in select * from jsonb_to_recordset(made -> 'all')
+    as s (name text, first numeric, increment numeric, range numeric, last_range numeric)
+  loop
+    execute format('alter sequence %s ', one.name::regclass) || case
+      when one.range is null then format('increment by %s start with %s restart',
+        one.increment * (made ->> 'places')::integer, one.first + one.increment * place)
+      when place = 0 and one.range = 0 then format('maxvalue %s', pgquorum.range_end(one.last_range))
+      else format('minvalue %s maxvalue %s %s', (one.range + place) * 100000000 - one.range % 20,
+        pgquorum.range_end(case place when 0 then one.last_range else one.range + place end),
+        case when place > 0 then format('start with %s restart', (one.range + place) * 100000000 + 1) end) end;
   end loop;
 end
 $$;
@@ -4249,7 +4887,8 @@ CREATE FUNCTION pgquorum.stepped_sequences() RETURNS TABLE(state pg_sequence, la
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
-  select s, least(s.seqmax, u.type_max, case when s.seqstart < 2 ^ 53 then 9007199254740991 end), u.columns
+  select s, least(case when pgquorum.range_of(s) is null then s.seqmax else pgquorum.type_max(s) end, u.type_max,
+    case when s.seqstart < 2 ^ 53 then 9007199254740991 end), u.columns
   from pg_sequence s join pg_class r on r.oid = s.seqrelid
   cross join lateral (
     select count(*) as users, count(c.name) as replicated,
@@ -4295,18 +4934,18 @@ CREATE FUNCTION pgquorum.table_fingerprint(of_table regclass) RETURNS text
     SET quote_all_identifiers TO 'off'
     SET standard_conforming_strings TO 'on'
     AS $$
-  select md5(string_agg(p.part, e'\n' order by p.part collate "C")) from (
+  select md5(string_agg(c.part, e'\n' order by c.part collate "C")) from (
     select concat_ws(' ', quote_ident(a.attname), format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity,
-      a.attgenerated, nullif(a.attcollation, 0)::regcollation, pg_get_expr(f.adbin, f.adrelid))
+      a.attgenerated, nullif(a.attcollation, 0)::regcollation, pg_get_expr(f.adbin, f.adrelid, true))
     from pg_attribute a left join pg_attrdef f on f.adrelid = a.attrelid and f.adnum = a.attnum
     where a.attrelid = of_table and a.attnum > 0 and not a.attisdropped
-    union all select k.conname || ' ' || pg_get_constraintdef(k.oid) from pg_constraint k
+    union all select k.conname || ' ' || pg_get_constraintdef(k.oid, true) from pg_constraint k
     where k.conrelid = of_table and k.contype in ('p', 'u', 'x', 'c', 'f')
-    union all select pg_get_indexdef(i.indexrelid) from pg_index i
+    union all select pg_get_indexdef(i.indexrelid, 0, true) from pg_index i
     where i.indrelid = of_table and i.indisunique and i.indisvalid
     union all select pg_get_partkeydef(of_table)
     union all select pg_get_expr(r.relpartbound, r.oid) from pg_class r where r.oid = of_table
-  ) p (part)
+  ) p (part), pgquorum.comparable(p.part) c (part)
 $$;
 
 --
@@ -4417,7 +5056,7 @@ CREATE FUNCTION pgquorum.template_for(key jsonb) RETURNS pgquorum.install_templa
     AS $$
   select t from pgquorum.install_template t where t.key_types = array(
     select case when jsonb_array_length(key) = 1 and k ->> 'type' in ('bigint', 'uuid') then k ->> 'type'
-      when k ->> 'type' in ('bigint', 'uuid', 'text', 'bpchar', 'boolean', 'date', 'bytea', 'numeric',
+      when k ->> 'type' in ('bigint', 'uuid', 'text', 'bpchar', 'boolean', 'date', 'bytea', 'numeric', 'inet',
         'real', 'double precision', 'timestamp with time zone', 'timestamp without time zone') then 'any' else '?'
     end from jsonb_array_elements(key) k)
 $$;
@@ -4489,6 +5128,20 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.truncated_rows(of_table oid, columns text) IS 'The rows for which the truncate trigger of a table writes tombstones. A partition with that trigger does it itself.';
+
+--
+-- Name: type_max(pg_sequence); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.type_max(s pg_sequence) RETURNS bigint
+    LANGUAGE sql IMMUTABLE
+    RETURN CASE (s).seqtypid WHEN 'smallint'::regtype THEN (32767)::bigint WHEN 'integer'::regtype THEN (2147483647)::bigint ELSE '9223372036854775807'::bigint END;
+
+--
+-- Name: FUNCTION type_max(s pg_sequence); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.type_max(s pg_sequence) IS 'The highest number of the type of a sequence.';
 
 --
 -- Name: unconfirmed_number(smallint, smallint, text, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4587,6 +5240,28 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.unwritable() IS 'Why this node cannot write: read_only, disk_full or commits_hang. Null if it can. Call it as the role of pgquorum.';
+
+--
+-- Name: used_number(pg_sequence); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.used_number(s pg_sequence) RETURNS numeric
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  used numeric;
+begin
+  execute format('select last_value::numeric - (not is_called)::integer from %s', s.seqrelid::regclass) into used;
+  return used;
+end
+$$;
+
+--
+-- Name: FUNCTION used_number(s pg_sequence); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.used_number(s pg_sequence) IS 'The highest number that a sequence has passed on this node.';
 
 --
 -- Name: wait_for_lock(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4761,6 +5436,8 @@ CREATE FUNCTION pgquorum.why_unfit(of_table regclass) RETURNS text
     union all
     select format('column %I ', a.attname) || case
       when t.typsend = 0 then 'has a type that Postgres cannot send in binary format: use text'
+      when pgquorum.names_large_objects(t.oid) then
+        'has a type that names large objects, which are not replicated: use bytea'
       when (a.attnum = any (k.conkey)) is not true then
         case a.attidentity when 'a' then 'is generated always as identity: write "generated by default"' end
       when a.attgenerated <> '' then 'is generated and part of the key: choose another key'
@@ -4802,6 +5479,33 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.why_unfit_partition(of_table oid) IS 'Why a partition cannot be replicated, and the way out.';
+
+--
+-- Name: write_again(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.write_again(of_table regclass) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET row_security TO 'off'
+    AS $_$
+declare
+  was text := current_setting('session_replication_role');
+begin
+  -- Neither the triggers of users nor foreign keys must see this. An update would leave long values out of the WAL.
+  set local session_replication_role = replica;
+  execute (select format('with gone as (delete from %1$s returning %2$s)
+      insert into %1$s (%2$s) overriding system value table gone', of_table, string_agg(quote_ident(a.attname), ', '))
+    from pg_attribute a where a.attrelid = of_table and a.attnum > 0 and not a.attisdropped and a.attgenerated = '');
+  perform set_config('session_replication_role', was, true);
+end
+$_$;
+
+--
+-- Name: FUNCTION write_again(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.write_again(of_table regclass) IS 'Puts all rows of a new collection into the WAL, so that they reach the other nodes before the next statement.';
 
 --
 -- Name: write_appeared(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5078,16 +5782,15 @@ CREATE VIEW pgquorum.changed_table AS
              LEFT JOIN LATERAL ( SELECT k.name,
                     (a.atttypid IS NULL) AS is_lacking
                    FROM (unnest(c.key_columns) k(name)
-                     LEFT JOIN LATERAL ( SELECT a_1.atttypid
+                     LEFT JOIN LATERAL ( SELECT
+                                CASE
+                                    WHEN (a_1.atttypid < (16384)::oid) THEN a_1.atttypid
+                                    ELSE pgquorum.base_type(a_1.atttypid)
+                                END AS atttypid
                            FROM pg_attribute a_1
                           WHERE ((a_1.attrelid = own.oid) AND (a_1.attname = (k.name)::name))
                          LIMIT 1) a ON (true))
-                  WHERE ((a.atttypid IS NULL) OR (
-                        CASE
-                            WHEN (a.atttypid = ANY (ARRAY[('smallint'::regtype)::oid, ('integer'::regtype)::oid])) THEN ('bigint'::regtype)::oid
-                            WHEN (a.atttypid = ('character varying'::regtype)::oid) THEN ('text'::regtype)::oid
-                            ELSE a.atttypid
-                        END <> ( SELECT v.atttypid
+                  WHERE ((a.atttypid IS NULL) OR (pgquorum.key_type(a.atttypid) <> ( SELECT v.atttypid
                            FROM pg_attribute v
                           WHERE ((v.attname = (k.name)::name) AND (v.attrelid = ( SELECT r.oid
                                    FROM pg_class r
@@ -5612,7 +6315,7 @@ CREATE TABLE pgquorum.former_table (
 -- Name: TABLE former_table; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.former_table IS 'Tables and version tables that a schema change has dropped, or whose key columns it has renamed. Capture reads their changes from the WAL afterwards.';
+COMMENT ON TABLE pgquorum.former_table IS 'Tables and version tables that a schema change has dropped, or whose key it has changed. Capture reads their changes from the WAL afterwards.';
 
 --
 -- Name: gap; Type: TABLE; Schema: pgquorum; Owner: -
@@ -5919,6 +6622,28 @@ CREATE TABLE pgquorum.key_lock (
 COMMENT ON TABLE pgquorum.key_lock IS 'Always empty. A transaction that inserts and deletes a row makes others wait that insert the same row.';
 
 --
+-- Name: keyless_table; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.keyless_table (
+    permit uuid NOT NULL,
+    relation oid NOT NULL,
+    filled_on text[] COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE keyless_table; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.keyless_table IS 'While "pgquorum migrate" runs: the tables that are no collections, and have rows on other nodes than this one.';
+
+--
+-- Name: COLUMN keyless_table.filled_on; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.keyless_table.filled_on IS 'The nodes that have rows of their own. Null if the table was a collection, so that they have copies.';
+
+--
 -- Name: lease; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -6088,6 +6813,20 @@ COMMENT ON TABLE pgquorum.migration IS 'The files of the schema that were run in
 --
 
 COMMENT ON COLUMN pgquorum.migration.min_version IS 'A program that does not know this cluster version cannot work with the schema.';
+
+--
+-- Name: new_sequence; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.new_sequence (
+    relation oid NOT NULL
+);
+
+--
+-- Name: TABLE new_sequence; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.new_sequence IS 'The sequences that CREATE SEQUENCE has made on this node as the schema node, until they are first set or used.';
 
 --
 -- Name: open_gate; Type: TABLE; Schema: pgquorum; Owner: -
@@ -6331,6 +7070,9 @@ CREATE TABLE pgquorum.quiet (
     holder integer,
     expires_at timestamp with time zone,
     since timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    absent text COLLATE pg_catalog."C",
+    merge text COLLATE pg_catalog."C",
+    positions jsonb,
     CONSTRAINT quiet_state CHECK ((state = ANY (ARRAY['closing'::text, 'quiet'::text, 'closed'::text])))
 );
 
@@ -6345,6 +7087,24 @@ COMMENT ON TABLE pgquorum.quiet IS 'The runs of "pgquorum migrate". The schema n
 --
 
 COMMENT ON COLUMN pgquorum.quiet.holder IS 'On the schema node: the server process of the command, which renews this.';
+
+--
+-- Name: COLUMN quiet.absent; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.quiet.absent IS 'On the schema node: the nodes that are down, and so are not closed.';
+
+--
+-- Name: COLUMN quiet.merge; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.quiet.merge IS 'On the schema node: the option --merge of the command.';
+
+--
+-- Name: COLUMN quiet.positions; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.quiet.positions IS 'On the schema node: where each sequence stood when the command began.';
 
 --
 -- Name: raft; Type: TABLE; Schema: pgquorum; Owner: -
@@ -7600,6 +8360,13 @@ ALTER TABLE ONLY pgquorum.key_lock
     ADD CONSTRAINT key_lock_pkey PRIMARY KEY (collection, key);
 
 --
+-- Name: keyless_table keyless_table_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.keyless_table
+    ADD CONSTRAINT keyless_table_pkey PRIMARY KEY (permit, relation);
+
+--
 -- Name: lease lease_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -7654,6 +8421,13 @@ ALTER TABLE ONLY pgquorum.member
 
 ALTER TABLE ONLY pgquorum.migration
     ADD CONSTRAINT migration_pkey PRIMARY KEY (number);
+
+--
+-- Name: new_sequence new_sequence_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.new_sequence
+    ADD CONSTRAINT new_sequence_pkey PRIMARY KEY (relation);
 
 --
 -- Name: node node_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

@@ -1805,6 +1805,7 @@ export interface HealthProblem {
     | 'node_closed'
     | 'table_changed'
     | 'table_inherited'
+    | 'large_objects'
     | 'schemas_differ'
     | 'rows_unversioned'
     | 'index_broken'

@@ -23,7 +23,8 @@ export const dumpSchemas = (cluster: Pick<TestCluster, 'servers'>): Promise<stri
 
 /** The dump without what each node has of its own: the steps of sequences, and the privileges on schema public. */
 export async function objectsOf(superUrl: string): Promise<string> {
-  const own = /^(--.*|| +(START WITH|INCREMENT BY) \d+|(GRANT|REVOKE) .* ON SCHEMA public .*)$/;
+  const own =
+    /^(--.*|| +(START WITH|INCREMENT BY|M..VALUE) \d+| +NO M..VALUE|(GRANT|REVOKE) .* ON SCHEMA public .*)$/;
   return (await dump(superUrl))
     .split('\n')
     .filter((line) => !own.test(line))

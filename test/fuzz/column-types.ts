@@ -101,7 +101,6 @@ export const columnTypes: Readonly<Record<string, ColumnType>> = {
   tsquery: typed('tsquery', `'a' & !'b' <2> 'c'`),
   jsonpath: typed('jsonpath', '$.a[*] ? (@ > 1)'),
   pg_lsn: typed('pg_lsn', '0/0', 'FFFFFFFF/FFFFFFFF'),
-  oid: typed('oid', '0', '4294967295'),
   regconfig: typed('regconfig', 'simple', 'english'),
   regtype: typed('regtype', 'integer', 'public.mood'),
   regclass: typed('regclass', 'pg_catalog.pg_class', 'public.word_list'),

@@ -1,6 +1,6 @@
 /** A cluster of three nodes whose schema `public` is replicated, and an application that owns that schema. */
 import { expect } from '@jest/globals';
-import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
+import { whileQuiet, type QuietOptions } from '#core/schema/changes/quiet.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
@@ -30,7 +30,8 @@ const rowsSql = `select string_agg(format(
   from pg_class r where r.relnamespace = 'public'::regnamespace and r.relkind = 'r'`;
 
 /** Each node draws other numbers from a sequence. */
-const withoutSteps = (dump: string): string => dump.replaceAll(/^\s+(START WITH|INCREMENT BY) \d+\n/gm, '');
+const withoutSteps = (dump: string): string =>
+  dump.replaceAll(/^\s+((START WITH|INCREMENT BY|M..VALUE) \d+|NO M..VALUE)\n/gm, '');
 
 /** Node 0 is the schema node. */
 export async function startApplication(options: ClusterOptions = {}): Promise<Cluster> {
@@ -67,9 +68,13 @@ export async function atOnce(cluster: Cluster, ...statements: string[]): Promise
 export async function quietly(
   cluster: Cluster,
   work: () => Promise<unknown>,
-  waitMs = 120_000,
+  options: Partial<QuietOptions> = {},
 ): Promise<void> {
-  const { stillClosed } = await whileQuiet(cluster.addresses(), { without: [], waitMs }, work);
+  const { stillClosed } = await whileQuiet(
+    cluster.addresses(),
+    { without: [], waitMs: 120_000, ...options },
+    work,
+  );
   expect(stillClosed).toEqual([]);
 }
 

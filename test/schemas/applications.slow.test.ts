@@ -148,10 +148,8 @@ async function expectPrices(table: string, prices: number[]): Promise<void> {
       for (const { superUrl } of cluster.servers)
         await query(
           { url: superUrl },
-          `create schema drizzle authorization shop;
-          grant create on database ${new URL(superUrl).pathname.slice(1)} to shop`,
+          `grant create on database ${new URL(superUrl).pathname.slice(1)} to shop`,
         );
-      await cluster.call('POST', '/v1/schema-changes', { schemas: ['drizzle'] });
       using project = new DrizzleProject();
       const { folder: cwd } = project;
       await project.writeFirst();

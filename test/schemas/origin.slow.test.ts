@@ -1,5 +1,4 @@
 /** Schema changes on the node where they are made. The tests share a cluster, and run in order. */
-import { readFileSync } from 'node:fs';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
@@ -79,13 +78,13 @@ test('each node draws its own numbers from a new sequence', async () => {
     [1, 2, 3, 21].map((id) => ({ id, number: id })),
   );
   // The places are those that attach and joining count with, wherever the sequence starts.
-  await asApp(cluster, 0, 'create sequence blocks start 120 increment 50');
+  await asApp(cluster, 0, 'create sequence blocks start 120 increment 50 maxvalue 1000000');
   await schemasConverged(cluster);
-  const drawn = await Promise.all(
-    cluster.places.map((at) => asApp(cluster, at, `select nextval('blocks')::int as n`)),
+  const starts = await cluster.everywhere(
+    `select seqstart::int as n from pg_sequence where seqrelid = 'blocks'::regclass`,
   );
   const { remainders } = stepsFor(cluster.places.map(() => ({ increment: 50n, start: 120n })))!;
-  expect(drawn.flat()).toEqual(remainders.map((one) => ({ n: 1000 + Number(one) })));
+  expect(starts.flat()).toEqual(remainders.map((one) => ({ n: 1000 + Number(one) })));
 });
 
 test('concurrent and rolled back changes leave no gap, and each keeps its statement and its settings', async () => {
@@ -164,6 +163,7 @@ test.each([
 test.each([
   ['alter table item drop price', 'drops column price'],
   ['drop table "Day Book"', 'drops public."Day Book"'],
+  ['alter table item drop constraint item_pkey cascade', 'changes the primary key'],
   ['alter table item rename to thing', 'renames table'],
   ['alter index item rename to thing', 'renames table'],
   ['alter table item rename name to title', 'renames a column'],
@@ -189,9 +189,10 @@ test.each([
   ['alter table bill alter id restart with 100', 'the same numbers'],
   ['create table odd (clock int primary key)', 'a name that pgquorum uses'],
   ['create table "odd$body$" (id int primary key)', 'unusual name'],
-  ['alter table item disable trigger user', 'the triggers of pgquorum'],
+  ['alter table item disable trigger pgquorum_update', 'the triggers of pgquorum'],
   ['drop trigger pgquorum_insert on item', 'the triggers of pgquorum'],
-  ['alter table item drop constraint item_pkey cascade', 'changes the primary key'],
+  ['create table odd (id int primary key, body oid)', 'large objects.*use bytea'],
+  ['alter table item add pages oid[]', 'large objects'],
   ['alter table item enable row level security, force row level security', 'row-level security'],
   [
     `create function f() returns void language sql as 'create table odd (id int)'; select f()`,
@@ -287,31 +288,7 @@ test('the command names the new tables without a key, and its statement replicat
   await quietly(cluster, () => asApp(cluster, 0, named[0]![2]!));
   await schemasConverged(cluster);
   expect(await asApp(cluster, 2, 'select from joined')).toHaveLength(2);
-});
-
-test('a table with rows gets another key as the guide says', async () => {
-  await asApp(
-    cluster,
-    0,
-    `create table stock (id serial primary key, shop int, item int); insert into stock (shop, item) values (1, 1)`,
-  );
-  await schemasConverged(cluster);
-  const guide = readFileSync('docs/operating/schema-changes.md', 'utf8');
-  const sql = /begin;\ncreate table stock_new[^`]*/.exec(guide)![0];
-  await quietly(cluster, async () => {
-    expect(await outcome(asApp(cluster, 0, 'alter table stock drop constraint stock_pkey'))).toMatch(
-      /^PQ065/,
-    );
-    await asApp(
-      cluster,
-      0,
-      sql.replace('drop table', 'alter sequence stock_id_seq owned by stock_new.id; drop table'),
-    );
-  });
-  await asApp(cluster, 1, 'insert into stock (shop, item) values (1, 2)');
-  await schemasConverged(cluster);
-  expect(await asApp(cluster, 2, 'select item from stock order by 1')).toEqual([{ item: 1 }, { item: 2 }]);
-  await quietly(cluster, () => asApp(cluster, 0, 'drop table stock, joined, older'));
+  await quietly(cluster, () => asApp(cluster, 0, 'drop table joined, older'));
   await schemasConverged(cluster);
 });
 

@@ -115,7 +115,7 @@ test.each([
   [`create table pay_3 partition of pay ${year(2023)}`, 'PQ064'],
   ['alter table pay_1 add check (id > 0)', 'PQ064'],
   ['alter table pay_2 detach partition pay_2a concurrently', 'PQ065'],
-  ['alter table pay_1 disable trigger user', 'PQ065'],
+  ['alter table pay_1 disable trigger pgquorum_insert', 'PQ065'],
   ['alter table pay_1 replica identity nothing', 'PQ065'],
 ])('"%s" is refused with %s', async (statement, code) => {
   await expect(asApp(cluster, 0, statement)).rejects.toMatchObject({ code });

@@ -86,7 +86,7 @@ test('a backup and pgquorum migrate take turns', async () => {
     return found.flat().length > 0;
   });
   const dropping = () => asApp(cluster, 0, 'alter table bill drop note');
-  await expect(quietly(cluster, dropping, 500)).rejects.toThrow(/a backup is reading node/);
+  await expect(quietly(cluster, dropping, { waitMs: 500 })).rejects.toThrow(/a backup is reading node/);
   await holding.disposeAsync();
   await quietly(cluster, dropping);
   expect(await cluster.finished(id)).toMatchObject({ state: 'done' });

@@ -20,15 +20,16 @@ export const migrate = command({
     'the schema pgquorum on every node, as every start does.',
   options: {
     without: text('nodes', 'Go on although these nodes are down (with commas between them)'),
+    merge: text('rows', 'If a table with rows on several nodes gets a key: keep all, or only:<schema node>'),
     waitMs: integer(
       'How long to wait for transactions and for changes that are on their way (default: a minute)',
     ),
   },
   examples: ['pgquorum migrate -- python manage.py migrate', 'pgquorum migrate'],
-  run: async ({ command: words, without, waitMs = 60_000 }, cli) => {
+  run: async ({ command: words, without, merge, waitMs = 60_000 }, cli) => {
     const direct = await import('../direct/migrate.ts');
     if (words.length === 0) return direct.migrateNodes(cli);
-    return direct.runMigration(words, { without: without?.split(',') ?? [], waitMs }, cli);
+    return direct.runMigration(words, { without: without?.split(',') ?? [], merge, waitMs }, cli);
   },
 });
 

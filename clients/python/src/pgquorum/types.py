@@ -2113,9 +2113,9 @@ class HealthProblem(TypedDict):
         "node_returning", "kafka_unavailable", "edge_down", "edge_starting", "edge_lagging", "edge_resync",
         "changes_parked", "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters",
         "nodes_differ", "collection_paused", "collection_behind", "shards_without_writer", "transaction_in_doubt",
-        "no_schema_node", "node_closed", "table_changed", "table_inherited", "schemas_differ", "rows_unversioned",
-        "index_broken", "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue",
-        "archive_behind", "archive_broken"]
+        "no_schema_node", "node_closed", "table_changed", "table_inherited", "large_objects", "schemas_differ",
+        "rows_unversioned", "index_broken", "sequence_near_end", "sequence_unchecked", "backup_failed",
+        "backup_overdue", "archive_behind", "archive_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""

@@ -13,6 +13,7 @@ import {
   definedInTable,
 } from './definition.ts';
 import { widestType } from './key-types.ts';
+import { columnBaseTypeSql } from './type-name.ts';
 import { writersSql, type Writers } from './writers.ts';
 
 export interface CollectionRow {
@@ -46,7 +47,7 @@ const listSql = `select c.name, c.table_schema, c.table_name, c.key_columns, c.d
   (select array_agg(format_type(a.atttypid, a.atttypmod) order by array_position(c.key_columns, a.attname::text))
    from pg_attribute a where a.attrelid = to_regclass(format('pgquorum.%I', 'version_' || c.name))
    and a.attname = any(c.key_columns)) as key_types,
-  (select jsonb_object_agg(a.attname, format_type(a.atttypid, a.atttypmod)) from pg_attribute a
+  (select jsonb_object_agg(a.attname, ${columnBaseTypeSql('a')}) from pg_attribute a
    where a.attrelid = c.relation and a.attname = any(c.key_columns)) as table_types,
   case when c.definition ? 'attached' then (select jsonb_object_agg(a.attname, format_type(a.atttypid, null))
    from pg_attribute a where a.attrelid = c.relation and a.attnum > 0 and not a.attisdropped) end as columns,

@@ -3,7 +3,7 @@
  * the key's kind: bigint for all integers, text for text and varchar, and the others without length or precision. So
  * the owner of a table can widen its key at any time, and nothing of ours has to follow. A key has the same text in
  * both types, and therefore the same shard. Postgres compares the types of one kind with each other through their
- * indexes. The view pgquorum.changed_table and the function pgquorum.key_of have the same rule. Pure.
+ * indexes. A domain counts as the type under it. The function pgquorum.key_type has the same rule. Pure.
  */
 
 const integers: readonly string[] = ['smallint', 'integer', 'bigint'];

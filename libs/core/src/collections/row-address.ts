@@ -3,6 +3,7 @@
  * JSON array of the texts of its columns. For tables that pgquorum created, it is the column id. Pure.
  */
 import { floatText, isFloatType } from '../model/float-text.ts';
+import { isInetText } from '../postgres/inet-text.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { textArray } from '../postgres/binary-array.ts';
 import { quoteName, quoteText } from '../postgres/identifier.ts';
@@ -135,6 +136,10 @@ export function keyPartProblem(
       ? null
       : `${quoteName(name)} must be written as Postgres writes a ${type}, such as 1.5`;
   }
+  if (type === 'inet')
+    return isInetText(text)
+      ? null
+      : `${quoteName(name)} must be an address with its mask, such as 10.0.0.1/32`;
   const limit = integers[type];
   const fits =
     limit === undefined

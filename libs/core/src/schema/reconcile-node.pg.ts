@@ -101,7 +101,7 @@ async function reconcileOnce(
   );
   if (rows[0]!.isAhead) {
     const { rows: changes } = await client.query<FollowCommand['changes'][number]>(
-      `select s.number::float8, s.collections from pgquorum.schema_change s where s.number > $1
+      `select s.number::float8, s.collections, s.schemas from pgquorum.schema_change s where s.number > $1
         order by s.number limit ${followedMax}`,
       [followedNumber(topology)],
     );

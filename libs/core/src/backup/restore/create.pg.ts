@@ -33,7 +33,7 @@ import { runAll } from '../../schema/tables/own-tables.pg.ts';
 import type { BackupCollection } from '../format/manifest.ts';
 import type { Stage } from './merge-stages.pg.ts';
 import type { PlannedCollection } from './restore-job.ts';
-import { advanceSequences, usedNumbers } from './sequences.pg.ts';
+import { advanceSequences, openRanges, usedNumbers } from './sequences.pg.ts';
 import {
   hasReplay,
   runIfRowsAllow,
@@ -227,6 +227,7 @@ async function completeTable(client: pg.Client, creation: Creation): Promise<voi
   await client.query(versionIndexStatements(table)[1]);
   const vectors = await countVectors(client, creation);
   await reconcileIndexes(client, name, wantedIndexes(creation, vectors), { inTransaction: true });
+  await openRanges(client, name);
   // Tombstones count too: the key of a deleted row is not given out again.
   const used = await usedNumbers(client, name, [
     { name: tableSql(table), columns: source.dumps[0]!.rows.columns },
@@ -265,7 +266,7 @@ export async function finishLoading(
   const inspected = await settled(
     open.map(({ name, client }) => inspectTable(client, name, tableNameOf(table))),
   );
-  for (const { node, statement } of keySequences(inspected).statements ?? [])
+  for (const { node, statement } of keySequences(inspected, { wasCollection: true }).statements ?? [])
     await open.find(({ name }) => name === node)!.client.query(statement);
   for (const { client } of open) await markLoaded(client, table, { restore, epoch });
 }

@@ -2,6 +2,14 @@
 import type pg from 'pg';
 import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
 import { inspectTable } from '../../schema/tables/inspect-table.pg.ts';
+import { isRanged, openEnd } from '../../schema/tables/sequence-ranges.ts';
+
+/** A dump has the range of one node, and the rows have numbers from the ranges of all. Must run in a transaction. */
+export async function openRanges(client: pg.Client, table: TableName): Promise<void> {
+  for (const { sequence } of (await inspectTable(client, '', table)).table!.columns)
+    if (sequence !== null && isRanged({ increment: BigInt(sequence.increment), max: BigInt(sequence.max) }))
+      await client.query(`alter sequence ${quoteTable(sequence)} maxvalue ${openEnd(sequence.type)}`);
+}
 
 export interface UsedNumber {
   /** As SQL names it. */
@@ -45,6 +53,7 @@ export async function advanceSequences(
       `select setval(s.seqrelid, least(s.seqmax,
          q.last_value + (ceil(($2::numeric - q.last_value) / s.seqincrement) + $3) * s.seqincrement)::bigint)
        from ${sequence} q, pg_sequence s where s.seqrelid = $1::regclass and s.seqincrement > 0
+         and $2::numeric <= s.seqmax
          and ($2::numeric > q.last_value or $2::numeric = q.last_value and not q.is_called)`,
       [sequence, highest, margin],
     );

@@ -1,6 +1,7 @@
 /** Decodes the few column types whose values replication itself needs, from Postgres's binary format. Pure. */
 import { numericText } from '../encoding/json-value.ts';
 import { floatText } from '../../model/float-text.ts';
+import { inetText } from '../../postgres/inet-text.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 
@@ -75,6 +76,7 @@ const keyReaders: Readonly<Record<string, (value: Buffer) => string>> = {
   float8: (value) => floatText('double precision', value.readDoubleBE(0)),
   bpchar: (value) => trimmed(value.toString('utf8'), ' '),
   bytea: (value) => `\\x${value.toString('hex')}`,
+  inet: inetText,
 };
 
 export const isKeyType = (type: string): boolean => Object.hasOwn(keyReaders, type);

@@ -3,6 +3,13 @@
  * order of the change log. The topology follows afterwards, with the command in this file. Pure.
  */
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
+import {
+  schemaChangesOf,
+  schemaChangesRevision,
+  schemaChangesSetting,
+  schemasAfter,
+  type MadeSchemas,
+} from './schema-changes.ts';
 import { collectionNamed, withEntry, type DecidedCollection, type Topology } from './topology.ts';
 
 /** This setting has the number of the last schema change that the topology has followed. */
@@ -13,6 +20,7 @@ export interface FollowCommand {
   /** Consecutive rows of pgquorum.schema_change. */
   readonly changes: readonly {
     readonly number: number;
+    readonly schemas?: MadeSchemas | null;
     readonly collections: readonly {
       readonly name: string;
       readonly epoch: number;
@@ -30,7 +38,7 @@ export function followed(
   { changes }: FollowCommand,
   { by, put }: { readonly by: string; readonly put: (to: Topology, one: DecidedCollection) => Topology },
 ): Topology {
-  for (const { number, collections } of changes) {
+  for (const { number, collections, schemas } of changes) {
     if (number !== followedNumber(topology) + 1) continue;
     for (const { name, epoch, live } of collections) {
       const before = collectionNamed(topology, name);
@@ -43,7 +51,16 @@ export function followed(
         live: live && { statements: [], map: [], ...kept, table: live.table, definition: live.definition },
       });
     }
-    const settings = withEntry(topology.settings, followedSetting, { value: number, revision: number, by });
+    let settings = withEntry(topology.settings, followedSetting, { value: number, revision: number, by });
+    const replicated = schemaChangesOf(topology);
+    if (replicated !== null && schemas) {
+      const value = { ...replicated, schemas: schemasAfter(replicated.schemas, schemas) };
+      settings = withEntry(settings, schemaChangesSetting, {
+        value,
+        revision: schemaChangesRevision(topology) + 1,
+        by,
+      });
+    }
     topology = { ...topology, settings };
   }
   return topology;

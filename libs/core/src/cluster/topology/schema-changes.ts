@@ -11,6 +11,12 @@ export interface SchemaChanges {
   readonly from?: string;
 }
 
+/** The schemas that a schema change has created (true) or dropped (false). */
+export type MadeSchemas = Readonly<Record<string, boolean>>;
+
+export const schemasAfter = (before: readonly string[], made: MadeSchemas): string[] =>
+  [...new Set([...before, ...Object.keys(made)])].filter((name) => made[name] !== false).toSorted();
+
 /** Null if they are not replicated. */
 export const schemaChangesOf = ({ settings }: Pick<Topology, 'settings'>): SchemaChanges | null =>
   (settings.get(schemaChangesSetting)?.value as SchemaChanges | null | undefined) ?? null;

@@ -316,6 +316,17 @@ const tables = ({ name, facts, details }: Reached): OfNode[] => [
     why: 'queries on the collection return the rows of child tables, but these tables lack its triggers',
     ...childAdvice(name, child),
   })),
+  ...(details?.largeObjects ?? []).map(({ collection, table, column }): OfNode => ({
+    code: 'large_objects',
+    collection,
+    object: column,
+    what: `collection ${collection}: node ${name} has large objects, and column ${column} of ${table} may name them`,
+    ...otherwise(
+      'large objects are not replicated, so on another node the same number names nothing, or another object',
+      `add a column of type bytea, fill it with lo_get(${column}) on the node that has written each row, and drop ` +
+        `column ${column}`,
+    ),
+  })),
 ];
 
 const sequences = ({ name, details }: Reached): OfNode[] =>

@@ -44,6 +44,7 @@ export const problemCodes = [
   'node_closed',
   'table_changed',
   'table_inherited',
+  'large_objects',
   'schemas_differ',
   'rows_unversioned',
   'index_broken',

@@ -4,6 +4,7 @@
  */
 import type pg from 'pg';
 import { schemaChangesSetting } from '../../cluster/topology/schema-changes.ts';
+import { comparableSql } from '../../postgres/comparable.ts';
 import { schemaNumberSql } from '../../replication/apply/schema/run.pg.ts';
 import type { NodeSchema } from './schema-problems.ts';
 
@@ -27,20 +28,22 @@ const objectsSql = `with replicated as (
         and d.deptype = 'e')),
   object (name, definition) as (
     select case when r.relkind in ('r', 'p') then 'table ' else 'view ' end || r.name,
-      concat_ws(' ', r.relkind, r.relowner::regrole, r.relrowsecurity, pg_get_viewdef(r.oid)) from relation r
+      concat_ws(' ', r.relkind, r.relowner::regrole, r.relrowsecurity, pg_get_viewdef(r.oid, true)) from relation r
     union all select format('column %s.%I', r.name, a.attname), concat_ws(' ', format_type(a.atttypid, a.atttypmod),
-      a.attnotnull, a.attidentity, a.attgenerated, a.attcollation::regcollation, pg_get_expr(f.adbin, f.adrelid))
+      a.attnotnull, a.attidentity, a.attgenerated, a.attcollation::regcollation,
+      pg_get_expr(f.adbin, f.adrelid, true))
     from relation r join pg_attribute a on a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped
     left join pg_attrdef f on f.adrelid = r.oid and f.adnum = a.attnum
-    union all select format('constraint %I on %s', k.conname, r.name), pg_get_constraintdef(k.oid)
+    union all select format('constraint %I on %s', k.conname, r.name), pg_get_constraintdef(k.oid, true)
     from relation r join pg_constraint k on k.conrelid = r.oid and k.contype in ('p', 'u', 'x', 'c', 'f')
       and k.conparentid = 0
-    union all select 'index ' || i.indexrelid::regclass, pg_get_indexdef(i.indexrelid)
+    union all select 'index ' || i.indexrelid::regclass, pg_get_indexdef(i.indexrelid, 0, true)
     from relation r join pg_index i on i.indrelid = r.oid and i.indisvalid
-    union all select format('trigger %I on %s', g.tgname, r.name), concat(pg_get_triggerdef(g.oid), g.tgenabled)
+    union all select format('trigger %I on %s', g.tgname, r.name),
+      concat(pg_get_triggerdef(g.oid, true), g.tgenabled)
     from relation r join pg_trigger g on g.tgrelid = r.oid and not g.tgisinternal and g.tgname not like 'pgquorum%'
     union all select format('policy %I on %s', p.polname, r.name), concat_ws(' ', p.polcmd, p.polpermissive,
-      p.polroles::regrole[], pg_get_expr(p.polqual, r.oid), pg_get_expr(p.polwithcheck, r.oid))
+      p.polroles::regrole[], pg_get_expr(p.polqual, r.oid, true), pg_get_expr(p.polwithcheck, r.oid, true))
     from relation r join pg_policy p on p.polrelid = r.oid
     union all select 'function ' || f.oid::regprocedure, concat_ws(' ', f.prosrc, f.prorettype::regtype, f.prosecdef)
     from pg_proc f where f.pronamespace in (table replicated) and ${notOfExtension('pg_proc', 'f.oid')}
@@ -48,7 +51,8 @@ const objectsSql = `with replicated as (
       array(select e.enumlabel from pg_enum e where e.enumtypid = t.oid order by e.enumsortorder))
     from pg_type t where t.typnamespace in (table replicated) and ${notOfExtension('pg_type', 't.oid')})
   select ${schemaNumberSql}::float8 as number, current_setting('server_version_num')::integer / 10000 as major,
-    coalesce(json_object_agg(o.name, left(md5(o.definition), 8)), '{}') as objects from object o`;
+    coalesce(json_object_agg(o.name, left(md5(${comparableSql('o.definition')}), 8)), '{}') as objects
+  from object o`;
 
 /**
  * The statements of one string are one transaction. Definitions are printed from the newest catalog, whatever the

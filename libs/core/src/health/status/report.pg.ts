@@ -201,6 +201,11 @@ const isFullSql = `(select count(*) from pg_stat_activity a where a.datid is not
   >= current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer
     - current_setting('reserved_connections')::integer`;
 
+const largeObjectsSql = `select c.name as collection, format('%I.%I', c.table_schema, c.table_name) as "table",
+    quote_ident(a.attname) as "column"
+  from pgquorum.collection c join pg_attribute a on a.attrelid = c.relation and a.attnum > 0 and not a.attisdropped
+  where exists (select from pg_largeobject_metadata) and pgquorum.names_large_objects(a.atttypid) order by 1, 3`;
+
 const detailsSql = `select pg_is_in_recovery() as "isStandby",
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
   ${absentStandbysSql} as "absentStandbys",
@@ -212,6 +217,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled
     where problem is not null order by collection`)} as behind,
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children, ${localTablesSql} as local,
+  ${rowsSql(largeObjectsSql)} as "largeObjects",
   ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas, ${rowsSql(lostWritesSql)} as "lostWrites",
   ${rowsSql(`select sequence, problem, ${sinceSql('since')} from pgquorum.sequence_problem order by 1`)} as sequences,
   exists (select from pgquorum.collection c where c.definition #> '{attached,withSchema}' = 'true'

@@ -172,6 +172,8 @@ export interface NodeDetails {
   readonly sequences?: readonly { sequence: string; problem: string | null; sinceMs: number }[];
   /** Whether a schema was attached as a whole, or its changes are replicated. */
   readonly hasWholeSchema?: boolean;
+  /** The columns of collections that name large objects, if the database has any. */
+  readonly largeObjects?: readonly { collection: string; table: string; column: string }[];
   readonly children?: readonly ChildTable[];
   readonly local?: readonly Omit<LocalTable, 'nodes'>[];
   readonly leased?: readonly LeasedFacts[];

@@ -1,5 +1,7 @@
 /** Gives a database that is to join the objects of the attached schemas, as an active node has them. */
 import type pg from 'pg';
+import { readTopology } from '../../cluster/control/tables.pg.ts';
+import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -31,7 +33,9 @@ export async function createAttachedSchemas(
   ]);
   const collections = await listCollections(await sessions.on(model.name));
   const marked = collections.filter(({ definition }) => definition.attached?.withSchema);
-  const schemas = [...new Set(marked.map(({ table }) => table.schema))];
+  // A schema that a migration has created may have no table yet.
+  const replicates = schemaChangesOf(await readTopology(await sessions.on(model.name)))?.schemas ?? [];
+  const schemas = [...new Set([...marked.map(({ table }) => table.schema), ...replicates])];
   if (schemas.length === 0) return null;
   const tablesOf = (isAttached: boolean) =>
     collections

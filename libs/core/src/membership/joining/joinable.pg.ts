@@ -156,7 +156,9 @@ async function tableProblems(
   if (isOwn) return [];
   const like = inspected[0]!.table;
   if (like === null) return [`${target} is missing on ${inspected[0]!.node}`];
-  const sequences = keySequences(inspected, await countNodesEver(places[0]!.client, here.node));
+  const sequences = keySequences(inspected, {
+    nodesEver: await countNodesEver(places[0]!.client, here.node),
+  });
   if (here.table === null) {
     const { schema, others } = await missingFor(places.at(-1)!.client, like);
     const first = others.map(

@@ -3,6 +3,7 @@
  * are found at once. Pure.
  */
 import { isKeyType } from '../../changelog/wal/values.ts';
+import { namesLargeObjects } from '../../collections/type-name.ts';
 import type { AttachRequest } from './attach-request.ts';
 import { type ExistingTable, type NodeTable, tableDifferences } from '../tables/existing-table.ts';
 import { keySequences } from '../tables/key-sequences.ts';
@@ -226,12 +227,13 @@ function keyNotes(table: ExistingTable): Note[] {
     });
   for (const name of table.key.columns) {
     const column = table.columns.find((one) => one.name === name)!;
-    if (column.isDomain || !isKeyType(column.baseType))
+    if (!isKeyType(column.baseType))
       notes.push({
         reason: `key column ${quoteName(name)} has type ${column.type}, whose values have no unique text form`,
         wayOut:
           'a key column must be smallint, integer, bigint, uuid, text, varchar, char, boolean, date, timestamp, ' +
-          'timestamptz, numeric, real, double precision or bytea: alter table … alter column … type …',
+          'timestamptz, numeric, real, double precision, bytea or inet, or a domain over one of these: ' +
+          'alter table … alter column … type …',
       });
     if (column.collation?.deterministic === false)
       notes.push({
@@ -266,6 +268,16 @@ function columnNotes(table: ExistingTable, { updatedAtColumn }: AttachRequest): 
       notes.push({
         reason: `column ${quoteName(column.name)} has type ${column.type}, which Postgres cannot send in binary format`,
         wayOut: `alter table ${target} alter column ${quoteName(column.name)} type text`,
+      });
+    if (namesLargeObjects(column.baseType))
+      notes.push({
+        reason:
+          `column ${quoteName(column.name)} of ${target} has type ${column.type}, which names large objects: they ` +
+          'are not replicated, and on another node the same number names another one',
+        wayOut:
+          `alter table ${target} alter column ${quoteName(column.name)} type bytea using ` +
+          `lo_get(${quoteName(column.name)}), and map it to bytes in the application; if it has plain numbers, ` +
+          'use bigint',
       });
     if (column.identity === 'a' && !isKey)
       notes.push({

@@ -38,18 +38,12 @@ import {
   installStatements,
   reinstallStatements,
 } from '../../collections/install.ts';
-import { keySequences, type KeySequences } from '../tables/key-sequences.ts';
+import { keySequences, type KeySequences, type SequenceStart } from '../tables/key-sequences.ts';
 import { deferIndexes } from '../indexes/deferred.pg.ts';
 import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
 import { wantedIndexes } from '../indexes/wanted.ts';
 import { isSame, rowsDiffer, type RowReport } from './row-report.ts';
-import {
-  createLikeStatements,
-  isVectorIndex,
-  notCreatable,
-  vectorIndexesIn,
-  type SequenceStart,
-} from '../tables/table-ddl.ts';
+import { createLikeStatements, isVectorIndex, notCreatable, vectorIndexesIn } from '../tables/table-ddl.ts';
 import { sessionRole } from '../../postgres/rights.pg.ts';
 
 export interface AttachOptions extends CollectionRequest {

@@ -74,7 +74,7 @@ function tenantColumn({ key, columns }: ExistingTable, named: string): string {
       'must be the first of several columns of the primary key; otherwise two tenants could write the same key ' +
         'on different nodes, and one row would replace the other',
     );
-  if (!tenantTypes.includes(widestType(columns.find(({ name }) => name === named)!.type)))
+  if (!tenantTypes.includes(widestType(columns.find(({ name }) => name === named)!.plainType)))
     throw refused('must be of the type text, varchar, uuid, smallint, integer or bigint');
   return named;
 }
@@ -156,7 +156,7 @@ export function attachedTable(
     schema: table.schema,
     table: table.name,
     key: table.key!.columns.map((name) => {
-      const { type, collation } = table.columns.find((column) => column.name === name)!;
+      const { plainType: type, collation } = table.columns.find((column) => column.name === name)!;
       return { name, type, ...(collation === null ? {} : { collation: collation.name }) };
     }),
   };

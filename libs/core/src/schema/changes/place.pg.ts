@@ -4,7 +4,13 @@
  */
 import { createHash } from 'node:crypto';
 import type pg from 'pg';
-import { schemaChangesOf, schemaChangesRevision } from '../../cluster/topology/schema-changes.ts';
+import { followedNumber } from '../../cluster/topology/followed-schema.ts';
+import {
+  schemaChangesOf,
+  schemaChangesRevision,
+  schemasAfter,
+  type MadeSchemas,
+} from '../../cluster/topology/schema-changes.ts';
 import { nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
@@ -84,14 +90,29 @@ export async function placeSchemaChanges(client: pg.Client, topology: Topology, 
       // This waits for all transactions that have changed the schema.
       await client.query('lock table pgquorum_ddl.replicated_schema in exclusive mode');
       if (!(await isOlder())) return;
+      // The topology may not have followed the last schema changes yet.
+      const { rows } = await client.query<{ schemas: MadeSchemas }>(
+        `select s.schemas from pgquorum.schema_change s where s.number > $1 and s.schemas is not null
+          order by s.number`,
+        [followedNumber(topology)],
+      );
+      const schemas =
+        wanted && rows.reduce((before, row) => schemasAfter(before, row.schemas), wanted.schemas);
       await client.query('delete from pgquorum_ddl.replicated_schema');
       await client.query(
         `insert into pgquorum_ddl.replicated_schema (name, schema_node, is_here, revision)
           select unnest($1::text[]), $2, $3, $4`,
-        [wanted?.schemas ?? [], wanted?.node ?? null, wanted?.node === node, revision],
+        [schemas ?? [], wanted?.node ?? null, wanted?.node === node, revision],
       );
     });
-  await transactionWith(client, { settings }, () => client.query('select pgquorum.place_wait_triggers()'));
+  await placeWaitTriggers(client);
+}
+
+/** Throws `lock_not_available` while a table is busy. */
+export async function placeWaitTriggers(client: pg.Client): Promise<void> {
+  await transactionWith(client, { settings: { lock_timeout: lockWithinMs } }, () =>
+    client.query(`select pgquorum.place_wait_triggers() where to_regnamespace('pgquorum_ddl') is not null`),
+  );
 }
 
 async function writeTemplates(client: pg.Client): Promise<void> {

@@ -15,8 +15,9 @@ import type { FoundNode } from '../../model/node-numbers.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, until } from '../../platform/loops.ts';
+import { invalid } from '../../platform/requests/fields.ts';
 import { monotonicMs, randomId } from '../../platform/runtime.ts';
-import { isUnreachable } from '../../postgres/classify.ts';
+import { isLockConflict, isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { TableName } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
@@ -26,6 +27,7 @@ import { hasCondition } from '../../postgres/sqlstate.ts';
 import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
 import { markNow, waitForCatchUp, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import { placeWaitTriggers } from './place.pg.ts';
 import { refused, SchemaCluster } from './switch.pg.ts';
 
 export interface QuietOptions {
@@ -33,6 +35,11 @@ export interface QuietOptions {
   readonly without: readonly string[];
   /** The limit for each wait: for a backup, for writing transactions, for the drain, and for the nodes to catch up. */
   readonly waitMs: number;
+  /**
+   * Which rows stay if a table gets a primary key, and has rows on several nodes: `all`, or `only:<schema node>`.
+   * Undefined: the statement is refused.
+   */
+  readonly merge?: string | undefined;
 }
 
 export interface Quiet {
@@ -82,9 +89,13 @@ export async function whileQuiet<T>(
     await settled([origin, ...peers].map((one) => excludeBackups(one, options.waitMs)));
     await settled(peers.map((peer) => close(peer, id, options.waitMs)));
     await drain([origin, ...peers], options.waitMs);
-    const permitted = await origin.client.query(`update pgquorum.quiet set state = 'quiet' where id = $1`, [
-      id,
-    ]);
+    await noteLocalRows(id, { origin, peers, schemas });
+    const absent = cluster.names.filter((name) => ![origin, ...peers].some((one) => one.name === name));
+    const permitted = await origin.client.query(
+      `update pgquorum.quiet set state = 'quiet', absent = nullif($2, ''), merge = $3,
+        positions = pgquorum.sequence_positions() where id = $1`,
+      [id, absent.join(', '), options.merge],
+    );
     if (permitted.rowCount === 0) throw lost();
     return work(Object.assign(permit, { schemaNode: origin.name, closed: peers.map(({ name }) => name) }));
   };
@@ -122,7 +133,7 @@ async function endQuiet(
     }
   };
   const ended = await ifUp(given.origin, async (origin) => {
-    await origin.client.query('delete from pgquorum.quiet where id = $1', [id]);
+    await origin.client.query('select pgquorum.end_permit($1)', [id]);
     return { origin, keyless: await readKeyless(origin, schemaChangesOf(topology)!.schemas) };
   });
   if (ended === null) return { stillClosed: peers.map(({ name }) => name), keyless: [] };
@@ -137,18 +148,48 @@ async function endQuiet(
 const readKeyless = async ({ client }: NodeSession, schemas: readonly string[]): Promise<KeylessTable[]> =>
   (await client.query<KeylessTable>(keylessSql, [schemas])).rows;
 
+/** The tables of these schemas that are no collections, and have rows. */
+const filledSql = `select format('%I.%I', n.nspname, r.relname) as "table"
+  from pg_namespace n join pg_class r on r.relnamespace = n.oid
+  where case when n.nspname = any ($1) and r.relkind in ('r', 'p') and not r.relispartition
+    and not exists (select from pgquorum.collection c where c.relation = r.oid)
+    and has_table_privilege(r.oid, 'select') and pg_has_role(r.relowner, 'usage') then pgquorum.has_rows(r.oid) end`;
+
+/** A statement on the schema node cannot ask the other nodes. So it finds their answers in pgquorum.keyless_table. */
+async function noteLocalRows(
+  id: string,
+  { origin, peers, schemas }: { origin: NodeSession; peers: NodeSession[]; schemas: readonly string[] },
+): Promise<void> {
+  const filled = await settled(
+    peers.map(async ({ name, client }) =>
+      (await client.query<{ table: string }>(filledSql, [schemas])).rows.map(({ table }) => ({
+        table,
+        node: name,
+      })),
+    ),
+  );
+  await origin.client.query(
+    `insert into pgquorum.keyless_table
+      select $1, to_regclass(f."table"), array_agg(f.node order by f.node)
+      from json_to_recordset($2) f ("table" text, node text) where to_regclass(f."table") is not null group by 2`,
+    [id, JSON.stringify(filled.flat())],
+  );
+}
+
 const lost = (): PgquorumError => new PgquorumError('lease_lost', 'the permit of this migration has expired');
 
 type NodeSession = Session<NodeAddress>;
 
 async function takingPart(
   { topology, sessions, names }: SchemaCluster,
-  { without }: QuietOptions,
+  { without, merge }: QuietOptions,
 ): Promise<{ origin: NodeSession; peers: NodeSession[] }> {
   const node = schemaChangesOf(topology)?.node;
   if (node === undefined)
     throw refused('schema changes are not replicated: run pgquorum schema-changes on <schema>');
   if (node === null) throw refused('no node is the schema node: run pgquorum schema-changes move <node>');
+  if (![undefined, 'all', `only:${node}`].includes(merge))
+    throw invalid(`merge: must be all, or only:${node}, because migrations run on that node`);
   for (const name of without)
     if (!names.includes(name)) throw new PgquorumError('node_not_found', `node ${name}`);
   const live = await sessions.onLive();
@@ -176,7 +217,8 @@ const withPermit = <T>(
     if ((await client.query(noJoinSql)).rowCount === 0)
       throw refused('a node is joining: repeat the command when it has joined');
     let renewedMs = monotonicMs();
-    await client.query(`delete from pgquorum.quiet q where ${isAbandonedSql}`);
+    await endPermits(client);
+    await client.query(`delete from pgquorum.quiet q where q.state = 'closed'`);
     const taken = await client.query(
       `insert into pgquorum.quiet (id, state, holder, expires_at) values ($1, 'closing', pg_backend_pid(), ${expirySql})
         on conflict do nothing`,
@@ -319,6 +361,10 @@ async function open(
       `select setval('pgquorum.closed', 0) where not exists (select from pgquorum.quiet q where q.state = 'closed')`,
     );
   });
+  // A table that has lost its key has stayed closed. If it is busy now, the next schema change removes its trigger.
+  await placeWaitTriggers(client).catch((cause: unknown) => {
+    if (!isLockConflict(cause)) throw cause;
+  });
   return true;
 }
 
@@ -347,9 +393,9 @@ export async function endAbandonedQuiet(self: NodeSession, sessions: Sessions<No
   }
 }
 
-/** A permit stays while a schema change has locked it. */
+/** A permit stays while a schema change is under way. */
 const endPermits = (client: pg.Client): Promise<unknown> =>
   client.query(
-    `delete from pgquorum.quiet where id in (select q.id from pgquorum.quiet q
-      where q.state <> 'closed' and ${isAbandonedSql} for update skip locked)`,
+    `select pgquorum.end_permit(q.id) from pgquorum.quiet q where case when q.state <> 'closed' and ${isAbandonedSql}
+      then pg_try_advisory_xact_lock(${locks.collections}) end`,
   );

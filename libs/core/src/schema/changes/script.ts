@@ -42,6 +42,10 @@ begin
   if not pg_has_role(${quoteText(ownRole)}, ${quoteText(migrationRole)}, 'usage') then
     grant ${quoteName(migrationRole)} to ${quoteName(ownRole)};
   end if;
+  -- For an extension or a schema that the migration role has created on the schema node, pgquorum lends it this right.
+  if not has_database_privilege(${quoteText(ownRole)}, current_database(), 'create with grant option') then
+    execute format('grant create on database %I to %I with grant option', current_database(), ${quoteText(ownRole)});
+  end if;
   -- A provider may refuse the grant, and give the right in another way. "pgquorum schema-changes on" tries it.
   begin
     if not has_parameter_privilege(${quoteText(ownRole)}, 'session_replication_role', 'set') then
@@ -335,7 +339,7 @@ begin
     when tg_tag in ('GRANT', 'REVOKE') then
       pgquorum_ddl.noted('before') is distinct from to_jsonb(pgquorum_ddl.privileges())
     -- These belong to no schema. The administrator runs them on each node.
-    when tg_tag in ('CREATE EXTENSION', 'ALTER EXTENSION', 'ALTER DEFAULT PRIVILEGES') then
+    when tg_tag in ('CREATE SCHEMA', 'CREATE EXTENSION', 'ALTER EXTENSION', 'ALTER DEFAULT PRIVILEGES') then
       objects <> '[]' and caller ->> 'role' = pgquorum_ddl.role_of('as_migration_role')
     when tg_tag = 'ALTER SCHEMA'
       and exists (select from unnest(schemas) s where to_regnamespace(quote_ident(s)) is null) then true

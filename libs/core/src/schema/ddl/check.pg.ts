@@ -7,6 +7,7 @@ import { schemaChangesSetting } from '../../cluster/topology/schema-changes.ts';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { isOfDefinition } from '../../collections/indexes.ts';
+import { baseTypeNameSql } from '../../collections/type-name.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
@@ -30,7 +31,8 @@ const copy = 'pg_temp.pgquorum_ddl';
 const shapeSql = `select
   (select coalesce(jsonb_agg(jsonb_build_object('number', a.attnum, 'name', a.attname, 'type',
   format_type(a.atttypid, a.atttypmod), 'collation', nullif(a.attcollation, 0)::text,
-     'notNull', a.attnotnull, 'defaultSql',
+     'baseType', (select ${baseTypeNameSql('t')} from pg_type t where t.oid = a.atttypid), 'notNull', a.attnotnull,
+     'defaultSql',
      (select pg_get_expr(d.adbin, d.adrelid) from pg_attrdef d where d.adrelid = a.attrelid and d.adnum = a.attnum),
      'generated', a.attgenerated <> '', 'identity', a.attidentity <> '') order by a.attnum), '[]')
    from pg_attribute a where a.attrelid = '${copy}'::regclass and a.attnum > 0 and not a.attisdropped) as columns,

@@ -5,6 +5,7 @@
 import { whenMissing } from '../../replication/apply/target/target-table.ts';
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { isWidening } from '../../collections/key-types.ts';
+import { namesLargeObjects } from '../../collections/type-name.ts';
 import { refused } from './tokens.ts';
 
 export interface ColumnShape {
@@ -13,6 +14,8 @@ export interface ColumnShape {
   readonly name: string;
   /** Includes modifiers such as the length. */
   readonly type: string;
+  /** The name of the type. For a domain, the name of the type under it. */
+  readonly baseType: string;
   readonly collation: string | null;
   readonly notNull: boolean;
   readonly defaultSql: string | null;
@@ -42,6 +45,9 @@ export function checkShapes(
       throw refused(`column ${column.name} is ${role} and cannot be changed`);
     if (now !== undefined) checkChanged(column, now);
   }
+  for (const { name, type, baseType } of after.columns)
+    if (namesLargeObjects(baseType) && !before.columns.some((old) => old.name === name && old.type === type))
+      throw refused(`column ${name}: its type names large objects, which are not replicated; use bytea`);
   for (const column of after.columns)
     if (!before.columns.some(({ number }) => number === column.number)) checkAdded(column);
   if (JSON.stringify(before.unique) !== JSON.stringify(after.unique))

@@ -11,6 +11,7 @@ export interface CorrectedSequence {
 }
 
 export async function correctSequences(client: pg.ClientBase): Promise<CorrectedSequence[]> {
+  await client.query('select pgquorum.send_new_sequences()');
   const { rows } = await client.query<CorrectedSequence>(
     `select sequence, stood_at::text as "stoodAt", goes_on_at::text as "goesOnAt"
       from pgquorum.correct_sequences()`,

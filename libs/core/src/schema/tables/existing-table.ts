@@ -27,12 +27,16 @@ export interface ExistingColumn {
   readonly type: string;
   /** The name of the type. For a domain, the name of the type under it. */
   readonly baseType: string;
+  /** Like `type`, but for a domain the type under it. */
+  readonly plainType: string;
   readonly isDomain: boolean;
   /** Null if the type has no binary output. */
   readonly send: string | null;
   readonly modifier: number;
   readonly notNull: boolean;
   readonly default: string | null;
+  /** The default in the form of postgres/comparable.ts. */
+  readonly comparableDefault: string | null;
   /** '', or the kind of a generated column: 's' stored, 'v' virtual. */
   readonly generated: string;
   /** '' or an identity: 'a' always, 'd' by default. */
@@ -111,7 +115,11 @@ export interface ExistingTable extends TableName {
   /** Unique constraints, exclusion constraints and unique indexes, without the primary key. */
   readonly uniques: readonly { readonly name: string; readonly definition: string }[];
   /** The constraints that must be created on other nodes too, without the primary key and foreign keys. */
-  readonly constraints: readonly { readonly name: string; readonly definition: string }[];
+  readonly constraints: readonly {
+    readonly name: string;
+    readonly definition: string;
+    readonly comparable: string;
+  }[];
   /** Indexes that belong to no constraint. */
   readonly indexes: readonly TableIndex[];
   readonly foreignKeys: readonly ForeignKey[];
@@ -154,7 +162,7 @@ export function tableDifferences(a: ExistingTable, b: ExistingTable): string[] {
   const keyOf = (table: ExistingTable) => table.key?.columns.map(quoteName).join(', ') ?? 'none';
   if (keyOf(a) !== keyOf(b)) differences.push(`its key is (${keyOf(b)}), not (${keyOf(a)})`);
   const checks = (table: ExistingTable) =>
-    table.constraints.map(({ definition }) => definition).filter((text) => text.startsWith('CHECK'));
+    table.constraints.map(({ comparable }) => comparable).filter((text) => text.startsWith('CHECK'));
   for (const check of checks(b))
     if (!checks(a).includes(check)) differences.push(`it has an additional constraint: ${check}`);
   for (const check of checks(a))
@@ -180,7 +188,7 @@ function columnDifferences(a: ExistingColumn, b: ExistingColumn): string[] {
   if (a.type !== b.type) differences.push(`column ${name} is ${b.type}, not ${a.type}`);
   if (a.notNull !== b.notNull)
     differences.push(`column ${name} ${b.notNull ? 'does not allow' : 'allows'} nulls`);
-  if (a.generated !== b.generated || (a.generated !== '' && a.default !== b.default))
+  if (a.generated !== b.generated || (a.generated !== '' && a.comparableDefault !== b.comparableDefault))
     differences.push(`column ${name} has a different generation expression`);
   if (a.collation?.name !== b.collation?.name)
     differences.push(`column ${name} has collation ${b.collation?.name ?? 'none'}`);

@@ -3,12 +3,13 @@
  * same moment.
  */
 import type pg from 'pg';
+import { comparableSql } from '../../postgres/comparable.ts';
 import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import type { ExistingColumn, ExistingTable, NodeTable } from './existing-table.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
-import { baseTypeNameSql } from '../../collections/type-name.ts';
+import { baseTypeNameSql, columnBaseTypeSql } from '../../collections/type-name.ts';
 
 const collections = 'pgquorum.collection';
 /** Replaces the table of collections on a database that is not a node yet. */
@@ -32,6 +33,8 @@ const sequenceSql = `(select jsonb_build_object('schema', sn.nspname, 'name', sc
 
 const columnsSql = `(select coalesce(jsonb_agg(jsonb_build_object('name', a.attname, 'type',
   format_type(a.atttypid, a.atttypmod), 'baseType', ${baseTypeNameSql('t')}, 'isDomain', t.typtype = 'd',
+    'plainType', ${columnBaseTypeSql('a')},
+    'comparableDefault', ${comparableSql('pg_get_expr(f.adbin, f.adrelid, true)')},
     'send', nullif(t.typsend, 0)::text, 'modifier', a.atttypmod, 'notNull', a.attnotnull, 'default',
     case when a.attidentity = '' then pg_get_expr(f.adbin, f.adrelid) end, 'generated', a.attgenerated, 'identity',
     a.attidentity,
@@ -109,7 +112,8 @@ const tableSql = `select jsonb_build_object(
     and k.contype in ('u', 'x') where ${inTree('i.indrelid')} and not ic.relispartition and not i.indisprimary
     and (i.indisunique or i.indisexclusion)),
   'constraints', (select
-  coalesce(jsonb_agg(jsonb_build_object('name', k.conname, 'definition', pg_get_constraintdef(k.oid)) order by k.oid),
+  coalesce(jsonb_agg(jsonb_build_object('name', k.conname, 'definition', pg_get_constraintdef(k.oid),
+  'comparable', ${comparableSql('pg_get_constraintdef(k.oid, true)')}) order by k.oid),
   '[]') from pg_constraint k where k.conrelid = r.oid and k.contype in ('u', 'x', 'c')),
   'indexes', (select coalesce(jsonb_agg(jsonb_build_object('name', ic.relname, 'definition',
   pg_get_indexdef(i.indexrelid), 'method', m.amname) order by i.indexrelid), '[]')

@@ -3,12 +3,13 @@
  * same name. Without changes, all of them would give the same numbers to different rows. If these are keys, one of two
  * rows would be lost. Two sequences are apart if both increase by at least the number of nodes and have different
  * remainders, or if their ranges do not overlap. `truncate … restart identity` sets a sequence back to its start value,
- * so the start value must have the same remainder. Sequences that are not apart get the steps of sequence-steps.ts.
- * Pure.
+ * so the start value must have the same remainder. Sequences that are not apart get the steps of sequence-steps.ts,
+ * or the ranges of sequence-ranges.ts. Pure.
  */
 import type { ColumnSequence, ExistingTable, NodeTable } from './existing-table.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { places, remainder, stepsFor, type Steps } from './sequence-steps.ts';
+import { boundsSql, rangesFor, takesRanges, type BoundedSequence } from './sequence-ranges.ts';
+import { looksStepped, places, remainder, stepsFor, type Steps } from './sequence-steps.ts';
 
 export interface KeySequences {
   /**
@@ -17,10 +18,21 @@ export interface KeySequences {
    */
   readonly statements: readonly { readonly node: string; readonly statement: string }[] | null;
   /** Column -> node -> the sequence that the column needs on a node where the table will be created. */
-  readonly created: ReadonlyMap<
-    string,
-    ReadonlyMap<string, { readonly start: bigint; readonly increment: bigint }>
-  >;
+  readonly created: ReadonlyMap<string, ReadonlyMap<string, SequenceStart>>;
+}
+
+export interface SequenceStart {
+  readonly start: bigint;
+  readonly increment: bigint;
+  readonly min?: bigint;
+  readonly max?: bigint;
+}
+
+export interface KeySequenceOptions {
+  /** Set if the last node is joining. */
+  readonly nodesEver?: number;
+  /** The table was a collection, so its sequences may have the steps of pgquorum. */
+  readonly wasCollection?: boolean;
 }
 
 /** How many numbers may be drawn between reading a sequence and changing it. */
@@ -29,12 +41,15 @@ const margin = 10_000n;
 const sequenceOf = (table: ExistingTable, column: string): ColumnSequence | null =>
   table.columns.find((one) => one.name === column)?.sequence ?? null;
 
-/** `nodesEver` is set if the last node is joining. */
-export function keySequences(nodes: readonly NodeTable[], nodesEver?: number): KeySequences {
+export function keySequences(
+  nodes: readonly NodeTable[],
+  { nodesEver, wasCollection = false }: KeySequenceOptions = {},
+): KeySequences {
   const holders = nodes.flatMap(({ node, table }) => (table === null ? [] : [{ node, table }]));
   const missing = nodes.filter(({ table }) => table === null).map(({ node }) => node);
+  const isKnown = wasCollection || holders.some(({ table }) => table.collection !== null);
   const statements = new Map<string, { node: string; statement: string }>();
-  const created = new Map<string, Map<string, { start: bigint; increment: bigint }>>();
+  const created = new Map<string, Map<string, SequenceStart>>();
   for (const { name: column } of holders[0]?.table.columns ?? []) {
     const drawn = holders.flatMap(({ node, table }) => {
       const sequence = sequenceOf(table, column);
@@ -44,6 +59,22 @@ export function keySequences(nodes: readonly NodeTable[], nodesEver?: number): K
     if (drawn.length === 0 || nodes.length < 2 || (missing.length === 0 && apartByRange(sequences))) continue;
     const isKey = holders[0]!.table.key?.columns.includes(column) === true;
     if (!isKey && !sequences.every(isUpwards)) continue;
+    const all = withCopies(sequences, missing.length);
+    if (sequences.every(isUpwards) && takesRanges(all, isKnown || looksStepped(all[0]!))) {
+      const ranges = rangesFor(all, { highest: highest(sequences) + margin, nodesEver });
+      for (const [place, { node, sequence }] of drawn.entries()) {
+        const [name, range] = [quoteTable(sequence), ranges[place]];
+        if (!range) continue;
+        const statement = `alter sequence ${name} ${boundsSql(range)} start with ${range.start} restart`;
+        statements.set(`${node} ${name}`, { node, statement });
+      }
+      const { increment } = all[0]!;
+      created.set(
+        column,
+        new Map(missing.map((node, place) => [node, { ...ranges[drawn.length + place]!, increment }])),
+      );
+      continue;
+    }
     const isApart = apartBySteps(sequences, nodes.length);
     const { step, remainders } = stepsOf(sequences, { missing: missing.length, isApart, nodesEver });
     const base = (highest(sequences) / step + 1n + margin / step) * step;
@@ -62,15 +93,21 @@ export function keySequences(nodes: readonly NodeTable[], nodesEver?: number): K
   return { statements: statements.size === 0 ? null : [...statements.values()], created };
 }
 
-/** The nodes without the table come last. If the present steps have no place for a node, all nodes get new ones. */
+/** The nodes without the table come last, each with a copy of the first sequence. */
+const withCopies = (sequences: readonly ColumnSequence[], missing: number): BoundedSequence[] =>
+  [...sequences, ...Array<ColumnSequence>(missing).fill(sequences[0]!)].map((one) => ({
+    increment: BigInt(one.increment),
+    start: BigInt(one.start),
+    min: BigInt(one.min),
+    max: BigInt(one.max),
+  }));
+
+/** If the present steps have no place for a node, all nodes get new ones. */
 function stepsOf(
   sequences: readonly ColumnSequence[],
   { missing, isApart, nodesEver }: { missing: number; isApart: boolean; nodesEver: number | undefined },
 ): Steps {
-  const all = [...sequences, ...Array<ColumnSequence>(missing).fill(sequences[0]!)].map((one) => ({
-    increment: BigInt(one.increment),
-    start: BigInt(one.start),
-  }));
+  const all = withCopies(sequences, missing);
   const isStepped = isApart || all[0]!.increment % places === 0n;
   const kept = sequences.every(isUpwards) ? stepsFor(all, { isStepped, nodesEver }) : null;
   return kept ?? stepsFor(all.map(() => ({ increment: 1n, start: 1n })))!;

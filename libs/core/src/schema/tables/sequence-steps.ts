@@ -1,7 +1,7 @@
 /**
  * The rule by which each node gets its own numbers of a sequence. All nodes step by twenty times the original
- * increment, each from a place of its own: place 0 draws 1, 21, 41, and place 1 draws 2, 22, 42. An application that
- * uses the numbers between two calls, as Hibernate does, still has them for itself.
+ * increment, each from a place of its own: place 0 draws 1, 21, 41, and place 1 draws 2, 22, 42. Most sequences
+ * with an increment above one get ranges instead (sequence-ranges.ts).
  *
  * Attach, joining and restore use this. pgquorum.step_sequences has the rule in SQL, for sequences that a replicated
  * schema change makes. Pure.
@@ -31,6 +31,11 @@ export interface StepOptions {
 export const places = 20n;
 
 export const remainder = (value: bigint, step: bigint): bigint => ((value % step) + step) % step;
+
+/** Whether an attach has given this sequence its step, perhaps before it failed. It must not be multiplied again. */
+export const looksStepped = ({ increment, start }: NodeSequence): boolean =>
+  increment === places && start > 1n && start % places === 1n;
+
 const divisor = (a: bigint, b: bigint): bigint => (b === 0n ? a : divisor(b, a % b));
 
 /** `width` is the distance between two places. */

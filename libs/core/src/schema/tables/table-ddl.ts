@@ -5,13 +5,9 @@
  * (indexes/deferred.pg.ts). Pure.
  */
 import type { ExistingColumn, ExistingTable, TableIndex } from './existing-table.ts';
+import type { SequenceStart } from './key-sequences.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import type { PresentIndex } from '../indexes/wanted.ts';
-
-export interface SequenceStart {
-  readonly start: bigint;
-  readonly increment: bigint;
-}
 
 /** Returns the reasons why the table cannot be created from its description alone. */
 export function notCreatable(table: ExistingTable): string[] {
@@ -153,7 +149,8 @@ function sequenceOptions(
   if (sequence === null) return '';
   const given = sequences.get(name);
   return (
-    `increment by ${given?.increment ?? sequence.increment} minvalue ${sequence.min} maxvalue ${sequence.max} ` +
-    `start with ${given?.start ?? sequence.start} cache ${sequence.cache}${sequence.cycle ? ' cycle' : ''}`
+    `increment by ${given?.increment ?? sequence.increment} minvalue ${given?.min ?? sequence.min} ` +
+    `maxvalue ${given?.max ?? sequence.max} start with ${given?.start ?? sequence.start} ` +
+    `cache ${sequence.cache}${sequence.cycle ? ' cycle' : ''}`
   );
 }

@@ -2,6 +2,7 @@
  * Finds the objects of some schemas that a node lacks, and who can create them. pg_dump has written their statements,
  * and has put them in order. An object that the node has already is never changed. Pure.
  */
+import { isSameStatement } from '../../postgres/comparable.ts';
 import type { TocEntry } from '../../postgres/dump-toc.ts';
 import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
 import type { Refusal } from '../attach/attach-refusals.ts';
@@ -108,7 +109,7 @@ function compare(wanted: readonly TocEntry[], target: Database) {
   );
   // Each node has its own steps of sequences.
   const differs = (one: TocEntry): boolean =>
-    one.kind !== 'SEQUENCE' && (there.get(keyOf(one))?.create ?? one.create) !== one.create;
+    one.kind !== 'SEQUENCE' && !isSameStatement(there.get(keyOf(one))?.create ?? one.create!, one.create!);
   return { absent: compared.filter((one) => !there.has(keyOf(one))), different: compared.filter(differs) };
 }
 

@@ -142,12 +142,17 @@ async function changesPlan(
   return { schemaNode, note: `Schema changes will be replicated. Run your migrations on ${schemaNode}.` };
 }
 
+const ranges = 'An increment above one stays, and each node gets a range.';
+
 async function sequencesPlan(options: SequencesOptions, { fix }: SchemaRequest) {
   const { changed, refusals, notes } = await planSequences(options);
   if (changed === 0) return { refusals, notes };
   const some = changed === 1 ? '1 sequence' : `${changed} sequences`;
   if (fix === true)
-    return { refusals, notes: [`Each node gets its own numbers of ${some}, such as 21, 41, 61.`, ...notes] };
+    return {
+      refusals,
+      notes: [`Each node gets its own numbers of ${some}, such as 21, 41, 61. ${ranges}`, ...notes],
+    };
   const reason = `several nodes would draw the same numbers from ${some}`;
   return { refusals: [...refusals, { node: null, reason, wayOut: 'send fix: true' }], notes };
 }

@@ -1,11 +1,12 @@
-/** Sets the sequences of attached schemas apart (sequence-steps.ts), above all drawn numbers. Can be repeated. */
+/** Sets the sequences of attached schemas apart by steps or ranges, above all drawn numbers. Can be repeated. */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteText, type TableName } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { Refusal } from '../attach/attach-refusals.ts';
 import type { Place } from './objects.pg.ts';
-import { places as placesMax, remainder, stepsFor, type NodeSequence } from '../tables/sequence-steps.ts';
+import { boundsSql, keepRanges, rangesFor, takesRanges, type Range } from '../tables/sequence-ranges.ts';
+import { looksStepped, places as placesMax, remainder, stepsFor } from '../tables/sequence-steps.ts';
 
 export interface SequencesOptions {
   /** The first one has all sequences. */
@@ -21,6 +22,8 @@ interface Found {
   readonly name: string;
   readonly increment: string;
   readonly start: string;
+  readonly min: string;
+  readonly max: string;
   readonly isUpwards: boolean;
   readonly isSuperusers: boolean;
   /** SQL: the highest number that was drawn, here or by a node that is gone. */
@@ -29,7 +32,8 @@ interface Found {
 
 /** Columns without an index are read only if $4 is set. */
 const sequencesSql = `select format('%I.%I', n.nspname, c.relname) as name, s.seqincrement::text as increment,
-    s.seqstart::text as start, s.seqincrement > 0 and not s.seqcycle as "isUpwards",
+    s.seqstart::text as start, s.seqmin::text as min, s.seqmax::text as max,
+    s.seqincrement > 0 and not s.seqcycle as "isUpwards",
     (select r.rolsuper and r.rolname <> current_user from pg_roles r where r.oid = c.relowner) as "isSuperusers",
     format('greatest((select last_value from %I.%I), %s)', n.nspname, c.relname, coalesce((
       select string_agg(format('(select max(%I) from %s)', a.attname, a.attrelid::regclass), ', ')
@@ -62,17 +66,24 @@ async function read({ places, schemas, replicated, nodesEver }: SequencesOptions
   const found = await settled(places.map(({ client }) => client.query<Found>(sequencesSql, values)));
   return found[0]!.rows.map((first) => {
     const copies = found.map(({ rows }) => rows.find(({ name }) => name === first.name));
-    const nodes = copies.map(({ increment, start } = first): NodeSequence => ({
+    const nodes = copies.map(({ increment, start, min, max } = first) => ({
       increment: BigInt(increment),
       start: BigInt(start),
+      min: BigInt(min),
+      max: BigInt(max),
     }));
-    const isStepped = nodesEver !== undefined && nodes[0]!.increment % placesMax === 0n;
-    const steps = first.isUpwards ? stepsFor(nodes, { isStepped, nodesEver }) : null;
-    const changes = nodes.map(
-      ({ increment, start }, at) =>
-        steps !== null && (increment !== steps.step || remainder(start, steps.step) !== steps.remainders[at]),
-    );
-    return { ...first, copies, steps, changes };
+    const isStepped =
+      nodesEver === undefined ? looksStepped(nodes[0]!) : nodes[0]!.increment % placesMax === 0n;
+    const isRanged = first.isUpwards && nodes.length <= placesMax && takesRanges(nodes, isStepped);
+    const steps = first.isUpwards && !isRanged ? stepsFor(nodes, { isStepped, nodesEver }) : null;
+    const changes = isRanged
+      ? keepRanges(nodes, nodesEver !== undefined).map((keeps) => !keeps)
+      : nodes.map(
+          ({ increment, start }, at) =>
+            steps !== null &&
+            (increment !== steps.step || remainder(start, steps.step) !== steps.remainders[at]),
+        );
+    return { ...first, copies, nodes, isRanged, steps, changes };
   });
 }
 
@@ -81,8 +92,8 @@ export async function planSequences(
   options: SequencesOptions,
 ): Promise<{ changed: number; refusals: Refusal[]; notes: string[] }> {
   const all = await read(options);
-  const refusals = all.flatMap(({ name, isUpwards, isSuperusers, steps, changes }) => {
-    if (isUpwards && steps === null)
+  const refusals = all.flatMap(({ name, isUpwards, isRanged, isSuperusers, steps, changes }) => {
+    if (isUpwards && !isRanged && steps === null)
       return { reason: `the steps of sequence ${name} leave no numbers for a further node`, wayOut: restart };
     if (!isSuperusers || !changes.includes(true)) return [];
     return {
@@ -104,33 +115,68 @@ export async function planSequences(
 const restart =
   'stop the writers, set its increment to 1 on all nodes, and attach the schema again with --fix';
 
+type Sequence = Awaited<ReturnType<typeof read>>[number];
+
+/** For each sequence, the highest number that a node has drawn. */
+async function highestOf(places: readonly Place[], sequences: readonly Sequence[]): Promise<bigint[]> {
+  const found = await settled(
+    places.map(async ({ client }, from) => {
+      const parts = sequences.map(({ copies }) => copies[from]?.highest ?? 'null');
+      return (
+        await client.query<{ all: (string | null)[] }>(`select array[${parts.join(', ')}]::text[] as all`)
+      ).rows[0]!.all;
+    }),
+  );
+  return sequences.map((_, at) =>
+    found
+      .flatMap((numbers) => numbers[at] ?? [])
+      .map(BigInt)
+      .reduce((a, b) => (a > b ? a : b)),
+  );
+}
+
+/** The first statement locks the sequence. `first` is SQL, which may use its last value. */
+const restartSql = (
+  name: string,
+  { increment, bounds = '', first }: Readonly<Record<string, string>>,
+): string =>
+  `do ${quoteText(`declare first numeric; begin
+    set local lock_timeout = 3000;
+    alter sequence ${name} increment by ${increment};
+    select ${first} into first from ${name};
+    execute format('alter sequence %s ${bounds} start with %s restart', ${quoteText(name)}, first);
+  end`)}`;
+
+function stepSql({ name, steps }: Sequence, at: number, highest: bigint): string {
+  const { step, remainders } = steps!;
+  const above = `(greatest(last_value, ${highest}) + 1::numeric)`;
+  const first = `${above} + ((${remainders[at]} - ${above}) % ${step} + ${step}) % ${step}`;
+  return restartSql(name, { increment: String(step), first });
+}
+
+const rangeSql = ({ name, increment }: Sequence, range: Range): string =>
+  restartSql(name, {
+    increment,
+    bounds: boundsSql(range),
+    first: `greatest(${range.start}, case when last_value < ${range.max} then last_value + ${increment} end)`,
+  });
+
 /** One node after the other, because the first one may draw any number until it is changed. */
 export async function separateSequences(options: SequencesOptions): Promise<void> {
-  const { places } = options;
+  const { places, nodesEver } = options;
   const all = (await read(options)).filter(({ changes }) => changes.includes(true));
+  const ranged = all.filter(({ isRanged }) => isRanged);
+  const ranges = (await highestOf(places, ranged)).map((highest, which) =>
+    rangesFor(ranged[which]!.nodes, { highest, nodesEver }),
+  );
   for (const [at, { node, client }] of places.entries()) {
-    const todo = all.filter(({ changes }) => changes[at]);
-    if (todo.length === 0) continue;
-    const highest = await settled(
-      places.map(async (place, from) => {
-        const parts = todo.map(({ copies }) => copies[from]?.highest ?? 'null');
-        return (
-          await place.client.query<{ all: string[] }>(`select array[${parts.join(', ')}]::text[] as all`)
-        ).rows[0]!.all;
-      }),
-    );
+    const stepped = all.filter(({ isRanged, changes }) => !isRanged && changes[at]);
+    const highest = stepped.length === 0 ? [] : await highestOf(places, stepped);
     // Each has its own transaction, so that a writer waits for only one lock.
-    const statements = todo.map(({ name, steps }, which) => {
-      const floors = highest.map((numbers) => numbers[which] ?? 'null').join(', ');
-      const body = `declare first numeric; begin
-        set local lock_timeout = 3000;
-        alter sequence ${name} increment by ${steps!.step};
-        select greatest(last_value, ${floors}) + 1 into first from ${name};
-        first := first + ((${steps!.remainders[at]} - first) % ${steps!.step} + ${steps!.step}) % ${steps!.step};
-        execute format('alter sequence %s start with %s restart', ${quoteText(name)}, first);
-      end`;
-      return `do ${quoteText(body)}`;
-    });
+    const statements = [
+      ...stepped.map((one, which) => stepSql(one, at, highest[which]!)),
+      ...ranged.flatMap((one, which) => (one.changes[at] ? rangeSql(one, ranges[which]![at]!) : [])),
+    ];
     await settled(statements.map((statement) => client.query(statement))).catch((cause: unknown) => {
       if (!hasCondition(cause, 'lock_not_available')) throw cause;
       throw new PgquorumError('table_busy', `a transaction on node ${node.name} uses a sequence`, { cause });

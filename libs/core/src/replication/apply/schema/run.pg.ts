@@ -94,6 +94,7 @@ export async function runSchemaChange(session: ApplySession, change: SchemaChang
 }
 
 async function statementOf(client: pg.Client, change: SchemaChangeRow): Promise<string | null> {
+  if (change.tag === 'SETVAL') return null; // see pgquorum.send_sequences
   const { rows } = await client.query<{ statement: string | null }>(
     'select r.statement from pgquorum.replaced_statement r where r.number = $1',
     [change.number],

@@ -54,7 +54,7 @@ interface TableRow {
         generated: boolean;
         named: boolean;
         identity: boolean;
-        has_spellings: boolean;
+        has_modifier: boolean;
         notNull: boolean;
         defaultSql: string | null;
         added: AddedValue | null;
@@ -92,7 +92,7 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
      (select format('%I.%I', fn.nspname, f.proname) from pg_proc f join pg_namespace fn on fn.oid = f.pronamespace
      where f.oid = t.typsend), 'goes_alone', t.typcategory in ('A', 'C'), 'generated', a.attgenerated <> '',
      'named', ${namesObjectsSql('t')}, 'identity', a.attidentity <> '', 'notNull', a.attnotnull,
-       'has_spellings', t.typname in ('numeric', 'bpchar', 'float4', 'float8') and a.atttypmod < 0,
+       'has_modifier', a.atttypmod >= 0,
        'collation', nullif(a.attcollation, 0)::regcollation::text,
        'added', case when a.atthasmissing and t.typsend <> 0 then jsonb_build_object(
          'sql', quote_literal((a.attmissingval::text::text[])[1]),
@@ -105,16 +105,16 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
    left join pg_class r on r.oid = to_regclass(format('%I.%I', c.table_schema, c.table_name)) and r.oid = c.relation
    where c.name = $1`;
 
-/** A key may come from a node whose table is wider already (collections/key-types.ts). `sql_type` has no length. */
-const keyColumn = ({
+/**
+ * A key may come from a node whose table is wider already (collections/key-types.ts). So its type has no length, and
+ * is never a domain.
+ */
+const keyColumn = ({ name, type, collation, has_modifier }: NonNullable<TableRow['columns']>[number]) => ({
   name,
-  sql_type: sqlType,
-  collation,
-  has_spellings: hasSpellings,
-}: NonNullable<TableRow['columns']>[number]) => ({
-  name,
-  ...(hasSpellings ? { hasSpellings } : {}),
-  type: sqlType.replace(/^pg_catalog\.int[24]$/, 'pg_catalog.int8'),
+  ...(['numeric', 'bpchar', 'float4', 'float8'].includes(type) && !has_modifier
+    ? { hasSpellings: true as const }
+    : {}),
+  type: `pg_catalog.${type.replace(/^int[24]$/, 'int8')}`,
   ...(collation === null ? {} : { collation }),
 });
 

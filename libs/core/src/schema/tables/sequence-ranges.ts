@@ -1,0 +1,96 @@
+/**
+ * A sequence whose increment is above one keeps it. Hibernate and others use the numbers between two calls, and refuse
+ * to start if the increment is not that of their mapping. So the nodes draw from ranges of 100 million numbers, and
+ * Postgres keeps each one inside its own. A node that has used most of its range goes on twenty ranges later.
+ *
+ * The catalog has all that must be known: the start is in the node's range, and the maximum ends in 98,999,997.
+ * The minimum is up to 19 below the range, and so names the place of the very first node. The nth node of the cluster's
+ * life has the nth place after it. pgquorum.skip_numbers and pgquorum.step_sequences have the rule in SQL. Pure.
+ */
+import { places, remainder, type NodeSequence } from './sequence-steps.ts';
+
+export interface BoundedSequence extends NodeSequence {
+  readonly min: bigint;
+  readonly max: bigint;
+}
+
+export interface Range {
+  readonly min: bigint;
+  readonly max: bigint;
+  /** The first number to draw. */
+  readonly start: bigint;
+}
+
+const size = 100_000_000n;
+/** The numbers that one call stands for, before or after it, never reach into another range. */
+const gap = 1_000_003n;
+const incrementMax = 500_000n;
+const typeMax: Readonly<Record<string, bigint>> = { integer: 2n ** 31n - 1n, bigint: 2n ** 63n - 1n };
+
+const endOf = (range: bigint): bigint => (range + 1n) * size - gap;
+const rangeOf = (number: bigint): bigint => (number < 0n ? 0n : number / size);
+
+export const isRanged = ({ increment, max }: Pick<BoundedSequence, 'increment' | 'max'>): boolean =>
+  increment > 1n && max === endOf(rangeOf(max));
+
+/** A sequence with this maximum still takes ranges, and has none yet. */
+export const openEnd = (type: string): bigint => endOf(rangeOf(typeMax[type]!) - 1n);
+
+/** `isStepped`: an increment of twenty is the step of pgquorum. Steps that a user has chosen stay too. */
+export function takesRanges(nodes: readonly BoundedSequence[], isStepped: boolean): boolean {
+  const { increment, start } = nodes[0]!;
+  const isCopy = (one: BoundedSequence): boolean =>
+    one.increment === increment &&
+    remainder(one.start - start, increment) === 0n &&
+    Object.values(typeMax).includes(one.max);
+  const fits = increment > 1n && increment <= incrementMax && !(isStepped && increment === places);
+  return nodes.some(isRanged) || (fits && nodes.every(isCopy));
+}
+
+/**
+ * For each node, whether it has a range that no node before it has. That of a new sequence has no end yet on the schema
+ * node. After a restore no node has an end, and none keeps its range.
+ */
+export function keepRanges(nodes: readonly BoundedSequence[], isJoining: boolean): boolean[] {
+  const isKnown = isJoining || nodes.some((one) => isRanged(one) && one.max === endOf(rangeOf(one.start)));
+  const own = nodes.map((one) => (isKnown && isRanged(one) ? rangeOf(one.start) % places : null));
+  return own.map((place, at) => place !== null && own.indexOf(place) === at);
+}
+
+export interface RangeOptions {
+  /** No node has drawn a number above this one, unless it has a range. */
+  readonly highest: bigint;
+  /** How many nodes the cluster has had. A new node does not take the place of a removed one. */
+  readonly nodesEver?: number | undefined;
+}
+
+/** Returns the new range of each node, or null if it keeps its own. At most twenty nodes can have one. */
+export function rangesFor(
+  nodes: readonly BoundedSequence[],
+  { highest, nodesEver = 0 }: RangeOptions,
+): (Range | null)[] {
+  const keeps = keepRanges(nodes, nodesEver > 0);
+  const kept = nodes.filter((_, at) => keeps[at]);
+  const ranges = kept.map(({ start }) => rangeOf(start)).toSorted((a, b) => Number(a - b));
+  const taken = new Set(ranges.map((range) => range % places));
+  const above = kept.length === 0 ? highest + nodes[0]!.increment : 0n;
+  // A place that is used again begins above the ranges of all nodes.
+  const lowest = ranges.at(nodesEver < places ? 0 : -1) ?? rangeOf(above + size / 5n);
+  const zero =
+    kept[0] === undefined ? lowest % places : kept[0].min < size / 2n ? 0n : remainder(-kept[0].min, size);
+  let place = kept.length === 0 ? zero : zero + BigInt(nodesEver);
+  return keeps.map((isKept, at) => {
+    if (isKept) return null;
+    while (taken.has(place % places) && taken.size < places) place += 1n;
+    taken.add(place % places);
+    const range = lowest + remainder(place - lowest, places);
+    const first = range * size + 1n;
+    return {
+      min: range === 0n ? nodes[at]!.min : range * size - zero,
+      max: endOf(range),
+      start: above > first ? above : first,
+    };
+  });
+}
+
+export const boundsSql = ({ min, max }: Range): string => `minvalue ${min} maxvalue ${max}`;
