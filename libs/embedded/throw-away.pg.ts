@@ -1,12 +1,12 @@
 /**
- * A node for a trial restore. It lives in the temporary folder, and is removed with its data when it is no longer
- * needed, also if this process is killed.
+ * A node for a trial restore or a rehearsal. It lives in the temporary folder, and is removed with its data when it is
+ * no longer needed, also if this process is killed.
  */
 import { chmodSync, mkdtempSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import type { StartThrowAwayNode } from '#core/backup/verify/trial.pg.ts';
+import type { ThrowAwayNode } from '#core/backup/verify/trial.pg.ts';
 import { serverAccount } from './account.ts';
 import { findPostgres, machineCacheDir, usualMajor, type PostgresSettings } from './find-postgres.ts';
 import { Guard } from './guard.ts';
@@ -14,8 +14,8 @@ import { EmbeddedNode } from './node.pg.ts';
 import { testServerSettings } from './server-settings.ts';
 
 export const throwAwayNodes =
-  ({ pgSource, pgBin, pgMajor, pgImage }: PostgresSettings): StartThrowAwayNode =>
-  async (signal) => {
+  ({ pgSource, pgBin, pgMajor, pgImage }: PostgresSettings) =>
+  async (signal: AbortSignal): Promise<ThrowAwayNode & { readonly pgBin: string | undefined }> => {
     const account = serverAccount();
     const installation = await findPostgres({
       pgSource,
@@ -55,6 +55,7 @@ export const throwAwayNodes =
     return {
       address: { ...place, url: node.url, weight: 1 },
       superUrl: node.superUrl,
+      pgBin: installation.folder,
       [Symbol.asyncDispose]: remove,
     };
   };

@@ -58,10 +58,8 @@ const rowsOn = (server: TestServer) =>
     };
     await administer(await reader.follow('pgquorum init'), servers);
     await Promise.all(servers.map((server) => server.restart()));
-    await administer(await reader.follow('pgquorum init'), [berlin]);
-    await administer(await reader.follow('pgquorum attach'), empty);
     for (const server of empty) await psql(server, `alter role app password 'app-secret'`);
-    await reader.follow();
+    expect(scriptsIn(await reader.follow())).toEqual([]);
 
     const worked = await Promise.all(
       servers.map((server) => runClients(['django_site', 'work', appUrl(server), server.name])),

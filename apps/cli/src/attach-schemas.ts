@@ -43,7 +43,7 @@ function actionText({ action, table, collection }: PlannedTable): string {
   }[action];
 }
 
-function planText({ from, tables, nodes, notes }: SchemaPlan, fix: boolean, cli: Cli): string {
+export function planText({ from, tables, nodes, notes }: SchemaPlan, fix: boolean, cli: Cli): string {
   const list = cli.table(tables, {
     TABLE: (one) => one.table,
     ROWS: (one) => one.rows,
@@ -64,6 +64,13 @@ function planText({ from, tables, nodes, notes }: SchemaPlan, fix: boolean, cli:
     .join('\n\n');
 }
 
+/** A table without a schema is in the first one. */
+export const qualified = (
+  tables: readonly string[] | undefined,
+  schemas: readonly string[],
+): string[] | undefined =>
+  tables?.map((one) => (one.includes('.') ? one : `"${schemas[0]!.replaceAll('"', '""')}".${one}`));
+
 export async function attachSchemas(
   given: Given,
   cli: Cli,
@@ -75,9 +82,7 @@ export async function attachSchemas(
       'Attach such a table first, and then its schema.',
     );
   const { schema: schemas, from, merge, fix, allowTrigger: allowTriggers } = given;
-  const exclude = given.exclude?.map((one) =>
-    one.includes('.') ? one : `"${schemas[0]!.replaceAll('"', '""')}".${one}`,
-  );
+  const exclude = qualified(given.exclude, schemas);
   const request = { schemas, exclude, from, merge, fix, allowTriggers };
   // The gateway compares the rows that several nodes have before it answers.
   const plan = await cli.client.collections.planSchemas(request, { deadlineMs: 3_600_000 });

@@ -13,7 +13,7 @@ import { leader, nodes, resume } from './commands/nodes.ts';
 import { replicas, sync, throttle, verify } from './commands/replication.ts';
 import { restore } from './commands/restore.ts';
 import { schemaChanges } from './commands/schema-changes.ts';
-import { init, keys } from './commands/setup.ts';
+import { init, keys, rehearse } from './commands/setup.ts';
 import { exportRows, rows } from './commands/rows.ts';
 import { move, rebalance, shards, writers } from './commands/shards.ts';
 import { completion, settings } from './commands/shell.ts';
@@ -30,6 +30,7 @@ export const catalog: Catalog = {
   Data: [
     collections,
     aliases,
+    rehearse,
     attach,
     detach,
     schemaChanges,

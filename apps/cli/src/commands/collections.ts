@@ -272,7 +272,7 @@ const withOptions = (advice: string): string =>
     .replace('send {"force": true}', 'add --force');
 
 /** Prints each reason once, and below it each way out with the nodes that need it. */
-function refusalsText(refusals: readonly Refusal[]): string {
+export function refusalsText(refusals: readonly Refusal[]): string {
   const lines = [...Map.groupBy(refusals, ({ reason }) => reason)].flatMap(([reason, alike]) => [
     reason,
     ...[...Map.groupBy(alike, ({ wayOut }) => wayOut)].map(([wayOut, same]) => {

@@ -1,6 +1,6 @@
-/** The commands that write pgquorum.yaml. */
+/** The commands that prepare a cluster, and those that write pgquorum.yaml. */
 import { command, group } from '../command.ts';
-import { option, readIndirect, repeated, text } from '../options.ts';
+import { flag, option, readIndirect, repeated, required, text } from '../options.ts';
 
 function readPair(given: string): readonly [name: string, value: string] {
   const [, name, value] = /^([^=:/]+)=(.+)$/s.exec(given) ?? [];
@@ -21,13 +21,37 @@ export const init = command({
       option('name=url', 'A database, instead of the questions; the URL may be @file', readPair),
     ),
     zone: repeated(option('name=zone', 'The zone of a node', readPair)),
+    role: text('name', 'The role that owns your tables: the scripts then also prepare for its migrations'),
   },
   destroys: true,
   examples: [
     'pgquorum init',
     'pgquorum init --node berlin=@berlin.url --node tokyo=@tokyo.url --zone tokyo=asia',
   ],
-  run: async ({ node, zone }, cli) => (await import('../setup/init.ts')).init({ node, zone }, cli),
+  run: async ({ node, zone, role }, cli) =>
+    (await import('../setup/init.ts')).init({ node, zone, role }, cli),
+});
+
+export const rehearse = command({
+  use: 'rehearse [command...]',
+  about: 'Try attach and a migration on a throwaway copy of a database',
+  details:
+    'It only reads the database. It prints every refusal, the tables that stay local, and what is unsafe with ' +
+    'several writers. Write -- before a migration command, which must connect to DATABASE_URL. The exit code is 1 ' +
+    'if something is in the way.',
+  options: {
+    from: required(option('url', 'The database; the URL may be @file', readIndirect)),
+    schema: repeated(text('name', 'A schema to attach (default: public)')),
+    exclude: repeated(text('table', 'A table that stays local')),
+    rows: flag('Copy the rows too'),
+  },
+  destroys: true,
+  examples: [
+    'pgquorum rehearse --from @shop.url',
+    'pgquorum rehearse --from @shop.url --rows -- python manage.py migrate',
+  ],
+  run: async ({ schema: schemas = ['public'], ...given }, cli) =>
+    (await import('../setup/rehearse.ts')).rehearse({ ...given, schemas }, cli),
 });
 
 const load = () => import('../setup/keys.ts');

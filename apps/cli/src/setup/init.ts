@@ -1,6 +1,7 @@
 /** `pgquorum init`: from a list of databases to the settings of a cluster. It changes no database. */
 import { existsSync } from 'node:fs';
 import { isDeepStrictEqual } from 'node:util';
+import { servesApplication, withApplication } from '#core/membership/preflight/application-setup.pg.ts';
 import { inspectNodes } from '#core/membership/preflight/preflight.pg.ts';
 import { preflightReport, type PreflightNode } from '#core/membership/preflight/preflight.ts';
 import { setupOf, type Setup } from '#core/membership/preflight/setup-script.ts';
@@ -16,7 +17,7 @@ type Pairs = readonly (readonly [name: string, value: string])[];
 type Checked = PreflightNode & Setup & { readonly isReady: boolean };
 
 export async function init(
-  given: { readonly node?: Pairs; readonly zone?: Pairs },
+  given: { readonly node?: Pairs; readonly zone?: Pairs; readonly role?: string | undefined },
   cli: Cli,
 ): Promise<number> {
   const mayAsk = cli.canAsk;
@@ -24,7 +25,7 @@ export async function init(
   if (nodes === undefined)
     throw usageError('there is no terminal to ask for the databases: give each one as --node name=url');
   for (;;) {
-    const checked = await check(nodes, cli);
+    const checked = await check(nodes, given.role, cli);
     const isReady = checked.every((one) => one.isReady);
     if (!cli.options.json) cli.print(null, checked.map(nodeText).join('\n\n'));
     const wish = isReady ? 'save' : mayAsk ? await askHowToGoOn() : 'end';
@@ -49,15 +50,25 @@ function fromFlags({ node = [], zone = [] }: { readonly node?: Pairs; readonly z
   return nodes.data;
 }
 
-async function check(nodes: readonly NodeAddress[], cli: Cli): Promise<Checked[]> {
+/** `role` is that of the application. */
+async function check(nodes: readonly NodeAddress[], role: string | undefined, cli: Cli): Promise<Checked[]> {
   const needs = needsOf(cli.settings);
   const inspections = await inspectNodes({ nodes, ...needs });
   const report = preflightReport(inspections, needs);
-  return nodes.map((node, at) => {
+  const checked = nodes.map(async (node, at) => {
+    const inspection = inspections[at]!;
     const findings = report.findings.filter((one) => one.node === node.name);
     const isReady = findings.every(({ severity }) => severity !== 'error');
-    return { ...report.nodes[at]!, isReady, ...setupOf(node, inspections[at]!, findings) };
+    const one = { ...report.nodes[at]!, isReady, ...setupOf(node, inspection, findings) };
+    // A server that does not answer gets no script.
+    if (
+      role === undefined ||
+      (inspection.reached ? await servesApplication(node, role) : one.script === null)
+    )
+      return one;
+    return { ...one, isReady: false, script: withApplication(one.script, node, role) };
   });
+  return Promise.all(checked);
 }
 
 const afterwards: Readonly<Record<Setup['restart'], readonly string[]>> = {

@@ -48,7 +48,7 @@ const refusedLogins = [
   'insufficient_privilege',
 ] as const;
 
-const stopOnError = '\\set ON_ERROR_STOP on';
+export const stopOnError = '\\set ON_ERROR_STOP on';
 
 /** Warns if the statement is not permitted, so that the script goes on. */
 const ifPermitted = (statement: string): string =>

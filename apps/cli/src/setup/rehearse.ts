@@ -1,0 +1,168 @@
+/** `pgquorum rehearse`: attaches a copy of a real database in a throwaway cluster, and runs a migration there. */
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { join } from 'node:path';
+import { createInterface } from 'node:readline';
+import { text } from 'node:stream/consumers';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { libpqVariables } from '#core/postgres/connect.pg.ts';
+import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
+import { readRisks, startRehearsal, type Rehearsal, type Risk } from '#embedded/rehearsal.pg.ts';
+import type { Health, SchemaPlan } from '../../../../libs/client/index.ts';
+import { planText, qualified } from '../attach-schemas.ts';
+import { Cli } from '../cli.ts';
+import { refusalsText } from '../commands/collections.ts';
+import { CommandError, exitCodes } from '../exit.ts';
+import { runGuarded } from '../guarded-command.ts';
+import { environmentWith } from '../settings.ts';
+
+export interface Given {
+  readonly from: string;
+  readonly schemas: string[];
+  readonly exclude: readonly string[] | undefined;
+  readonly rows: boolean;
+  readonly command: readonly string[];
+}
+
+interface Outcome {
+  readonly plan: SchemaPlan;
+  /** Why the attach or the migration would not work as it is, besides the refusals of the plan. */
+  readonly failures: string[];
+  readonly local: Health['localTables'];
+  readonly risks: readonly Risk[];
+}
+
+/** A large migration is repeated on the second node, on the same machine. */
+const migrationWaitMs = 600_000;
+
+/** The variables of libpq and of pgquorum may name the real database. */
+const inherited = (): NodeJS.ProcessEnv =>
+  Object.fromEntries(Object.entries(environmentWith({})).filter(([name]) => !name.startsWith('PG')));
+
+export async function rehearse(given: Given, cli: Cli): Promise<number> {
+  if (given.command.length > 0)
+    await cli.confirm(
+      'The command gets the address of the copy in DATABASE_URL and in the variables of libpq. If it takes its ' +
+        'address from somewhere else, it changes that database.',
+    );
+  const interrupted = new AbortController();
+  using _ = cli.onInterrupt(() => interrupted.abort());
+  const signal = AbortSignal.any([cli.signal, interrupted.signal]);
+  cli.note(`copying the database${given.rows ? ' with its rows' : ''}`);
+  await using rehearsal = await startRehearsal({
+    ...given,
+    withRows: given.rows,
+    settings: cli.settings,
+    signal,
+  });
+  await using cluster = await startPrograms(rehearsal);
+  const outcome = await play(
+    given,
+    rehearsal,
+    new Cli({ ...cli.options, url: cluster.url, tenant: undefined }, signal),
+  );
+  const { plan, failures, local = [], risks } = outcome;
+  const ok = failures.length + plan.refusals.length === 0;
+  const section = (title: string, body: string): string[] => (body === '' ? [] : [`${title}\n${body}`]);
+  const parts = [
+    planText(plan, true, cli),
+    ...section(
+      'These tables stay on their node:',
+      cli.table(local, { TABLE: (one) => one.table, WHY: (one) => one.reason }, ''),
+    ),
+    ...section(
+      'If several nodes write:',
+      cli.table(risks, { TABLE: (one) => one.table, RISK: (one) => one.what }, ''),
+    ),
+    ...section('Attach refuses:', refusalsText(plan.refusals)),
+    ...section('This has failed:', failures.join('\n')),
+    `The rehearsal has ${ok ? 'succeeded' : 'found obstacles'}. Your database was only read.`,
+  ];
+  cli.print({ ok, ...outcome }, parts.join('\n\n'));
+  return ok ? exitCodes.done : exitCodes.failed;
+}
+
+/** Tables that are refused stay local, so that everything else is still tried. */
+async function play(given: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outcome> {
+  const { collections, replication, cluster } = cli.client;
+  const failures = rehearsal.problem === null ? [] : [`The copy is incomplete: ${rehearsal.problem}`];
+  const request = {
+    schemas: given.schemas,
+    exclude: qualified(given.exclude, given.schemas),
+    from: 'copy',
+    fix: true,
+  };
+  const patiently = { deadlineMs: 3_600_000 };
+  let plan = await collections.planSchemas(request, patiently);
+  for (const { node, script } of plan.nodes) if (script !== null) await rehearsal.administer(node, script);
+  // pgquorum may read more now.
+  if (plan.nodes.some(({ script }) => script !== null))
+    plan = await collections.planSchemas(request, patiently);
+  const refused = plan.tables.flatMap(({ action, table }) => (action === 'refused' ? table : []));
+  const rest = { ...request, exclude: [...(request.exclude ?? []), ...refused] };
+  if (plan.refusals.length > 0 && (await collections.planSchemas(rest, patiently)).refusals.length > 0)
+    return { plan, failures, local: undefined, risks: [] };
+  await cli.resultOf(await collections.attachSchemas(rest));
+  if (given.command.length > 0) failures.push(...(await migrate(given.command, rehearsal, cli)));
+  const { differences } = await cli.resultOf<{ differences: number }>(
+    await replication.verify({ deep: true }),
+  );
+  if (differences > 0) failures.push(`The nodes differ in ${differences} rows.`);
+  const { problems, localTables: local } = await cluster.health();
+  // Other problems, such as lag, come from this machine and not from the application.
+  const lasting = problems.filter(({ code }) =>
+    /^(edge_down|dead_letters|schemas_differ|large_objects|sequence_.*)$/.test(code),
+  );
+  failures.push(...lasting.map(({ what, why }) => `${what}: ${why}`));
+  return { plan, failures, local, risks: await readRisks(rehearsal.nodes[0]!) };
+}
+
+async function migrate(
+  command: readonly string[],
+  { nodes, appUrl }: Rehearsal,
+  cli: Cli,
+): Promise<string[]> {
+  const changes = async () => (await cli.client.replication.schemaChanges()).nodes[0]!.number;
+  const before = await changes();
+  const env = { ...inherited(), ...libpqVariables({ url: appUrl }), DATABASE_URL: appUrl };
+  const { result, stillClosed } = await whileQuiet(
+    nodes,
+    { without: [], waitMs: migrationWaitMs },
+    (permit) => runGuarded(command, { env, permit }),
+  );
+  if (result === 0 && (await changes()) === before)
+    cli.warn('the command has not changed the schema of the copy: check that it uses DATABASE_URL');
+  return [
+    ...(result === 0 ? [] : [`The migration has ended with exit code ${result ?? 1}.`]),
+    ...(stillClosed.length === 0 ? [] : ['The second node has not repeated the migration.']),
+  ];
+}
+
+/** The shell stops `up` when its input closes. That happens however this process ends. */
+const guard = '"$@" </dev/null & exec >&- 2>&-; read -r line; kill $!; wait';
+
+/** Runs `pgquorum up` with none of the user's settings: they may name real brokers and backup targets. */
+async function startPrograms({
+  nodes,
+  folder,
+  pgBin,
+}: Rehearsal): Promise<AsyncDisposable & { url: string }> {
+  const settings = {
+    PGQUORUM_NODES: JSON.stringify(nodes),
+    PGQUORUM_HTTP_PORT: '0',
+    PGQUORUM_GRPC_PORT: '0',
+  };
+  const env = { ...inherited(), ...settings, ...(pgBin && { PGQUORUM_PG_BIN: pgBin }) };
+  const up = [process.execPath, join(projectRoot, 'dist/apps/cli/src/main.js'), 'up', '--json'];
+  const child = spawn('/bin/sh', ['-c', guard, 'pgquorum', ...up], { cwd: folder, env, detached: true });
+  const [exited, printed] = [once(child, 'exit'), text(child.stderr)];
+  const stop = async (): Promise<void> => {
+    child.stdin.end();
+    await exited;
+  };
+  for await (const line of createInterface({ input: child.stdout }))
+    if (line.startsWith('{"ready"'))
+      return { url: (JSON.parse(line) as { http: string }).http, [Symbol.asyncDispose]: stop };
+  await stop();
+  throw new CommandError('embedded_failed', `the cluster of the rehearsal did not start: ${await printed}`);
+}

@@ -1,0 +1,31 @@
+/**
+ * What a server needs for an application whose schema is attached, and whose migrations are replicated. `pgquorum init`
+ * adds it to the script of setup-script.ts, so that the administrator runs one script on each server.
+ */
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { libpqVariables, withConnection } from '../../postgres/connect.pg.ts';
+import { quoteName, quoteText } from '../../postgres/identifier.ts';
+import { hasScript } from '../../schema/changes/place.pg.ts';
+import { schemaChangeScript } from '../../schema/changes/script.ts';
+import { stopOnError } from './setup-script.ts';
+
+/** Whether the script has run in the database, for this role. */
+export const servesApplication = (node: NodeAddress, role: string): Promise<boolean> =>
+  withConnection(node, { application: 'pgquorum init' }, async (client) => {
+    const sql = `select where pgquorum_ddl.role_of('as_migration_role') = $1
+      and pgquorum_ddl.role_of('as_pgquorum') = session_user`;
+    return (await hasScript(client)) && (await client.query(sql, [role])).rowCount === 1;
+  });
+
+/** `script` ends in the database of the node. The result has no empty line, so that it is easy to cut out. */
+export function withApplication(script: string | null, node: NodeAddress, role: string): string {
+  const { PGUSER: ownRole = '', PGDATABASE = '' } = libpqVariables(node);
+  return `${script ?? `${stopOnError}\n\\connect ${quoteName(PGDATABASE)}`}
+select not exists (select from pg_roles where rolname = ${quoteText(role)}) as new_application \\gset
+\\if :new_application
+  create role ${quoteName(role)} login;
+  \\warn The role of the application is new on this server. Give it its password with the command password of psql.
+\\endif
+grant usage, create on schema public to ${quoteName(role)};
+${schemaChangeScript({ ownRole, migrationRole: role }).replaceAll('\n\n', '\n').trimEnd()}`;
+}

@@ -1,0 +1,213 @@
+/**
+ * The databases of `pgquorum rehearse`: a copy of a real one, and an empty one beside it, both on throwaway servers.
+ *
+ * Invariant: the real database is only read, by one query and by pg_dump. Nothing else gets its address.
+ */
+import { mkdtempSync } from 'node:fs';
+import { rm, writeFile } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { listCollections } from '#core/collections/catalog.pg.ts';
+import { tableNameOf } from '#core/collections/definition.ts';
+import type { NodeAddress } from '#core/platform/config/settings.ts';
+import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
+import { randomId } from '#core/platform/runtime.ts';
+import { withConnection, type Server } from '#core/postgres/connect.pg.ts';
+import { quoteName, quoteTable, quoteText, type TableName } from '#core/postgres/identifier.ts';
+import { findProgram, runProgram } from '#core/postgres/programs.ts';
+import { reachesSuperuserSql } from '#core/postgres/superuser.ts';
+import { dryRun } from '#core/postgres/transaction.pg.ts';
+import { recordsMigrations } from '#core/schema/attach/attach-refusals.ts';
+import { schemaChangeScript } from '#core/schema/changes/script.ts';
+import type { ExistingTable } from '#core/schema/tables/existing-table.ts';
+import { inspectTable } from '#core/schema/tables/inspect-table.pg.ts';
+import { runtimeDatabase, runtimeRole, withClient, withDatabase } from './database.pg.ts';
+import type { PostgresSettings } from './find-postgres.ts';
+import { throwAwayNodes } from './throw-away.pg.ts';
+
+export interface RehearsalOptions {
+  /** The address of the real database. */
+  readonly from: string;
+  readonly schemas: readonly string[];
+  readonly withRows: boolean;
+  readonly settings: PostgresSettings;
+  readonly signal: AbortSignal;
+}
+
+export interface Rehearsal extends AsyncDisposable {
+  /** The copy comes first. */
+  readonly nodes: readonly NodeAddress[];
+  /** A private folder, which is removed at the end. */
+  readonly folder: string;
+  readonly pgBin: string | undefined;
+  /** The address of the copy for the owner of the tables. */
+  readonly appUrl: string;
+  /** Why the copy lacks something. Null if it is complete. */
+  readonly problem: string | null;
+  /** Runs the statements of a script of a plan as a superuser. */
+  administer(node: string, script: string): Promise<void>;
+}
+
+interface Original {
+  readonly major: number;
+  readonly roles: readonly { name: string; isSuper: boolean; memberOf: string[] }[];
+  readonly tables: readonly TableName[];
+  /** The tables and sequences of other schemas that the role may not read. */
+  readonly hidden: readonly TableName[];
+  /** The role that owns the most tables of the schemas. */
+  readonly owner: { name: string; reachesSuper: boolean; mayCreate: boolean } | null;
+}
+
+const originalSql = `select current_setting('server_version_num')::int / 10000 as major,
+  (select json_agg(json_build_object('name', r.rolname, 'isSuper', r.rolsuper, 'memberOf', array(
+      select distinct pg_get_userbyid(m.roleid) from pg_auth_members m where m.member = r.oid and m.roleid >= 16384)))
+    from pg_roles r where r.rolname !~ '^pg_') as roles,
+  (select coalesce(json_agg(json_build_object('schema', n.nspname, 'name', c.relname)), '[]')
+    from pg_class c join pg_namespace n on n.oid = c.relnamespace
+    where c.relkind = 'r' and n.nspname !~ '^(pg_|information_schema$)') as tables,
+  (select coalesce(json_agg(json_build_object('schema', n.nspname, 'name', c.relname)), '[]')
+    from pg_class c join pg_namespace n on n.oid = c.relnamespace
+    where c.relkind in ('r', 'p', 'S') and n.nspname !~ '^(pg_|pgquorum(_ddl)?$)' and n.nspname <> all ($1)
+      and not (has_table_privilege(c.oid, 'select') and has_schema_privilege(n.oid, 'usage'))) as hidden,
+  (select json_build_object('name', pg_get_userbyid(c.relowner), 'reachesSuper', ${reachesSuperuserSql('c.relowner')},
+      'mayCreate', has_database_privilege(c.relowner, current_database(), 'create'))
+    from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.relkind in ('r', 'p') and n.nspname = any ($1)
+    group by c.relowner order by count(*) desc limit 1) as owner`;
+
+const connection = { application: 'pgquorum rehearse' };
+
+export async function startRehearsal(options: RehearsalOptions): Promise<Rehearsal> {
+  const { schemas, settings, signal } = options;
+  const real = { name: 'original', url: options.from };
+  const original = await withConnection(real, connection, async (client) => {
+    return (await client.query<Original>(originalSql, [schemas])).rows[0]!;
+  });
+  const { owner } = original;
+  if (owner === null)
+    throw new PgquorumError('invalid_request', `the database has no table in schema ${schemas.join(', ')}`);
+  await using stack = new AsyncDisposableStack();
+  const folder = stack.adopt(mkdtempSync(join(tmpdir(), 'pgquorum-rehearsal-')), (made) =>
+    rm(made, { recursive: true }),
+  );
+  const password = randomId();
+  const servers = [];
+  for (const name of ['copy', 'second']) {
+    const { address, superUrl, pgBin } = stack.use(await throwAwayNodes(settings)(signal));
+    const url = withDatabase(superUrl, runtimeDatabase);
+    await withClient(url, (client) => client.query(setupSql(original, password)));
+    servers.push({ address: { ...address, name, zone: name }, url, pgBin });
+  }
+  const { address, url, pgBin } = servers[0]!;
+  const problem = await copy({ ...options, original, real, to: { name: address.name, url }, folder, pgBin });
+  const app = owner.name === runtimeRole ? {} : { username: encodeURIComponent(owner.name), password };
+  const superUrls = new Map(servers.map((one) => [one.address.name, one.url]));
+  const kept = stack.move();
+  return {
+    nodes: servers.map((one) => one.address),
+    folder,
+    pgBin,
+    appUrl: Object.assign(new URL(address.url), app).href,
+    problem,
+    administer: (node, script) =>
+      withClient(
+        superUrls.get(node)!,
+        async (client) => void (await client.query(script.replaceAll(/^\\.*/gm, ''))),
+      ),
+    [Symbol.asyncDispose]: () => kept.disposeAsync(),
+  };
+}
+
+/** The roles of the real server, and what `pgquorum init --role` prepares. Only the owner can log in. */
+function setupSql({ roles, owner }: Original, password: string): string {
+  const others = roles.filter(({ name }) => name !== runtimeRole && name !== 'postgres');
+  const isKnown = (name: string): boolean => others.some((one) => one.name === name);
+  const role = quoteName(owner!.name);
+  return [
+    ...others.map(({ name, isSuper }) => `create role ${quoteName(name)}${isSuper ? ' superuser' : ''}`),
+    ...others.flatMap(({ name, memberOf }) =>
+      memberOf.filter(isKnown).map((group) => `grant ${quoteName(group)} to ${quoteName(name)}`),
+    ),
+    ...(isKnown(owner!.name) ? [`alter role ${role} login password ${quoteText(password)}`] : []),
+    ...(owner!.mayCreate ? [`grant create on database ${runtimeDatabase} to ${role}`] : []),
+    `grant usage, create on schema public to ${role}`,
+    // The plan refuses the tables of a superuser, and says why.
+    ...(owner!.reachesSuper
+      ? []
+      : [schemaChangeScript({ ownRole: runtimeRole, migrationRole: owner!.name })]),
+  ].join(';\n');
+}
+
+type Copying = RehearsalOptions &
+  Pick<Rehearsal, 'folder' | 'pgBin'> & { original: Original; real: Server; to: Server };
+
+/** The records of migrations are always copied, or the tool would run all migrations again. */
+async function copy({
+  original,
+  real,
+  to,
+  folder,
+  pgBin,
+  withRows,
+  signal,
+}: Copying): Promise<string | null> {
+  const { major, tables, hidden } = original;
+  const file = join(folder, 'dump');
+  const empty = withRows ? [] : tables.filter(({ name }) => !recordsMigrations(name));
+  const args = [
+    '--format=custom',
+    `--file=${file}`,
+    '--no-publications',
+    '--no-subscriptions',
+    '--no-tablespaces',
+    '--lock-wait-timeout=10000',
+    '--exclude-schema=pgquorum',
+    '--exclude-schema=pgquorum_ddl',
+    ...hidden.map((table) => `--exclude-table=${quoteTable(table)}`),
+    ...empty.map((table) => `--exclude-table-data=${quoteTable(table)}`),
+  ];
+  await runProgram(await findProgram('pg_dump', { pgBin, major }), { server: real, args, signal });
+  const restore = await findProgram('pg_restore', { pgBin, major });
+  const run = (...more: string[]) => runProgram(restore, { server: to, args: [...more, file], signal });
+  // The database may be a node already. Its copy is attached anew.
+  const list = join(folder, 'list');
+  await writeFile(list, String(await run('--list')).replaceAll(/^.* TRIGGER .* !?pgquorum_\w+ .*$/gm, ''));
+  try {
+    await run('--no-tablespaces', `--use-list=${list}`, `--dbname=${runtimeDatabase}`);
+    return null;
+  } catch (cause) {
+    // pg_restore has gone on after the error, so the rest can be rehearsed.
+    if (!hasCode(cause, 'pg_dump_failed')) throw cause;
+    return cause.detail;
+  } finally {
+    await rm(file);
+  }
+}
+
+export interface Risk {
+  /** `schema.table`. */
+  readonly table: string;
+  readonly what: string;
+}
+
+const risksOf = ({ uniques, foreignKeys, triggersAll, columns }: ExistingTable): string[] => [
+  ...uniques.map(({ name }) => `two nodes can accept the same value of ${name}`),
+  ...foreignKeys.map(
+    ({ name, to }) => `${name}: one node can delete a row of ${to.name} while another refers to it`,
+  ),
+  ...(triggersAll === 0 ? [] : ['its triggers see only the rows that have reached their node']),
+  ...columns.flatMap(({ name, sequence }) =>
+    sequence ? `the numbers of ${name} have gaps, and show no order` : [],
+  ),
+];
+
+/** What can go wrong in each collection of a node if several nodes write it. */
+export const readRisks = (node: NodeAddress): Promise<Risk[]> =>
+  withConnection(node, connection, async (client) => {
+    const risks: Risk[] = [];
+    for (const collection of await listCollections(client)) {
+      const name = tableNameOf(collection.table);
+      const { table } = await dryRun(client, () => inspectTable(client, node.name, name));
+      risks.push(...risksOf(table!).map((what) => ({ table: `${name.schema}.${name.name}`, what })));
+    }
+    return risks;
+  });
