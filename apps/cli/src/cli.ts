@@ -91,6 +91,11 @@ export class Cli {
     });
   }
 
+  /** The same frame for the gateway of another cluster. */
+  withGateway(url: string, signal: AbortSignal): Cli {
+    return new Cli({ ...this.options, url, tenant: undefined }, signal);
+  }
+
   /** Prints a result: `value` as one line of JSON with `--json`, otherwise `text`. */
   print(value: unknown, text: string): void {
     this.#write(value, () => text);

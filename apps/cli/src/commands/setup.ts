@@ -1,6 +1,8 @@
 /** The commands that prepare a cluster, and those that write pgquorum.yaml. */
+import { planText, qualified } from '../attach-schemas.ts';
 import { command, group } from '../command.ts';
 import { flag, option, readIndirect, repeated, required, text } from '../options.ts';
+import { refusalsText } from './collections.ts';
 
 function readPair(given: string): readonly [name: string, value: string] {
   const [, name, value] = /^([^=:/]+)=(.+)$/s.exec(given) ?? [];
@@ -50,8 +52,12 @@ export const rehearse = command({
     'pgquorum rehearse --from @shop.url',
     'pgquorum rehearse --from @shop.url --rows -- python manage.py migrate',
   ],
-  run: async ({ schema: schemas = ['public'], ...given }, cli) =>
-    (await import('../setup/rehearse.ts')).rehearse({ ...given, schemas }, cli),
+  run: async ({ schema: schemas = ['public'], exclude, ...given }, cli) =>
+    (await import('../setup/rehearse.ts')).rehearse(
+      { ...given, schemas, exclude: qualified(exclude, schemas) },
+      cli,
+      { plan: (plan) => planText(plan, true, cli), refusals: refusalsText },
+    ),
 });
 
 const load = () => import('../setup/keys.ts');

@@ -9,9 +9,7 @@ import { libpqVariables } from '#core/postgres/connect.pg.ts';
 import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
 import { readRisks, startRehearsal, type Rehearsal, type Risk } from '#embedded/rehearsal.pg.ts';
 import type { Health, SchemaPlan } from '../../../../libs/client/index.ts';
-import { planText, qualified } from '../attach-schemas.ts';
-import { Cli } from '../cli.ts';
-import { refusalsText } from '../commands/collections.ts';
+import type { Cli } from '../cli.ts';
 import { CommandError, exitCodes } from '../exit.ts';
 import { runGuarded } from '../guarded-command.ts';
 import { environmentWith } from '../settings.ts';
@@ -19,9 +17,15 @@ import { environmentWith } from '../settings.ts';
 export interface Given {
   readonly from: string;
   readonly schemas: string[];
-  readonly exclude: readonly string[] | undefined;
+  readonly exclude: string[] | undefined;
   readonly rows: boolean;
   readonly command: readonly string[];
+}
+
+/** Those of `attach`. An import would split the file that every command loads. */
+export interface PlanTexts {
+  plan(plan: SchemaPlan): string;
+  refusals(refusals: SchemaPlan['refusals']): string;
 }
 
 interface Outcome {
@@ -39,7 +43,7 @@ const migrationWaitMs = 600_000;
 const inherited = (): NodeJS.ProcessEnv =>
   Object.fromEntries(Object.entries(environmentWith({})).filter(([name]) => !name.startsWith('PG')));
 
-export async function rehearse(given: Given, cli: Cli): Promise<number> {
+export async function rehearse(given: Given, cli: Cli, texts: PlanTexts): Promise<number> {
   if (given.command.length > 0)
     await cli.confirm(
       'The command gets the address of the copy in DATABASE_URL and in the variables of libpq. If it takes its ' +
@@ -56,16 +60,12 @@ export async function rehearse(given: Given, cli: Cli): Promise<number> {
     signal,
   });
   await using cluster = await startPrograms(rehearsal);
-  const outcome = await play(
-    given,
-    rehearsal,
-    new Cli({ ...cli.options, url: cluster.url, tenant: undefined }, signal),
-  );
+  const outcome = await play(given, rehearsal, cli.withGateway(cluster.url, signal));
   const { plan, failures, local = [], risks } = outcome;
   const ok = failures.length + plan.refusals.length === 0;
   const section = (title: string, body: string): string[] => (body === '' ? [] : [`${title}\n${body}`]);
   const parts = [
-    planText(plan, true, cli),
+    texts.plan(plan),
     ...section(
       'These tables stay on their node:',
       cli.table(local, { TABLE: (one) => one.table, WHY: (one) => one.reason }, ''),
@@ -74,7 +74,7 @@ export async function rehearse(given: Given, cli: Cli): Promise<number> {
       'If several nodes write:',
       cli.table(risks, { TABLE: (one) => one.table, RISK: (one) => one.what }, ''),
     ),
-    ...section('Attach refuses:', refusalsText(plan.refusals)),
+    ...section('Attach refuses:', texts.refusals(plan.refusals)),
     ...section('This has failed:', failures.join('\n')),
     `The rehearsal has ${ok ? 'succeeded' : 'found obstacles'}. Your database was only read.`,
   ];
@@ -88,7 +88,7 @@ async function play(given: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outco
   const failures = rehearsal.problem === null ? [] : [`The copy is incomplete: ${rehearsal.problem}`];
   const request = {
     schemas: given.schemas,
-    exclude: qualified(given.exclude, given.schemas),
+    exclude: given.exclude,
     from: 'copy',
     fix: true,
   };

@@ -5,8 +5,7 @@
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { libpqVariables, withConnection } from '../../postgres/connect.pg.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
-import { hasScript } from '../../schema/changes/place.pg.ts';
-import { schemaChangeScript } from '../../schema/changes/script.ts';
+import { hasScriptSql, schemaChangeScript } from '../../schema/changes/script.ts';
 import { stopOnError } from './setup-script.ts';
 
 /** Whether the script has run in the database, for this role. */
@@ -14,7 +13,9 @@ export const servesApplication = (node: NodeAddress, role: string): Promise<bool
   withConnection(node, { application: 'pgquorum init' }, async (client) => {
     const sql = `select where pgquorum_ddl.role_of('as_migration_role') = $1
       and pgquorum_ddl.role_of('as_pgquorum') = session_user`;
-    return (await hasScript(client)) && (await client.query(sql, [role])).rowCount === 1;
+    return (
+      (await client.query(hasScriptSql)).rowCount === 1 && (await client.query(sql, [role])).rowCount === 1
+    );
   });
 
 /** `script` ends in the database of the node. The result has no empty line, so that it is easy to cut out. */

@@ -16,6 +16,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { sessionRole } from '../../postgres/rights.pg.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
+import { hasScriptSql } from './script.ts';
 import { installTemplates } from './templates.ts';
 
 let version: string | undefined;
@@ -30,11 +31,7 @@ export const hasOldTemplatesSql = (): string =>
 
 /** Whether the administrator has run the script in this database. */
 export const hasScript = async (client: pg.Client): Promise<boolean> =>
-  (
-    await client.query(
-      `select from pg_event_trigger t where t.evtname = 'pgquorum_end_2' and t.evtenabled = 'A'`,
-    )
-  ).rowCount === 1;
+  (await client.query(hasScriptSql)).rowCount === 1;
 
 /** Null unless the changes of this schema are replicated. */
 export async function migrationRoleIn(client: pg.Client, schema: string): Promise<string | null> {

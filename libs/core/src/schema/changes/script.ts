@@ -398,6 +398,9 @@ const eventTriggers = [
   ['pgquorum_end_2', 'ddl_command_end', 'after_command'],
 ] as const;
 
+/** Returns a row if the script has run in this database. */
+export const hasScriptSql = `select from pg_event_trigger t where t.evtname = 'pgquorum_end_2' and t.evtenabled = 'A'`;
+
 /** It is one transaction, and can be run again, also with another migration role. */
 export const schemaChangeScript = (roles: ScriptRoles): string =>
   [
