@@ -17,13 +17,14 @@ test('the backlog of a paused collection is not read again and again', async () 
   await cluster.query(0, `insert into docs (id) values ('a')`);
   await cluster.caughtUp();
   const backlog = 10_000;
-  await cluster.query(
-    1,
-    `insert into pgquorum.parked (origin, collection, key, payload, transaction, behind)
-      select p.origin, p.collection, p.key, p.payload, p.transaction + i, p.transaction
-      from pgquorum.parked p, generate_series(1, $1) i`,
-    [backlog],
-  );
+  const park = (from: number, to: number) =>
+    cluster.query(
+      1,
+      `insert into pgquorum.parked (origin, collection, key, payload, transaction, behind)
+        select p.origin, p.collection, p.key, p.payload, p.transaction + i, p.transaction
+        from (select * from pgquorum.parked order by id limit 1) p, generate_series($1::int, $2) i`,
+      [from, to],
+    );
   // In each round, the applier writes again why the collection is paused.
   const read = async () =>
     (
@@ -34,12 +35,20 @@ test('the backlog of a paused collection is not read again and again', async () 
          from pg_stat_user_tables where relid = 'pgquorum.parked'::regclass`,
       )
     )[0]!;
-  const before = await read();
-  const after = await eventually('some rounds', async () => {
-    const now = await read();
-    return now.rounds >= before.rounds + 4 && now;
-  });
-  expect((after.rows - before.rows) / (after.rounds - before.rounds)).toBeLessThan(backlog / 10);
+  const rowsInRound = async (): Promise<number> => {
+    const before = await read();
+    const after = await eventually('some rounds', async () => {
+      const now = await read();
+      return now.rounds >= before.rounds + 4 && now;
+    });
+    return (after.rows - before.rows) / (after.rounds - before.rounds);
+  };
+  // The applier keeps its plans. With a few hundred rows and no statistics, Postgres prefers the smallest index.
+  await park(1, 500);
+  await cluster.query(1, 'alter table pgquorum.parked set (autovacuum_enabled = off)');
+  await rowsInRound();
+  await park(501, backlog);
+  expect(await rowsInRound()).toBeLessThan(backlog / 10);
 });
 
 const changingTrigger = (event: string, body: string) => `

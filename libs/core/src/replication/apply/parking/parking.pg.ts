@@ -152,6 +152,15 @@ export interface Flow {
   readonly upTo: string;
 }
 
+/**
+ * The first or the last id of the loose changes of the flow `f`. Only one index has this order. For `min` and `max`,
+ * Postgres may choose a smaller one, and read all changes of the flow.
+ */
+const looseIdSql = (side: '>=' | '<=', order: 'asc' | 'desc'): string =>
+  `(select case when (p.collection, p.origin, p.transaction) = (f.collection, f.origin, 0) then p.id end
+    from pgquorum.parked p where (p.collection, p.origin, p.transaction) ${side} (f.collection, f.origin, 0)
+    order by p.collection ${order}, p.origin ${order}, p.transaction ${order}, p.id ${order} limit 1)`;
+
 /** Uses a loose index scan, because a paused collection may have millions of parked changes. */
 const flowsSql = `with recursive parked as (
     (select p.collection, p.origin from pgquorum.parked p order by p.collection, p.origin limit 1)
@@ -165,10 +174,8 @@ const flowsSql = `with recursive parked as (
     coalesce((select (p.collection, p.origin) = (f.collection, f.origin) from pgquorum.parked p
       where (p.collection, p.origin, p.transaction) > (f.collection, f.origin, 0)
       order by p.collection, p.origin, p.transaction limit 1), false) as "hasTransactions",
-    coalesce((select max(p.id) from pgquorum.parked p
-      where (p.collection, p.origin, p.transaction) = (f.collection, f.origin, 0)), 0)::text as "upTo"
-  from flow f order by (select min(p.id) from pgquorum.parked p
-    where (p.collection, p.origin, p.transaction) = (f.collection, f.origin, 0))`;
+    coalesce(${looseIdSql('<=', 'desc')}, 0)::text as "upTo"
+  from flow f order by ${looseIdSql('>=', 'asc')}`;
 
 export const readFlows = async (session: ApplySession): Promise<Flow[]> =>
   (await session.run<Flow & pg.QueryResultRow>('flows', flowsSql, [])).rows;
