@@ -1,5 +1,6 @@
 /** Jobs on a real Postgres: the result of a job, whoever runs it and however its runner ends. */
 import { spawn, type ChildProcess } from 'node:child_process';
+import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 import { join } from 'node:path';
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
@@ -10,6 +11,7 @@ import { runJobs } from '#core/jobs/runner.pg.ts';
 import { cancelJob, pruneJobs, readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { startCluster } from '../harness/cluster.ts';
 import { steps, stepsTable } from './steps.ts';
 
 let cluster: TestCluster;
@@ -407,3 +409,10 @@ async function startProcess(): Promise<ChildProcess> {
   });
   return child;
 }
+
+test('a node whose removal has dropped its tables has no jobs, also before the gateway knows that', async () => {
+  await using two = await startCluster({ count: 2, replicators: 'none' });
+  await two.query(1, 'drop table pgquorum.job cascade');
+  expect(await two.call('GET', `/v1/jobs/${randomUUID()}`)).toMatchObject({ code: 'job_not_found' });
+  expect(await two.call('GET', '/v1/jobs')).toEqual({ items: [] });
+});

@@ -2,6 +2,7 @@
  * Lists, starts and cancels the jobs of all nodes, for a gateway. A job is a row on one node, its home. While that node
  * is down, nothing is known about the job.
  */
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { askEach, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
@@ -26,6 +27,14 @@ export interface JobList {
   /** Nodes that did not answer. Their jobs are missing in the list. */
   readonly unreachable?: string[];
 }
+
+/** A removal drops the tables of a node a moment before this process knows of it. Such a node has no jobs. */
+const ifRemoved =
+  <T>(none: T) =>
+  (cause: unknown): T => {
+    if (!hasCondition(cause, 'undefined_table')) throw cause;
+    return none;
+  };
 
 export class JobBoard {
   readonly #nodes: Nodes;
@@ -65,7 +74,9 @@ export class JobBoard {
   }
 
   async list(query: JobQuery): Promise<JobList> {
-    const asked = await askEach(this.#nodes.all, answerWithinMs, (client) => listJobs(client, query));
+    const asked = await askEach(this.#nodes.all, answerWithinMs, (client) =>
+      listJobs(client, query).catch(ifRemoved([])),
+    );
     const pages = asked.flatMap((one) =>
       'answer' in one ? [one.answer.map((job) => jobView(job, one.node.name))] : [],
     );
@@ -89,7 +100,9 @@ export class JobBoard {
     act: (client: Parameters<typeof readJob>[0], id: string) => Promise<Job | null>,
   ): Promise<JobView> {
     const id = checkJobId(given);
-    const asked = await askEach(this.#nodes.all, answerWithinMs, (client) => act(client, id));
+    const asked = await askEach(this.#nodes.all, answerWithinMs, (client) =>
+      act(client, id).catch(ifRemoved(null)),
+    );
     for (const one of asked)
       if ('answer' in one && one.answer !== null) return jobView(one.answer, one.node.name);
     const lost = asked.filter((one) => 'failure' in one);
