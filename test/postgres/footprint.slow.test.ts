@@ -231,8 +231,18 @@ test('all that, a standby that takes over, and the stop leave no error and no wa
   expect(await replicators[1]!.kill('SIGTERM')).toBe(0);
   await running.disposeAsync();
   const lines = servers.nodes.flatMap((node) => logOf(node).map((line) => `${node.name} ${line}`));
+  // The page names this race between a gateway and the log. The statements behind the copy then fail too.
+  const sessionOf = (line: string): string => /^\w+ .*?\[\d+\]/.exec(line)![0].replace(/ .* /, ' ');
+  const raced = lines.filter(
+    (line, at) => / apply .*duplicate key/.test(line) && /COPY docs/.test(lines[at + 2]!),
+  );
+  const isOfRace = (line: string): boolean =>
+    raced.some(
+      (one) =>
+        one === line || (sessionOf(one) === sessionOf(line) && line.includes('transaction is aborted')),
+    );
   const trouble = lines.flatMap((line, at) =>
-    /\b(ERROR|FATAL|PANIC|WARNING): /.test(line) && !isOfSlowMachine(line)
+    /\b(ERROR|FATAL|PANIC|WARNING): /.test(line) && !isOfSlowMachine(line) && !isOfRace(line)
       ? [lines.slice(at, at + 4).join('\n')]
       : [],
   );
