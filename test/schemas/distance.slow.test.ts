@@ -1,5 +1,6 @@
 /** Migrations between regions that are far apart. */
 import { expect, test } from '@jest/globals';
+import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
 import { totalTraffic } from '#embedded/fault-proxy.ts';
 import { eventually } from '#testing/wait.ts';
 import { asApp, startApplication } from './application.ts';
@@ -22,6 +23,7 @@ test(`a migration of ${many} tables arrives at 150 ms, in as many round trips as
   const roundTripsOf = async (prefix: string, count: number): Promise<number> => {
     const tables = Array.from({ length: count }, (_, at) => `${prefix}_${at}`);
     link.clearTraffic();
+    const beganMs = performance.now();
     await asApp(
       cluster,
       0,
@@ -33,8 +35,10 @@ test(`a migration of ${many} tables arrives at 150 ms, in as many round trips as
     // The reader of the WAL asks on this session. The others ask at intervals, however long the migration takes.
     const reader = [...link.traffic].filter(([application]) => application.endsWith(' re-read'));
     expect(reader).toHaveLength(1);
-    return totalTraffic(reader.map(([, traffic]) => traffic)).roundTrips;
+    // This one checks the publication at intervals too.
+    const checks = Math.floor((performance.now() - beganMs) / publicationCheckMs);
+    return totalTraffic(reader.map(([, traffic]) => traffic)).roundTrips - checks;
   };
-  const few = await roundTripsOf('few', 2);
+  const few = Math.max(0, await roundTripsOf('few', 2));
   expect(await roundTripsOf('many', many)).toBeLessThanOrEqual(few + 10);
 });
