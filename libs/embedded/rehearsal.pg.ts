@@ -200,7 +200,7 @@ const risksOf = ({ uniques, foreignKeys, triggersAll, columns }: ExistingTable):
   ),
 ];
 
-/** What can go wrong in each collection of a node if several nodes write it. */
+/** Inspects each collection of the node, and returns the risks that arise when several nodes write to it. */
 export const readRisks = (node: NodeAddress): Promise<Risk[]> =>
   withConnection(node, connection, async (client) => {
     const risks: Risk[] = [];

@@ -1,6 +1,6 @@
 /**
- * What a server needs for an application whose schema is attached, and whose migrations are replicated. `pgquorum init`
- * adds it to the script of setup-script.ts, so that the administrator runs one script on each server.
+ * Writes the SQL that lets pgquorum attach the schema of an application and replicate its migrations. `pgquorum init`
+ * adds this SQL to the script of setup-script.ts, so that the administrator runs one script on each server.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { libpqVariables, withConnection } from '../../postgres/connect.pg.ts';

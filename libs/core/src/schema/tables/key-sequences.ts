@@ -76,7 +76,7 @@ export function keySequences(
       continue;
     }
     const isApart = apartBySteps(sequences, nodes.length);
-    const { step, remainders } = stepsOf(sequences, { missing: missing.length, isApart, nodesEver });
+    const { step, remainders } = stepsOf(sequences, { all, isApart, nodesEver });
     const base = (highest(sequences) / step + 1n + margin / step) * step;
     const isReady = sequences.every((one, place) => hasPlace(one, step, remainders[place]!));
     for (const [place, { node, sequence }] of drawn.entries()) {
@@ -105,9 +105,8 @@ const withCopies = (sequences: readonly ColumnSequence[], missing: number): Boun
 /** If the present steps have no place for a node, all nodes get new ones. */
 function stepsOf(
   sequences: readonly ColumnSequence[],
-  { missing, isApart, nodesEver }: { missing: number; isApart: boolean; nodesEver: number | undefined },
+  { all, isApart, nodesEver }: { all: BoundedSequence[]; isApart: boolean; nodesEver: number | undefined },
 ): Steps {
-  const all = withCopies(sequences, missing);
   const isStepped = isApart || all[0]!.increment % places === 0n;
   const kept = sequences.every(isUpwards) ? stepsFor(all, { isStepped, nodesEver }) : null;
   return kept ?? stepsFor(all.map(() => ({ increment: 1n, start: 1n })))!;

@@ -119,6 +119,7 @@ type Sequence = Awaited<ReturnType<typeof read>>[number];
 
 /** For each sequence, the highest number that a node has drawn. */
 async function highestOf(places: readonly Place[], sequences: readonly Sequence[]): Promise<bigint[]> {
+  if (sequences.length === 0) return [];
   const found = await settled(
     places.map(async ({ client }, from) => {
       const parts = sequences.map(({ copies }) => copies[from]?.highest ?? 'null');
@@ -171,7 +172,7 @@ export async function separateSequences(options: SequencesOptions): Promise<void
   );
   for (const [at, { node, client }] of places.entries()) {
     const stepped = all.filter(({ isRanged, changes }) => !isRanged && changes[at]);
-    const highest = stepped.length === 0 ? [] : await highestOf(places, stepped);
+    const highest = await highestOf(places, stepped);
     // Each has its own transaction, so that a writer waits for only one lock.
     const statements = [
       ...stepped.map((one, which) => stepSql(one, at, highest[which]!)),
