@@ -1,5 +1,5 @@
 /** Runs `consumeChanges` for a test, and notes what its handlers get. */
-import { logLevel } from 'kafkajs';
+import { Kafka, logLevel } from 'kafkajs';
 import { eventually } from '#testing/wait.ts';
 import { consumeChanges, type ConsumeOptions, type Gap, type RowChange } from '../../libs/kafka/index.ts';
 
@@ -9,16 +9,20 @@ export class Following {
   /** Resolves with the error that has ended the consumer, or with null. */
   readonly ended: Promise<unknown>;
   readonly #stop = new AbortController();
+  readonly #brokers: string[];
+  readonly #groupId: string;
   #failure: unknown;
 
   constructor(
     { brokers, cluster }: { brokers: string[]; cluster: string },
     options: Partial<ConsumeOptions> = {},
   ) {
+    this.#brokers = brokers;
+    this.#groupId = options.groupId ?? cluster;
     this.ended = consumeChanges({
       kafka: { brokers, logLevel: logLevel.NOTHING },
       cluster,
-      groupId: cluster,
+      groupId: this.#groupId,
       topicsEveryMs: 200,
       consumer: { maxWaitTimeInMs: 50, heartbeatInterval: 200 },
       signal: this.#stop.signal,
@@ -46,6 +50,20 @@ export class Following {
 
   has(key: string): Promise<void> {
     return this.until(`the consumer has ${key}`, () => this.keys.includes(key));
+  }
+
+  /** Waits until the group has committed this offset of the first partition. That happens after the handlers. */
+  async hasCommitted(topic: string, offset: number): Promise<void> {
+    const admin = new Kafka({ brokers: this.#brokers, logLevel: logLevel.NOTHING }).admin();
+    await admin.connect();
+    try {
+      await eventually(`the group has committed offset ${offset}`, async () => {
+        const [found] = await admin.fetchOffsets({ groupId: this.#groupId, topics: [topic] });
+        return found?.partitions[0]?.offset === String(offset);
+      });
+    } finally {
+      await admin.disconnect();
+    }
   }
 
   async stop(): Promise<void> {

@@ -129,7 +129,8 @@ describeWithKafka('while the broker is killed and comes back', () => {
     await using running = new Following(scene, { groupId: 'running' });
     await using slow = new Following(scene, { groupId: 'slow', onChange, topicsEveryMs: 600_000 });
     try {
-      await Promise.all([running.has('lost'), busy.promise]);
+      // Without the commit, the consumer would read the new messages from an earlier offset, and have no gap.
+      await Promise.all([running.hasCommitted(before.topic, 3), busy.promise]);
       await broker.kill9();
       broker.loseSince(sizes);
       await broker.start();
@@ -142,10 +143,10 @@ describeWithKafka('while the broker is killed and comes back', () => {
       grown.resolve();
     }
     await using late = new Following(scene, { groupId: 'late' });
-    for (const consumer of [late, slow, running]) {
+    for (const [name, consumer] of Object.entries({ late, slow, running })) {
       await consumer.has('end');
       expect(consumer.keys).toContain('instead');
-      expect(consumer.gaps).not.toEqual([]);
+      expect({ name, keys: consumer.keys, gaps: consumer.gaps }).not.toMatchObject({ gaps: [] });
     }
     expect([...late.gaps, ...slow.gaps]).toMatchObject([{ kind: 'replaced' }, { kind: 'replaced' }]);
   });
