@@ -56,15 +56,19 @@ const won = async (): Promise<number> => {
 };
 
 test('a search that one node lets wait is answered by another, and ends where it waited', async () => {
-  expect(new Set((await searchOften(20)).nodes)).toEqual(new Set(['n1', 'n2']));
-  const user = new pg.Client(direct);
+  await using stack = new AsyncDisposableStack();
+  const user = stack.adopt(new pg.Client(direct), (client) => client.end());
   await user.connect();
-  try {
+  // On a busy machine n1 may be late without any lock, and is then avoided for a second. Such a round shows nothing.
+  let isShown = false;
+  for (let round = 0; round < 10 && !isShown; round += 1) {
+    await eventually('both nodes answer', async () => new Set((await searchOften(2)).nodes).size === 2);
+    const before = await won();
     await user.query('begin; lock table docs in access exclusive mode');
     const { nodes, slowestMs } = await searchOften(20);
     expect(new Set(nodes)).toEqual(new Set(['n2']));
     expect(slowestMs).toBeLessThan(soonMs);
-    expect(await won()).toBeGreaterThan(0);
+    isShown = (await won()) > before;
     await eventually('nothing waits for the table any more', async () => {
       const { rows } = await user.query(
         `select from pg_locks l where not l.granted and l.relation = 'docs'::regclass
@@ -72,9 +76,9 @@ test('a search that one node lets wait is answered by another, and ends where it
       );
       return rows.length === 0;
     });
-  } finally {
-    await user.end();
+    await user.query('rollback');
   }
+  expect(isShown).toBe(true);
   await eventually('the node is asked again', async () => (await searchOften(2)).nodes.includes('n1'));
 });
 
