@@ -6,6 +6,7 @@
 import type pg from 'pg';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { tableNameOf } from '../../collections/definition.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
 import { whyNoSchemaChanges } from '../../schema/changes/place.pg.ts';
@@ -16,6 +17,7 @@ import { type ExistingTable, type NodeTable, tableDifferences } from '../../sche
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
 import type { PreflightNeeds } from '../preflight/facts.ts';
 import { preflight } from '../preflight/preflight.pg.ts';
 import { countNodesEver, createAttachedSchemas, type SchemasOptions } from './attached-schemas.pg.ts';
@@ -57,7 +59,7 @@ async function serverProblems({ joiner, nodes, needs }: JoinableOptions): Promis
 
 /** Returns nothing if the server cannot be reached, because serverProblems reports that. */
 async function databaseProblems(options: JoinableOptions, isServerFit: boolean): Promise<string[]> {
-  const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
+  const connection = { application: 'pgquorum joining', answerWithinMs: 30_000, pipeline: true };
   await using joiner = new Sessions([options.joiner], connection);
   const client = await joiner.on(options.joiner.name).catch(() => null); // the preflight has reported the reason
   if (client === null) return [];
@@ -74,8 +76,12 @@ async function databaseProblems(options: JoinableOptions, isServerFit: boolean):
     if (unfit !== null) found.push(unfit.detail);
   }
   const own: CollectionRow[] = [];
-  for (const collection of await listCollections(members[0]!.client)) {
-    const problems = await tableProblems(options, collection, [...members, here]);
+  const collections = await listCollections(members[0]!.client);
+  const nodesEver = await countNodesEver(members[0]!.client, here.name);
+  const inspected = await settled([...members, here].map((place) => inspectAll(place, collections)));
+  for (const [at, collection] of collections.entries()) {
+    const tables = inspected.map((ofNode) => ofNode[at]!);
+    const problems = await tableProblems(collection, tables, { client, nodesEver, allow: options.allow });
     found.push(...problems);
     if (collection.definition.attached === undefined && problems.length === 0) own.push(collection);
   }
@@ -134,17 +140,18 @@ interface Place {
   readonly client: pg.Client;
 }
 
-/** The last place is the joining node. */
+/** The node may be far away, so the tables share their round trips. */
+const inspectAll = ({ name, client }: Place, collections: readonly CollectionRow[]): Promise<NodeTable[]> =>
+  dryRun(client, () =>
+    settled(collections.map(({ table }) => inspectTable(client, name, tableNameOf(table)))),
+  );
+
+/** The last of `inspected` is the joining node, and `client` is a session there. */
 async function tableProblems(
-  { allow }: JoinableOptions,
   { table, definition }: CollectionRow,
-  places: readonly Place[],
+  inspected: readonly NodeTable[],
+  { client, nodesEver, allow }: Pick<JoinableOptions, 'allow'> & { client: pg.Client; nodesEver: number },
 ): Promise<string[]> {
-  const inspected: NodeTable[] = [];
-  for (const { name, client } of places)
-    inspected.push(
-      await dryRun(client, () => inspectTable(client, name, { schema: table.schema, name: table.table })),
-    );
   const here = inspected.at(-1)!;
   const target = quoteTable({ schema: table.schema, name: table.table });
   const isOwn = definition.attached === undefined;
@@ -156,11 +163,9 @@ async function tableProblems(
   if (isOwn) return [];
   const like = inspected[0]!.table;
   if (like === null) return [`${target} is missing on ${inspected[0]!.node}`];
-  const sequences = keySequences(inspected, {
-    nodesEver: await countNodesEver(places[0]!.client, here.node),
-  });
+  const sequences = keySequences(inspected, { nodesEver });
   if (here.table === null) {
-    const { schema, others } = await missingFor(places.at(-1)!.client, like);
+    const { schema, others } = await missingFor(client, like);
     const first = others.map(
       (one) => `${here.node} has no ${one}, which ${target} needs: create it on ${here.node}`,
     );
