@@ -84,6 +84,7 @@ create table pgquorum.quiet (
   absent text collate "C",
   merge text collate "C",
   positions jsonb,
+  highest jsonb,
   constraint quiet_pkey primary key (id),
   constraint quiet_state check (state in ('closing', 'quiet', 'closed'))
 );
@@ -95,6 +96,7 @@ comment on column pgquorum.quiet.holder is 'On the schema node: the server proce
 comment on column pgquorum.quiet.absent is 'On the schema node: the nodes that are down, and so are not closed.';
 comment on column pgquorum.quiet.merge is 'On the schema node: the option --merge of the command.';
 comment on column pgquorum.quiet.positions is 'On the schema node: where each sequence stood when the command began.';
+comment on column pgquorum.quiet.highest is 'Like positions, with the highest position that any node had.';
 
 create table pgquorum.keyless_table (
   permit uuid not null,
@@ -435,7 +437,8 @@ begin
       when place = 0 and one.range = 0 then format('maxvalue %s', pgquorum.range_end(one.last_range))
       else format('minvalue %s maxvalue %s %s', (one.range + place) * 100000000 - one.range % 20,
         pgquorum.range_end(case place when 0 then one.last_range else one.range + place end),
-        case when place > 0 then format('start with %s restart', (one.range + place) * 100000000 + 1) end) end;
+        case when place > 0 then
+          format('increment by %s start with %s restart', one.increment, (one.range + place) * 100000000 + 1) end) end;
   end loop;
 end
 $$;
@@ -602,30 +605,73 @@ end
 $$;
 comment on function pgquorum.check_statement(jsonb, jsonb) is 'The refusals that do not depend on a table.';
 
+create function pgquorum.open_range(of_sequence regclass) returns boolean
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  perform from pg_sequence s where s.seqrelid = of_sequence and s.seqmax = pgquorum.range_end(s.seqmax / 100000000);
+  if found then execute format('alter sequence %s no minvalue no maxvalue', of_sequence); end if;
+  return found;
+end
+$$;
+comment on function pgquorum.open_range(regclass) is 'Removes the limits of this node''s range. False if it has none.';
+
+create function pgquorum.renew_sequence(s pg_sequence, event jsonb, places integer) returns boolean
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  options text[] := array(select m[1]
+    from regexp_split_to_table(lower(concat(event ->> 'query', ';', event ->> 'context')), ';') part,
+      regexp_matches(part, '[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]', 'g') m
+    where part ~ 'alter[[:space:]]' and (part !~ 'alter[[:space:]]+sequence'
+      or strpos(part, (select lower(replace(r.relname, '"', '""')) from pg_class r where r.oid = s.seqrelid)) > 0));
+  permit pgquorum.quiet;
+  first numeric;
+begin
+  if options = '{}' then return false; end if;
+  if options && '{cycle,minvalue,maxvalue}' or s.seqcycle or s.seqincrement < 0 then
+    perform pgquorum.refuse_schema_change(format('all nodes would draw the same numbers from %s', s.seqrelid::regclass),
+      'Each node has its own numbers. Leave the limits as they are, or create another sequence.');
+  end if;
+  perform pgquorum.require_quiet(format('it gives each node other numbers of %s', s.seqrelid::regclass));
+  select * into permit from pgquorum.quiet q where q.state = 'quiet';
+  if permit.absent is not null then
+    perform pgquorum.refuse_schema_change(
+      format('node %s is down, and may have drawn any numbers from %s', permit.absent, s.seqrelid::regclass),
+      'Start the node or remove it, and repeat the command.');
+  end if;
+  execute format('select last_value::numeric + is_called::integer * $1 from %s', s.seqrelid::regclass)
+    into first using s.seqincrement;
+  -- A writer on a closed node may still draw a number before it waits.
+  first := greatest(first, (permit.highest ->> s.seqrelid::text)::numeric + 1000 * greatest(s.seqincrement, places));
+  if not pgquorum.open_range(s.seqrelid) and 'increment' <> all (options) and s.seqincrement % places = 0 then
+    s.seqincrement := s.seqincrement / places;
+  end if;
+  execute format('alter sequence %s increment by %s start with %s restart',
+    s.seqrelid::regclass, s.seqincrement, first);
+  return true;
+end
+$$;
+comment on function pgquorum.renew_sequence(pg_sequence, jsonb, integer) is
+  'If the statement has restarted the sequence or changed its increment, makes it like a new one that starts above the'
+  ' numbers of all nodes, and returns true. Postgres does not list the options, so this reads the text.';
+
 create function pgquorum.new_sequences(event jsonb) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   members integer[] := array(select n.member from pgquorum.topology_node n, pgquorum.topology t
     where n.state <> 'removed' and n.role <> 'witness' order by n.member <> t.member, n.member);
   places integer := greatest(20, cardinality(members));
+  changed record;
   one record;
   first numeric;
   range numeric;
   made jsonb := '[]';
 begin
-  for one in select s.*, pgquorum.type_max(s),
-      bool_or(o ->> 'tag' = 'CREATE SEQUENCE') over (partition by s.seqrelid) as is_new,
-      row_number() over (partition by s.seqrelid) as nth
+  for changed in select s as state, bool_or(o ->> 'tag' = 'CREATE SEQUENCE') as is_new
     from jsonb_array_elements(event -> 'objects') o join pg_sequence s on s.seqrelid = (o ->> 'id')::oid
-    where o ->> 'type' = 'sequence' and o ->> 'tag' in ('CREATE SEQUENCE', 'ALTER SEQUENCE')
+    where o ->> 'type' = 'sequence' and o ->> 'tag' in ('CREATE SEQUENCE', 'ALTER SEQUENCE') group by s
   loop
-    if not one.is_new and concat(event ->> 'query', event ->> 'context')
-      ~* 'alter[[:space:]][^;]*[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]' then
-      perform pgquorum.refuse_schema_change(
-        format('all nodes would draw the same numbers from %s', one.seqrelid::regclass),
-        'Each node has its own numbers. To skip numbers, call setval under pgquorum migrate.');
-    end if;
-    continue when not one.is_new or one.nth > 1;
+    if not changed.is_new then continue when not pgquorum.renew_sequence(changed.state, event, places); end if;
+    select s.*, pgquorum.type_max(s) into one from pg_sequence s where s.seqrelid = (changed.state).seqrelid;
     execute format('select last_value::numeric + case when is_called then $1 else 0 end from %s',
       one.seqrelid::regclass) into first using one.seqincrement;
     if event ->> 'tag' = 'CREATE SEQUENCE' and one.seqincrement > 0 and not one.seqcycle then
@@ -636,7 +682,8 @@ begin
       and first < pgquorum.range_end(range) and pgquorum.range_end(range + places - 1) <= one.seqmax
     then
       -- A migration may set its new sequence to any number. So the range ends only when that is known.
-      made := made || jsonb_build_object('name', one.seqrelid::regclass, 'range', range::text, 'last_range',
+      made := made || jsonb_build_object('name', one.seqrelid::regclass, 'range', range::text,
+        'increment', one.seqincrement::text, 'last_range',
         case event ->> 'tag' when 'CREATE SEQUENCE' then one.seqmax / 100000000 - 1 else range end::text);
       continue;
     end if;
@@ -645,6 +692,8 @@ begin
       first := first + one.seqincrement * mod(places - mod(floor((first - 1) / one.seqincrement), places), places);
     end if;
     if one.seqcycle or first + one.seqincrement::numeric * places not between one.seqmin and one.seqmax then
+      perform pgquorum.refuse_schema_change(format('%s has too few numbers left for all nodes', one.seqrelid::regclass),
+        'Give it a larger type first.') where not changed.is_new;
       raise warning 'several nodes can draw the same numbers from sequence %, because it cycles or is short',
         one.seqrelid::regclass;
     else
@@ -1322,6 +1371,9 @@ begin
   if change.tag = 'CREATE SCHEMA' and exists (select from pg_namespace n where change.schemas ? n.nspname::text) then
     statement := null;
   end if;
+  -- The statement may restart a sequence outside the range of this node.
+  perform pgquorum.open_range(to_regclass(s ->> 'name')) from jsonb_array_elements(change.sequences -> 'all') s
+    where change.tag like 'ALTER %';
   perform pgquorum.delete_copies(change, true);
   if statement is not null and jsonb_path_exists(change.copies, '$.* ? (@ == false)') then
     -- The migration may have corrected the rows while the table had no key, which no other node has seen.
@@ -1353,6 +1405,7 @@ comment on function pgquorum.run_schema_change(jsonb, text) is
   'Runs the statement of another node''s schema change as the migration role. Returns false if it has run here before.';
 
 revoke execute on function pgquorum.place_wait_triggers, pgquorum.require_quiet, pgquorum.has_rows,
+  pgquorum.open_range, pgquorum.renew_sequence,
   pgquorum.step_sequences, pgquorum.new_sequences, pgquorum.place_moved_triggers, pgquorum.repartition,
   pgquorum.follow_rename, pgquorum.follow_collection, pgquorum.finish_schema_change, pgquorum.follow_table,
   pgquorum.send_made_values, pgquorum.record_schema_change, pgquorum.run_schema_change, pgquorum.restore_triggers,

@@ -93,8 +93,8 @@ export async function whileQuiet<T>(
     const absent = cluster.names.filter((name) => ![origin, ...peers].some((one) => one.name === name));
     const permitted = await origin.client.query(
       `update pgquorum.quiet set state = 'quiet', absent = nullif($2, ''), merge = $3,
-        positions = pgquorum.sequence_positions() where id = $1`,
-      [id, absent.join(', '), options.merge],
+        positions = pgquorum.sequence_positions(), highest = (${highestSql('$4')}) where id = $1`,
+      [id, absent.join(', '), options.merge, JSON.stringify(await readPositions([origin, ...peers]))],
     );
     if (permitted.rowCount === 0) throw lost();
     return work(Object.assign(permit, { schemaNode: origin.name, closed: peers.map(({ name }) => name) }));
@@ -175,6 +175,21 @@ async function noteLocalRows(
     [id, JSON.stringify(filled.flat())],
   );
 }
+
+/** Returns where each sequence stands on each of these nodes. */
+async function readPositions(sessions: readonly NodeSession[]): Promise<unknown[]> {
+  const sql = `select p.key::oid::regclass::text as name, p.value as used
+    from jsonb_each_text(pgquorum.sequence_positions()) p`;
+  return (await settled(sessions.map(({ client }) => client.query(sql)))).flatMap(
+    ({ rows }) => rows as unknown[],
+  );
+}
+
+/** SQL: the value of pgquorum.quiet.highest for a result of `readPositions`. */
+const highestSql = (positions: string): string => `select jsonb_object_agg(h.relation, h.used) from (
+    select to_regclass(p.name)::oid, max(p.used)
+    from json_to_recordset(${positions}) p (name text, used numeric) group by 1
+  ) h (relation, used) where h.relation is not null`;
 
 const lost = (): PgquorumError => new PgquorumError('lease_lost', 'the permit of this migration has expired');
 
