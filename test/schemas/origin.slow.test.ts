@@ -135,10 +135,6 @@ test('other nodes and other roles are refused, and other schemas are left alone'
   await using administrator = await cluster.session(node(0).superUrl, 'pgquorum');
   expect(await outcome(administrator.query(replica))).toMatch(/^42501 .* as the migration role, shop/);
   expect(await outcome(cluster.query(0, 'alter table item add x int'))).toMatch(/^42501/);
-  const body = { statement: 'alter table item add x int' };
-  expect((await cluster.gateway.send('POST', '/v1/collections/item/ddl', { body })).body).toMatchObject({
-    detail: expect.stringContaining('on the schema node'),
-  });
   await asApp(
     cluster,
     1,
@@ -186,7 +182,7 @@ test.each([
   ['create table copy as select * from item', 'rows of its own'],
   ['create table odd (id point, at interval primary key)', 'its key has other types'],
   ['create table odd (id int primary key deferrable)', 'deferrable'],
-  ['alter table bill alter id restart with 100', 'the same numbers'],
+  ['alter table bill alter id set cycle', 'the same numbers'],
   ['create table odd (clock int primary key)', 'a name that pgquorum uses'],
   ['create table "odd$body$" (id int primary key)', 'unusual name'],
   ['alter table item disable trigger pgquorum_update', 'the triggers of pgquorum'],

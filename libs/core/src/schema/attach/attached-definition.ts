@@ -18,7 +18,7 @@ import {
   type VectorType,
 } from '../../collections/definition.ts';
 import { widestType } from '../../collections/key-types.ts';
-import type { ExistingColumn, ExistingTable } from '../tables/existing-table.ts';
+import { small, type ExistingColumn, type ExistingTable } from '../tables/existing-table.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 
 const vectorTypes: readonly string[] = ['vector', 'halfvec', 'sparsevec', 'bit'] satisfies VectorType[];
@@ -161,9 +161,6 @@ export function attachedTable(
     }),
   };
 }
-
-/** Each shard has rows in the catalog of every node, and is verified by itself. */
-export const small = { rowsMax: 100_000, shards: 4 };
 
 /** Postgres has no estimate for a table that is too small to be analyzed. */
 const shardsFor = ({ rowsEstimated }: ExistingTable, { shards }: AttachRequest): number =>

@@ -14,7 +14,7 @@ import { forgetStatements } from '../../collections/forget.ts';
 import { detachStatements, installStatements } from '../../collections/install.ts';
 import { stampCtes } from '../../collections/unversioned-rows.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { small } from '../attach/attached-definition.ts';
+import { small } from '../tables/existing-table.ts';
 
 /** A row of pgquorum.install_template. */
 export interface InstallTemplate {

@@ -43,7 +43,7 @@ import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
 import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
-const lockTimeoutMs = 1000;
+export const lockTimeoutMs = 1000;
 const lockPauseMs = (pauses: number): number => jittered(backoffMs({ firstMs: 200, maxMs: 3000 }, pauses));
 /** How long one run of the job tries to get the locks. After that, the job pauses for a longer time. */
 const lockWithinMs = 120_000;
@@ -91,18 +91,19 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
     open.map(({ client }) => client),
     options.awakeEveryMs ?? awakeEveryMs,
   );
-  const isAltered = await retry(() => alterOnce(place, options), {
-    on: isLockConflict,
-    everyMs: lockPauseMs,
-    withinMs: lockWithinMs,
-    signal: job.signal,
-  }).catch((cause: unknown) => {
-    if (!isLockConflict(cause)) throw cause;
-    throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
-  });
+  const isAltered = await whenTableIsFree(() => alterOnce(place, options), job.signal);
   if (!isAltered) return;
   await job.report({ done: open.length, total: open.length, unit: 'nodes' }, { altered: true });
 }
+
+/** Repeats `work` while it does not get its locks. */
+export const whenTableIsFree = <T>(work: () => Promise<T>, signal: AbortSignal): Promise<T> =>
+  retry(work, { on: isLockConflict, everyMs: lockPauseMs, withinMs: lockWithinMs, signal }).catch(
+    (cause: unknown) => {
+      if (!isLockConflict(cause)) throw cause;
+      throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
+    },
+  );
 
 /** Returns false if an earlier run has had the statement decided. It keeps no lock when it ends. */
 async function alterOnce(place: Place, options: AlterOptions): Promise<boolean> {

@@ -3,28 +3,17 @@
  * transaction, so nothing is changed and nobody has to wait.
  */
 import type pg from 'pg';
-import { schemaChangesSetting } from '../../cluster/topology/schema-changes.ts';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { tableNameOf } from '../../collections/definition.ts';
 import { isOfDefinition } from '../../collections/indexes.ts';
 import { baseTypeNameSql } from '../../collections/type-name.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { isAboutValues } from './nodes.pg.ts';
-import { checkShapes, type TableShape } from './rules.ts';
-import {
-  alterSql,
-  convertedBy,
-  createIndexSql,
-  parseDdl,
-  type DdlStatement,
-  type RelationName,
-} from './statement.ts';
-import { refused } from './tokens.ts';
-
-export const fullName = ({ table }: CollectionRow): string =>
-  quoteTable({ schema: table.schema, name: table.table });
+import { checkShapes, refused, type TableShape } from './rules.ts';
+import { parseDdl, sqlOf, type DdlStatement, type RelationName } from './statement.ts';
 
 const copy = 'pg_temp.pgquorum_ddl';
 
@@ -46,30 +35,15 @@ export async function checkDdl(
   client: pg.ClientBase,
   { collection: name, statement: text }: { readonly collection: string; readonly statement: string },
 ): Promise<{ readonly statement: DdlStatement; readonly collection: CollectionRow }> {
-  const statement = parseDdl(text);
+  const statement = await parseDdl(text);
   const collection = await readCollection(client, name);
   if (collection === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
-  await refuseReplicated(client, collection);
   if (statement.kind === 'drop-index') await checkIndex(client, collection, statement);
   else {
     checkTable(collection, statement.table);
     await tryOnCopy(client, collection, statement);
   }
   return { statement, collection };
-}
-
-/** The statement would not keep its place among the schema changes of the application. */
-async function refuseReplicated(client: pg.ClientBase, { table }: CollectionRow): Promise<void> {
-  if (table.attached === undefined) return;
-  const { rows } = await client.query<{ node: string | null }>(
-    `select p.value #>> '{value,node}' as node from pgquorum.topology_part p
-      where p.kind = 'settings' and p.name = $1 and p.value #> '{value,schemas}' ? $2`,
-    [schemaChangesSetting, table.schema],
-  );
-  for (const { node } of rows)
-    throw refused(
-      `changes of schema ${table.schema} are replicated: run the statement on the schema node, ${node}`,
-    );
 }
 
 function checkTable({ name, table }: CollectionRow, named: RelationName): void {
@@ -84,18 +58,15 @@ async function tryOnCopy(
 ): Promise<void> {
   await dryRun(client, async () => {
     await client.query(
-      `create temporary table pgquorum_ddl (like ${fullName(collection)} including all) on commit drop`,
+      `create temporary table pgquorum_ddl (like ${quoteTable(tableNameOf(collection.table))} including all) on commit drop`,
     );
     const before = await readShape(client);
-    await run(
-      client,
-      statement.kind === 'alter' ? alterSql(statement, copy) : createIndexSql(statement, copy),
-    );
+    await run(client, sqlOf(statement, { schema: 'pg_temp', name: 'pgquorum_ddl' }));
     checkShapes(
       before,
       await readShape(client),
       collection,
-      statement.kind === 'alter' ? convertedBy(statement) : [],
+      statement.kind === 'alter' ? statement.converted : [],
     );
   });
 }

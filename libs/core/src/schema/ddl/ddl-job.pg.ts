@@ -1,27 +1,40 @@
-/** The job `ddl` runs one statement on the table of one collection, on all nodes. */
+/**
+ * The job `ddl` runs one statement on the table of one collection, on all nodes. Each table has one history of changes:
+ * the log of schema changes if its schema is replicated (logged.pg.ts), and otherwise the topology (alter.pg.ts).
+ */
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
+import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
 import { collectionNamed, type DecidedCollection } from '../../cluster/topology/topology.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
 import type { WantedIndex } from '../indexes/wanted.ts';
 import { alterOnAll, hasStatement } from './alter.pg.ts';
-import { checkDdl, findIndex, fullName } from './check.pg.ts';
+import { checkDdl, findIndex } from './check.pg.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { changeIndexes } from './index-job.pg.ts';
-import { alterSql, createIndexSql, onlyValidates, parseDdl, type DdlStatement } from './statement.ts';
+import { runAsMigration } from './logged.pg.ts';
+import { parseDdl, sqlOf, type DdlStatement } from './statement.ts';
 import { type Place, waitForOthers, withCurrentNodes, type OpenNode } from './nodes.pg.ts';
 
 export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
   const { collection: name, statement: asked, by } = job.arguments;
-  const statement = parseDdl(asked);
+  const statement = await parseDdl(asked);
   const result = { collection: name, statement: asked, nodes: nodes.map((node) => node.name) };
-  const decided = collectionNamed(await newestTopology(nodes), name);
+  const topology = await newestTopology(nodes);
+  const decided = collectionNamed(topology, name);
   // An earlier run got this far. Nodes that it did not reach run the statement by themselves.
   if (hasStatement(decided, job.id)) return result;
+  const [changes, live] = [schemaChangesOf(topology), decided.live?.table];
+  // The topology learns of a table that a migration has made a moment later than the nodes.
+  if (changes !== null && (live === undefined || (live.attached && changes.schemas.includes(live.schema)))) {
+    await runAsMigration({ job, nodes, schemaNode: changes.node, statement });
+    return result;
+  }
   const run = async (place: Place): Promise<void> => {
     const { open } = place;
     const collection = await collectionOn(open, decided);
@@ -29,17 +42,17 @@ export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
       case 'alter': {
         // The table may have changed since the request, so check again.
         await settled(open.map(({ client }) => checkDdl(client, { collection: name, statement: asked })));
-        const table = fullName(collection);
+        const table = tableNameOf(collection.table);
         const { additive } = statement;
         return alterOnAll(place, {
           job,
           by,
           nodes,
           collection: name,
-          statement: alterSql(statement, table),
-          table,
+          statement: sqlOf(statement, table),
+          table: quoteTable(table),
           additive,
-          admitsUsers: onlyValidates(statement),
+          admitsUsers: statement.onlyValidates,
         });
       }
       case 'create-index':
@@ -67,7 +80,7 @@ async function indexOnAll(
 ): Promise<void> {
   const isCreate = statement.kind === 'create-index';
   const wanted: WantedIndex = isCreate
-    ? { kind: 'present', name: statement.index, statement: createIndexSql(statement, fullName(collection)) }
+    ? { kind: 'present', name: statement.index, statement: sqlOf(statement, tableNameOf(collection.table)) }
     : { kind: 'absent', name: statement.index.name };
   const begun = new Set(job.checkpoint?.begun);
   const progress = (done: number) => ({ done, total: open.length, unit: 'nodes' as const });

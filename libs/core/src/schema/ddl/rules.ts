@@ -6,7 +6,9 @@ import { whenMissing } from '../../replication/apply/target/target-table.ts';
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { isWidening } from '../../collections/key-types.ts';
 import { namesLargeObjects } from '../../collections/type-name.ts';
-import { refused } from './tokens.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+
+export const refused = (detail: string): PgquorumError => new PgquorumError('ddl_refused', detail);
 
 export interface ColumnShape {
   /** Stays the same when the column is renamed. */

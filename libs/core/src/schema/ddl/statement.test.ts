@@ -1,14 +1,7 @@
 import { describe, expect, test } from '@jest/globals';
-import { alterSql, createIndexSql, parseDdl } from './statement.ts';
+import { parseDdl, sqlOf } from './statement.ts';
 
-const code = (text: string): string | null => {
-  try {
-    parseDdl(text);
-    return null;
-  } catch (cause) {
-    return (cause as { code: string }).code;
-  }
-};
+const table = { schema: 's', name: 't' };
 
 describe('alter table', () => {
   test.each([
@@ -29,31 +22,37 @@ describe('alter table', () => {
     ['alter table docs add check (n < 10) not valid, validate constraint small', false],
     ['alter table docs set (fillfactor = 70)', true],
     ['alter table docs add a text default $q$it\'s; "all" one$q$', true],
-  ])('%s', (text, additive) => {
-    expect(parseDdl(text)).toMatchObject({ kind: 'alter', table: { name: 'docs' }, additive });
+  ])('%s', async (text, additive) => {
+    expect(await parseDdl(text)).toMatchObject({ kind: 'alter', table: { name: 'docs' }, additive });
   });
 
-  test('is put together again with the full name', () => {
-    const statement = parseDdl(`alter table if exists docs add "A" text default ';' ;`);
-    if (statement.kind !== 'alter') throw new Error('not an alter');
-    expect(alterSql(statement, '"s"."t"')).toBe(`alter table "s"."t" add "A" text default ';'`);
+  test.each(['if exists docs', 'only (public . /* ä */ "döcs")', 'docs *'])(
+    'is put together again with the full name in place of %s',
+    async (name) => {
+      const statement = await parseDdl(`alter table ${name} add "Ä" text default ';\n\t"\\' ; -- done`);
+      expect(sqlOf(statement, table)).toBe(`alter table "s"."t" add "Ä" text default ';\n\t"\\'`);
+    },
+  );
+
+  test('names the columns that it converts', async () => {
+    const statement = await parseDdl('alter table docs alter a type int, alter column "B" type int using 1');
+    expect(statement).toMatchObject({ converted: ['B'] });
   });
 });
 
 describe('indexes', () => {
-  test('are written down without how they are built, which is always the same', () => {
-    const statement = parseDdl(
+  test('are written down without how they are built, which is always the same', async () => {
+    const statement = await parseDdl(
       'create unique index if not exists "By Lang" on docs using btree (lower(lang)) where lang is not null',
     );
-    if (statement.kind !== 'create-index') throw new Error('not an index');
     expect(statement).toMatchObject({ ifNotExists: true, unique: true, index: 'By Lang' });
-    expect(createIndexSql(statement, '"public"."docs"')).toBe(
-      'create unique index "By Lang" on "public"."docs" using btree (lower(lang)) where lang is not null',
+    expect(sqlOf(statement, table)).toBe(
+      'create unique index "By Lang" on "s"."t" using btree (lower(lang)) where lang is not null',
     );
   });
 
-  test('are dropped one at a time', () => {
-    expect(parseDdl('drop index concurrently if exists public.by_lang restrict;')).toEqual({
+  test('are dropped one at a time', async () => {
+    expect(await parseDdl('drop index concurrently if exists public.by_lang restrict;')).toEqual({
       kind: 'drop-index',
       index: { schema: 'public', name: 'by_lang' },
       ifExists: true,
@@ -74,7 +73,8 @@ test.each([
   ['alter table docs add a text /* x', 'a comment without end'],
   ['alter table docs add a text) ', 'a parenthesis too many'],
   ['alter table docs add check (n < 10', 'a parenthesis too few'],
-  ["alter table docs add a text default u&'\\0061'", 'escapes of the form U&'],
+  ['alter index docs set (fillfactor = 70)', 'an index'],
+  ['alter table docs rename constraint a to b', 'a constraint'],
   ['alter table docs rename to other', 'another name of the table'],
   ['alter table docs rename a to b, add c text', 'rename and more'],
   ['alter table docs set schema other', 'another schema'],
@@ -97,6 +97,6 @@ test.each([
   ['create table x (a int)', 'another statement'],
   ['drop index a, b', 'two indexes'],
   ['drop index a cascade', 'cascade'],
-])('%s is refused: %s', (text) => {
-  expect(code(text)).toBe('ddl_refused');
+])('%s is refused: %s', async (text) => {
+  await expect(parseDdl(text)).rejects.toMatchObject({ code: 'ddl_refused' });
 });

@@ -1,11 +1,11 @@
 /**
- * Parses the statements that may run on all nodes. It finds out what a statement does and to which table, without a
- * full SQL parser. Each statement is put together again with the full name of the table, so that neither the search
- * path nor a second statement can change what it does. The changes that it makes to the table are checked after it has
- * run on a copy (rules.ts). Pure.
+ * Reads the statements that may run on all nodes, with the parser of Postgres. Each statement is put together again
+ * with the full name of the table, so that neither the search path nor a second statement can change what it does. The
+ * changes that it makes to the table are checked after it has run on a copy (rules.ts).
  */
-import { quoteName } from '../../postgres/identifier.ts';
-import { refused, tokensOf, type Token } from './tokens.ts';
+import type * as Parser from 'libpg-query';
+import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
+import { refused } from './rules.ts';
 
 export interface RelationName {
   readonly schema: string | null;
@@ -23,6 +23,10 @@ export type DdlStatement =
        * after it.
        */
       readonly additive: boolean;
+      /** The statement only validates constraints. Users can read and write meanwhile. */
+      readonly onlyValidates: boolean;
+      /** The columns whose type is changed with `using`. */
+      readonly converted: readonly string[];
     }
   | {
       readonly kind: 'create-index';
@@ -34,194 +38,136 @@ export type DdlStatement =
     }
   | { readonly kind: 'drop-index'; readonly index: RelationName; readonly ifExists: boolean };
 
-export const statementBytesMax = 20_000;
-const offered = 'alter table, create index and drop index can be run on all nodes';
+const statementBytesMax = 20_000;
 
-export function parseDdl(text: string): DdlStatement {
+export async function parseDdl(text: string): Promise<DdlStatement> {
   if (Buffer.byteLength(text) > statementBytesMax)
     throw refused(`the statement is longer than ${statementBytesMax} bytes`);
   if (text.includes('\0')) throw refused('the statement contains the character NUL');
-  const reader = new Reader(text);
-  if (reader.words('alter', 'table')) return parseAlter(reader);
-  if (reader.words('create', 'index')) return parseCreate(reader, false);
-  if (reader.words('create', 'unique', 'index')) return parseCreate(reader, true);
-  if (reader.words('drop', 'index')) return parseDrop(reader);
-  throw refused(offered);
-}
-
-export const alterSql = (statement: DdlStatement & { kind: 'alter' }, table: string): string =>
-  `alter table ${table} ${statement.actions}`;
-
-/** The columns whose type the statement changes with an expression: `alter [column] name type … using …`. */
-export const convertedBy = ({ actions }: DdlStatement & { kind: 'alter' }): string[] =>
-  split(tokensOf(actions))
-    .filter((tokens) => isWord(tokens[0], 'alter') && tokens.some((token) => isWord(token, 'using')))
-    .map((tokens) => tokens[isWord(tokens[1], 'column') ? 2 : 1]!.value);
-
-/** Whether the statement only validates constraints. Users can read and write meanwhile. */
-export const onlyValidates = ({ actions }: DdlStatement & { kind: 'alter' }): boolean =>
-  split(tokensOf(actions)).every((tokens) => isWord(tokens[0], 'validate'));
-
-export const createIndexSql = (
-  { unique, index, definition }: DdlStatement & { kind: 'create-index' },
-  table: string,
-): string => `create ${unique ? 'unique ' : ''}index ${quoteName(index)} on ${table} ${definition}`;
-
-class Reader {
-  readonly tokens: readonly Token[];
-  readonly #text: string;
-  #at = 0;
-
-  constructor(text: string) {
-    this.#text = text;
-    const tokens = tokensOf(text);
-    while (tokens.at(-1)?.value === ';' && tokens.at(-1)?.kind === 'sign') tokens.pop();
-    if (tokens.some(({ kind, value }) => kind === 'sign' && value === ';'))
-      throw refused('send one statement at a time');
-    this.tokens = tokens;
+  const parser = await import('libpg-query');
+  await parser.loadModule();
+  const node = onlyStatement(parser, text);
+  const after = (table: Parser.RangeVar): string => textAfter(parser, text, table);
+  if ('AlterTableStmt' in node && node.AlterTableStmt.objtype === 'OBJECT_TABLE') {
+    const { relation, cmds } = node.AlterTableStmt;
+    const actions = cmds!.map((one) => (one as { AlterTableCmd: Parser.AlterTableCmd }).AlterTableCmd);
+    return { kind: 'alter', table: nameOf(relation!), actions: after(relation!), ...effectsOf(actions) };
   }
-
-  /** If these words come next, skips them and returns true. */
-  words(...values: readonly string[]): boolean {
-    const follows = values.every((value, at) => isWord(this.tokens[this.#at + at], value));
-    if (follows) this.#at += values.length;
-    return follows;
+  if ('RenameStmt' in node && node.RenameStmt.relationType === 'OBJECT_TABLE') {
+    const relation = node.RenameStmt.relation!;
+    const effects = { additive: false, onlyValidates: false, converted: [] };
+    if (node.RenameStmt.renameType === 'OBJECT_COLUMN')
+      return { kind: 'alter', table: nameOf(relation), actions: after(relation), ...effects };
   }
-
-  name(what: string): string {
-    const token = this.tokens[this.#at];
-    if (token === undefined || (token.kind !== 'word' && token.kind !== 'name'))
-      throw refused(`the statement has no ${what}`);
-    this.#at += 1;
-    return token.value;
+  if ('IndexStmt' in node) {
+    const { idxname: index, relation, unique = false, if_not_exists: ifNotExists = false } = node.IndexStmt;
+    if (index === undefined)
+      throw refused('the index needs a name, so that it has the same name on all nodes');
+    return {
+      kind: 'create-index',
+      table: nameOf(relation!),
+      index,
+      unique,
+      ifNotExists,
+      definition: after(relation!),
+    };
   }
-
-  relation(what: string): RelationName {
-    const first = this.name(what);
-    if (!this.sign('.')) return { schema: null, name: first };
-    return { schema: first, name: this.name(what) };
-  }
-
-  sign(value: string): boolean {
-    const token = this.tokens[this.#at];
-    const follows = token?.kind === 'sign' && token.value === value;
-    if (follows) this.#at += 1;
-    return follows;
-  }
-
-  /** Returns the rest of the statement as it was written. */
-  rest(): { readonly text: string; readonly tokens: readonly Token[] } {
-    const tokens = this.tokens.slice(this.#at);
-    if (tokens.length === 0) throw refused('the statement has no action');
-    return { text: this.#text.slice(tokens[0]!.start, tokens.at(-1)!.end), tokens };
-  }
-
-  get ended(): boolean {
-    return this.#at === this.tokens.length;
-  }
-}
-
-const isWord = (token: Token | undefined, value: string): boolean =>
-  token?.kind === 'word' && token.value === value;
-
-function parseAlter(reader: Reader): DdlStatement {
-  reader.words('if', 'exists');
-  reader.words('only');
-  const table = reader.relation('table');
-  reader.sign('*');
-  const { text, tokens } = reader.rest();
-  const actions = split(tokens).map(actionOf);
-  if (actions.length > 1 && actions.some(({ alone }) => alone))
-    throw refused('rename must be the only action of a statement');
-  return { kind: 'alter', table, actions: text, additive: actions.every(({ additive }) => additive) };
-}
-
-/** Splits at commas outside of parentheses. */
-function split(tokens: readonly Token[]): Token[][] {
-  const parts: Token[][] = [[]];
-  for (const token of tokens) {
-    if (token.kind === 'sign' && token.value === ',' && token.depth === 0) parts.push([]);
-    else parts.at(-1)!.push(token);
-  }
-  return parts;
-}
-
-interface Action {
-  readonly additive: boolean;
-  readonly alone: boolean;
-}
-
-const some: Action = { additive: false, alone: false };
-const loosens: Action = { additive: true, alone: false };
-
-/**
- * All other actions (owner, schema, triggers, row-level security, replica identity, partitions…) are refused, because
- * they are not meant for all nodes at once.
- */
-function actionOf(tokens: readonly Token[]): Action {
-  const words = tokens.map((token) => (token.kind === 'word' ? token.value : ''));
-  const [first = '', second = ''] = words;
-  switch (first) {
-    case 'add':
-      return addAction(words);
-    case 'drop':
-      return some;
-    case 'validate':
-      if (second === 'constraint') return loosens;
-      break;
-    case 'set':
-    case 'reset':
-      if (tokens[1]?.value === '(') return loosens;
-      break;
-    case 'rename': {
-      const names = second === 'column' ? tokens.slice(2) : tokens.slice(1);
-      if (names.length === 3 && isWord(names[1], 'to')) return { additive: false, alone: true };
-      break;
-    }
-    case 'alter':
-      return alterColumnAction(words, second === 'column' ? 3 : 2);
-  }
-  throw refused(`${['alter table …', first, second].join(' ').trim()} cannot be run on all nodes`);
-}
-
-function addAction(words: readonly string[]): Action {
-  const constraint = words[1] === 'constraint' ? words[3] : words[1];
-  if (constraint === 'check' && words[1] !== 'column') return some;
-  if (words[1] === 'constraint' || ['primary', 'unique', 'foreign', 'exclude'].includes(words[1] ?? ''))
-    throw refused(
-      'only check constraints are supported: a unique or foreign key constraint that holds on one node may not ' +
-        'hold on the others',
-    );
-  return loosens;
-}
-
-function alterColumnAction(words: readonly string[], at: number): Action {
-  const what = words.slice(at, at + 3).join(' ');
-  if (/^(type|set data type)\b/.test(what) || /^set not null$/.test(what)) return some;
-  if (/^(drop not null|set default|drop default|set statistics|set storage|set compression)\b/.test(what))
-    return loosens;
+  if ('DropStmt' in node && node.DropStmt.removeType === 'OBJECT_INDEX') return droppedIndex(node.DropStmt);
   throw refused(
-    'only the type, default, not null, statistics, storage and compression of a column can be altered',
+    'only create index, drop index, and alter table with changes of columns and checks can be run on all nodes',
   );
 }
 
-function parseCreate(reader: Reader, unique: boolean): DdlStatement {
-  reader.words('concurrently');
-  const ifNotExists = reader.words('if', 'not', 'exists');
-  if (reader.words('on')) throw refused('the index needs a name, so that it has the same name on all nodes');
-  const index = reader.name('name of an index');
-  if (!reader.words('on')) throw refused('write the name of the index without a schema, followed by on');
-  reader.words('only');
-  const table = reader.relation('table');
-  const { text } = reader.rest();
-  return { kind: 'create-index', table, index, unique, ifNotExists, definition: text };
+/** Returns the statement for this table, with full names. `if not exists` stays only if the caller asks for that. */
+export function sqlOf(statement: DdlStatement, target: TableName, { keepsCondition = false } = {}): string {
+  const table = quoteTable(target);
+  switch (statement.kind) {
+    case 'alter':
+      return `alter table ${table} ${statement.actions}`;
+    case 'create-index': {
+      const { unique, index, definition, ifNotExists } = statement;
+      const name = `${ifNotExists && keepsCondition ? 'if not exists ' : ''}${quoteName(index)}`;
+      return `create ${unique ? 'unique ' : ''}index ${name} on ${table} ${definition}`;
+    }
+    case 'drop-index':
+      return `drop index if exists ${quoteTable({ ...target, name: statement.index.name })}`;
+  }
 }
 
-function parseDrop(reader: Reader): DdlStatement {
-  reader.words('concurrently');
-  const ifExists = reader.words('if', 'exists');
-  const index = reader.relation('name of an index');
-  reader.words('restrict');
-  if (!reader.ended) throw refused('drop one index at a time, without cascade');
-  return { kind: 'drop-index', index, ifExists };
+function onlyStatement(parser: typeof Parser, text: string): Parser.Node {
+  try {
+    // The parser does not take an empty text.
+    const { stmts = [] } = parser.parseSync(`${text}\n;`);
+    if (stmts.length !== 1) throw refused('send one statement at a time');
+    return stmts[0]!.stmt!;
+  } catch (cause) {
+    throw cause instanceof parser.SqlError ? refused(cause.message) : cause;
+  }
+}
+
+const nameOf = ({ schemaname, relname }: Parser.RangeVar): RelationName => ({
+  schema: schemaname ?? null,
+  name: relname!,
+});
+
+/** Returns the statement after the name of the table, without comments and semicolons at its ends. */
+function textAfter(parser: typeof Parser, text: string, { location }: Parser.RangeVar): string {
+  const tokens = parser
+    .scanSync(text)
+    .tokens.filter((token) => token.start >= location! && !/^(--|\/\*|;)/.test(token.text));
+  const first = tokens.find(
+    (token, at) => at > 0 && !/^[.*)]$/.test(token.text) && tokens[at - 1]!.text !== '.',
+  );
+  return Buffer.from(text).toString('utf8', first!.start, tokens.at(-1)!.end);
+}
+
+/**
+ * For each action that is offered, whether it is additive. All others (owner, triggers, row-level security, replica
+ * identity, partitions…) are refused, because they are not meant for all nodes at once.
+ */
+const isAdditive: Partial<Record<Parser.AlterTableType, boolean>> = {
+  AT_AddColumn: true,
+  AT_ColumnDefault: true,
+  AT_DropNotNull: true,
+  AT_ResetRelOptions: true,
+  AT_SetCompression: true,
+  AT_SetRelOptions: true,
+  AT_SetStatistics: true,
+  AT_SetStorage: true,
+  AT_ValidateConstraint: true,
+  AT_AddConstraint: false,
+  AT_AlterColumnType: false,
+  AT_DropColumn: false,
+  AT_DropConstraint: false,
+  AT_SetNotNull: false,
+};
+
+function effectsOf(actions: readonly Parser.AlterTableCmd[]) {
+  for (const { subtype, def } of actions) {
+    if (isAdditive[subtype!] === undefined)
+      throw refused(
+        'alter table can be run on all nodes to add, drop or rename a column, to change its type, default, not ' +
+          'null, statistics, storage or compression, to add, drop or validate a check, and to set storage parameters',
+      );
+    if (def !== undefined && 'Constraint' in def && def.Constraint.contype !== 'CONSTR_CHECK')
+      throw refused(
+        'only check constraints are supported: a unique or foreign key constraint that holds on one node may not ' +
+          'hold on the others',
+      );
+  }
+  const isConversion = ({ subtype, def }: Parser.AlterTableCmd): boolean =>
+    subtype === 'AT_AlterColumnType' && 'ColumnDef' in def! && def.ColumnDef.raw_default !== undefined;
+  return {
+    additive: actions.every(({ subtype }) => isAdditive[subtype!]),
+    onlyValidates: actions.every(({ subtype }) => subtype === 'AT_ValidateConstraint'),
+    converted: actions.filter(isConversion).map(({ name }) => name!),
+  };
+}
+
+function droppedIndex({ objects, behavior, missing_ok: ifExists = false }: Parser.DropStmt): DdlStatement {
+  if (objects!.length > 1 || behavior === 'DROP_CASCADE')
+    throw refused('drop one index at a time, without cascade');
+  const { items } = (objects![0] as { List: { items: { String: { sval: string } }[] } }).List;
+  const [name, schema = null] = items.map(({ String: { sval } }) => sval).toReversed();
+  return { kind: 'drop-index', index: { schema, name: name! }, ifExists };
 }

@@ -194,3 +194,6 @@ function columnDifferences(a: ExistingColumn, b: ExistingColumn): string[] {
     differences.push(`column ${name} has collation ${b.collation?.name ?? 'none'}`);
   return differences;
 }
+
+/** A small table gets few shards. Each has rows in the catalog of every node, and is verified by itself. */
+export const small = { rowsMax: 100_000, shards: 4 };

@@ -1,0 +1,90 @@
+/**
+ * Runs the statement of a job as a migration, for a table whose schema changes are replicated: on the schema node, as
+ * the migration role. The event triggers write it to pgquorum.schema_change, in its place among the application's own.
+ *
+ * The text ends with the id of the job. So a job that runs again finds its statement in that table.
+ */
+import type pg from 'pg';
+import { lockCollections, readCollection } from '../../collections/catalog.pg.ts';
+import { tableNameOf } from '../../collections/definition.ts';
+import { jobWaits, type JobHandle, type JobNode } from '../../jobs/job.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/loops.ts';
+import { isStatementError, isTemporary } from '../../postgres/classify.ts';
+import { settled } from '../../postgres/settled.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
+import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
+import { whileQuiet } from '../changes/quiet.pg.ts';
+import { lockTimeoutMs, whenTableIsFree } from './alter.pg.ts';
+import type { DdlJob } from './ddl-job.ts';
+import { failedOn, waitForOthers, withNodes, type OpenNode } from './nodes.pg.ts';
+import { sqlOf, type DdlStatement } from './statement.ts';
+
+export interface LoggedOptions {
+  readonly job: JobHandle<DdlJob>;
+  readonly nodes: readonly JobNode[];
+  /** Null while the role moves. */
+  readonly schemaNode: string | null;
+  readonly statement: DdlStatement;
+}
+
+const waitMs = 60_000;
+
+/** Returns when all nodes have run the statement. */
+export function runAsMigration(options: LoggedOptions): Promise<void> {
+  const { job, nodes, schemaNode } = options;
+  const run = async ({ open }: { readonly open: readonly OpenNode[] }): Promise<void> => {
+    const origin = open.find(({ name }) => name === schemaNode);
+    if (origin === undefined) throw jobWaits('the schema node is down, or is being moved');
+    const number = await writeToLog(origin, options);
+    let current: readonly OpenNode[] = [];
+    const haveAll = async (): Promise<boolean> => {
+      const numbers = await settled(open.map(({ client }) => readSchemaNumber(client)));
+      current = open.filter((_, at) => numbers[at]! >= number);
+      return current.length === open.length;
+    };
+    await until(haveAll, { everyMs: 100, withinMs: waitMs, signal: job.signal });
+    await job.report({ done: current.length, total: nodes.length, unit: 'nodes' });
+    waitForOthers(nodes, current);
+  };
+  return withNodes(nodes, job.signal, run, 'live');
+}
+
+/** Returns the number of the last schema change. Closes the other nodes meanwhile, if the statement needs that. */
+async function writeToLog({ name, client }: OpenNode, options: LoggedOptions): Promise<number> {
+  const { job, nodes } = options;
+  const run = () => whenTableIsFree(() => runOnce(client, options), job.signal);
+  try {
+    return await run().catch(async (cause: unknown) => {
+      if (!hasCondition(cause, 'schema_change_needs_quiet')) throw cause;
+      const addresses = nodes.map(({ address }) => address);
+      return (await whileQuiet(addresses, { without: [], waitMs }, run)).result;
+    });
+  } catch (cause) {
+    if (!isStatementError(cause) || isTemporary(cause)) throw cause;
+    throw new PgquorumError('ddl_failed', failedOn(name, cause), { cause });
+  }
+}
+
+const runOnce = (client: pg.Client, { job, statement }: LoggedOptions): Promise<number> =>
+  transaction(client, async () => {
+    // This waits for the transaction of an earlier run.
+    await lockCollections(client);
+    const comment = `/* job ${job.id} */`;
+    const earlier = await client.query('select from pgquorum.schema_change s where strpos(s.query, $1) > 0', [
+      comment,
+    ]);
+    if (earlier.rowCount === 0) {
+      const name = job.arguments.collection;
+      const collection = await readCollection(client, name);
+      if (collection === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
+      const sql = sqlOf(statement, tableNameOf(collection.table), { keepsCondition: true });
+      // The event triggers ignore our sessions, which they know by the name of the application.
+      await client.query(`set local application_name = 'a job of pgquorum'; set local lock_timeout = ${lockTimeoutMs};
+        select set_config('role', pgquorum_ddl.role_of('as_migration_role'), true)`);
+      await client.query(`${sql} ${comment}`);
+      await client.query('set local role none');
+    }
+    return readSchemaNumber(client);
+  });
