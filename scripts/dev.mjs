@@ -52,6 +52,15 @@ const commands = {
   },
   bench,
   soak,
+  /** The arguments go to Jest: `-t Airflow` chooses one application. */
+  'soak:applications': async (args) => {
+    await buildIfStale();
+    return runHere(projectNode, [
+      'node_modules/jest/bin/jest.js',
+      'test/soak/applications.slow.test.ts',
+      ...args,
+    ]);
+  },
   dev: (args) =>
     runWatching({ script: 'scripts/start.mjs', args, folders: ['apps', 'libs', 'migrations'], stops: true }),
   /** Runs the command line program, built from the current sources. */

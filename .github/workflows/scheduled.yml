@@ -23,7 +23,7 @@ jobs:
       - id: list
         run: |
           scripts=$({
-            printf '%s\n' soak test:mistakes
+            printf '%s\n' soak soak:applications test:mistakes
             basename -s .bench.ts bench/*.bench.ts | sed 's/^/bench -- /'
             git grep -lE 'PGQUORUM_TEST_(LONG|LARGE)|changeLogs\(\[' 'test/*.test.ts' ':!test/soak' |
               sed 's/^/test:long -- /'

@@ -33,6 +33,10 @@ const rowsSql = `select string_agg(format(
 const withoutSteps = (dump: string): string =>
   dump.replaceAll(/^\s+((START WITH|INCREMENT BY|M..VALUE) \d+|NO M..VALUE)\n/gm, '');
 
+/** Postgres casts the array of `x in (…)`. On a node that got its tables from pg_dump, it casts each element. */
+const withoutCasts = (dump: string): string =>
+  dump.replaceAll(/(?:ANY|ALL) \(+ARRAY\[.*/g, (list) => list.replaceAll(/[()]|::text(\[\])?/g, ''));
+
 /** Node 0 is the schema node. */
 export async function startApplication(options: ClusterOptions = {}): Promise<Cluster> {
   await using stack = new AsyncDisposableStack();
@@ -97,8 +101,8 @@ export async function schemasConverged(cluster: Cluster): Promise<void> {
     },
     { everyMs: 250 },
   );
-  const dumps = await dumpSchemas({ servers: cluster.members });
-  for (const dump of dumps) expect(withoutSteps(dump)).toBe(withoutSteps(dumps[0]!));
+  const dumps = (await dumpSchemas({ servers: cluster.members })).map(withoutSteps).map(withoutCasts);
+  for (const dump of dumps) expect(dump).toBe(dumps[0]);
   expect((await cluster.everywhere('table pgquorum.dead_letter')).flat()).toEqual([]);
 }
 
