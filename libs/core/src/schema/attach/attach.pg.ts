@@ -1,9 +1,11 @@
 /**
- * Makes an existing table a collection on every node, or refuses with all reasons. One transaction per node creates the
- * version table and the triggers, and adds the table to the publication. It holds a `share row exclusive` lock, so
- * running writes end before, and later writes get versions. The transactions commit when the collection is decided. If
- * a crash comes between the commits, repeating the call finishes the work. Rows that already exist get their versions
- * afterwards (backfill.pg.ts).
+ * Makes existing tables collections on every node, or refuses with all reasons. `installTables` takes a list: the
+ * attach of one table passes one, and the attach of a schema (whole/job.pg.ts) passes all of its tables.
+ *
+ * One transaction per node creates the version tables and the triggers, and adds the tables to the publication. It
+ * holds `share row exclusive` locks, so running writes end before, and later writes get versions. The transactions
+ * commit when the collections are decided. If a crash comes between the commits, repeating the call finishes the work.
+ * Rows that already exist get their versions afterwards (backfill.pg.ts).
  *
  * If several nodes have rows that differ, nothing is changed until the caller says what to do with them.
  *
@@ -13,22 +15,27 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
-import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { sqlStateOf, hasCondition, isCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
 import { markReconciledSql } from '../create/reconcile-collection.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { runAll } from '../tables/own-tables.pg.ts';
-import type { LiveCollection } from '../../cluster/topology/topology.ts';
+import type { DecidedCollection } from '../../cluster/topology/topology.ts';
 import { checkAttachable, type Refusal } from './attach-refusals.ts';
 import type { AttachRequest, Merge } from './attach-request.ts';
 import { attachedDefinition, attachedTable } from './attached-definition.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { describeChange, type ChangedTable } from '../../collections/changed-table.ts';
 import { compareRows, type ComparedNode } from './compare-rows.pg.ts';
-import { sameDefinition, tableNameOf, type CollectionDefinition } from '../../collections/definition.ts';
+import {
+  sameDefinition,
+  tableNameOf,
+  type CollectionDefinition,
+  type CollectionTable,
+} from '../../collections/definition.ts';
 import type { ExistingTable, NodeTable } from '../tables/existing-table.ts';
 import { resetStatements } from '../../collections/forget.ts';
 import { inspectTable, missingHere } from '../tables/inspect-table.pg.ts';
@@ -46,8 +53,19 @@ import { isSame, rowsDiffer, type RowReport } from './row-report.ts';
 import { createLikeStatements, isVectorIndex, notCreatable, vectorIndexesIn } from '../tables/table-ddl.ts';
 import { sessionRole } from '../../postgres/rights.pg.ts';
 
-export interface AttachOptions extends CollectionRequest {
+export interface TableToAttach {
+  /** The name of the collection. */
+  readonly name: string;
   readonly request: AttachRequest;
+  /** Nodes on which the caller expects that triggers are dropped or rows deleted. */
+  readonly destroysOn?: readonly string[];
+}
+
+export type AttachOptions = CollectionRequest & Pick<TableToAttach, 'request'>;
+
+export interface InstallOptions extends Pick<CollectionRequest, 'nodes' | 'by'> {
+  /** Called after each commit, with the number of its tables. */
+  readonly onInstalled?: (tables: number) => Promise<void>;
 }
 
 export interface AttachOutcome {
@@ -80,25 +98,49 @@ interface Found {
 
 /** The wait for the table lock must be short, because new writes of users queue behind it. */
 const lockTimeoutMs = 3000;
+/** Writers of these tables wait until all of them are done. */
+const batchMax = 20;
+/**
+ * A user's transaction may hold one table of a batch and wait for another. The batch gives up before Postgres looks for
+ * deadlocks, which it does after a second, so that the user's transaction is not the victim.
+ */
+const batchLockedWithinMs = 700;
+
+export const needsAll =
+  'a table can be attached only while all nodes can be reached, because each may have rows';
 
 export async function attachCollection(options: AttachOptions): Promise<AttachOutcome> {
   const { name, request } = options;
   const { plan, rows } = await examine(options);
   if (request.merge === null && rows !== null && !isSame(rows))
     throw rowsDiffer(name, plan.definition.attached?.updatedAt ?? null, rows);
-  // Dropping triggers or deleting rows needs the strongest lock. Take it at once. Taking it later may cause a deadlock
-  // with readers that are about to write.
-  const modeOn = (node: string): LockMode =>
-    plan.destroysOn.includes(node) ? 'access exclusive' : 'share row exclusive';
-  return changing({ ...options, needsAll }, async (change) => {
-    await change.onEach(({ client, node }) =>
-      lockTable(client, { table: request.table, mode: modeOn(node.name) }, node),
-    );
-    return install(options, change, await inspectAll(change, options));
-  });
+  return (await installTables([{ name, request, destroysOn: plan.destroysOn }], options))[0]!;
 }
 
-const needsAll = 'a table can be attached only while all nodes can be reached, because each may have rows';
+/**
+ * The caller has checked the tables, and compared their rows. A batch of them shares one transaction on each node and
+ * one decision, so that it waits for far nodes only once. Where the tables of the nodes differ in details, the first
+ * node counts.
+ */
+export async function installTables(
+  tables: readonly TableToAttach[],
+  options: InstallOptions,
+  size = batchMax,
+): Promise<AttachOutcome[]> {
+  const outcomes: AttachOutcome[] = [];
+  for (let at = 0; at < tables.length; at += size) {
+    const batch = tables.slice(at, at + size);
+    try {
+      const request = { ...options, name: batch[0]!.name, needsAll };
+      outcomes.push(...(await changing(request, (change) => install(change, batch, options))));
+      await options.onInstalled?.(batch.length);
+    } catch (cause) {
+      if (batch.length === 1 || !hasCode(cause, 'table_busy')) throw cause;
+      outcomes.push(...(await installTables(batch, options, Math.ceil(batch.length / 2))));
+    }
+  }
+  return outcomes;
+}
 
 /** Returns what an attach would do. Changes nothing. */
 export async function previewAttach(options: AttachOptions): Promise<AttachPreview> {
@@ -108,18 +150,15 @@ export async function previewAttach(options: AttachOptions): Promise<AttachPrevi
 
 /** Changes nothing. Locks no table of users, because a request that is refused must not block anybody. */
 async function examine(options: AttachOptions): Promise<{ plan: Plan; rows: RowReport | null }> {
-  const { found, plan } = await changing({ ...options, needsAll }, async (change) => {
-    const all = await inspectAll(change, options);
+  const plan = await changing({ ...options, needsAll }, async (change) => {
+    const [planned] = await planAll(change, [options], options);
     change.discard();
-    return { found: all, plan: check(options, all, change.decided.live) };
+    return planned!;
   });
-  const compared = comparedNodes(found);
+  const compared = comparedNodes(plan.found);
   if (compared.length < 2 || (options.request.merge !== null && !options.request.dryRun))
     return { plan, rows: null };
-  const table = {
-    ...attachedTable(options.name, plan.like, plan.definition),
-    updatedAt: plan.definition.attached?.updatedAt ?? null,
-  };
+  const table = { ...plan.table, updatedAt: plan.definition.attached?.updatedAt ?? null };
   return { plan, rows: await compareRows(compared, table, plan.like.columns) };
 }
 
@@ -142,17 +181,26 @@ function comparedNodes(found: readonly Found[]): ComparedNode[] {
     .map(({ one, versioned }) => ({ node: one.node, versioned }));
 }
 
-/** Keeps the order of the request's nodes. A node that still has a dropped collection of this name drops it first. */
-async function inspectAll(change: OpenChange, options: AttachOptions): Promise<Found[]> {
-  await change.dropEarlier();
-  const open = options.nodes.map(({ name }) => change.open.find((one) => one.name === name)!);
-  return settled(open.map(({ client, node }) => inspect(client, node, options)));
+/** Keeps the order of the request's nodes. A node that still has a dropped collection of a name drops it first. */
+async function planAll(
+  change: OpenChange,
+  tables: readonly TableToAttach[],
+  { nodes }: InstallOptions,
+): Promise<Plan[]> {
+  await change.dropEarlier(tables.map(({ name }) => name));
+  const open = nodes.map(({ name }) => change.open.find((one) => one.name === name)!);
+  return settled(
+    tables.map(async (table) => {
+      const found = await settled(open.map(({ client, node }) => inspect(client, node, table)));
+      return check(table, found, change.decidedOf(table.name));
+    }),
+  );
 }
 
 async function inspect(
   client: pg.Client,
   node: NodeAddress,
-  { name, request }: AttachOptions,
+  { name, request }: TableToAttach,
 ): Promise<Found> {
   const [existing, { rows }, role, inspected] = await settled([
     readCollection(client, name),
@@ -163,34 +211,37 @@ async function inspect(
   return { client, node, existing, changed: rows[0] ?? null, inspected, role };
 }
 
-async function lockTable(
-  client: pg.Client,
-  { table, mode }: { readonly table: TableName; readonly mode: LockMode },
-  node: NodeAddress,
-): Promise<void> {
-  const target = quoteTable(table);
-  const known = await client.query<{ found: boolean }>(
-    `select exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace where n.nspname = $1
-      and c.relname = $2) as found`,
-    [table.schema, table.name],
-  );
-  if (known.rows[0]!.found) await lockOutWriters(client, target, node.name, mode);
+/** Takes one round trip, and skips the tables that the node lacks. A single table causes no deadlock, so it may wait. */
+function lockTables(client: pg.Client, tables: readonly TableToAttach[], node: string): Promise<void> {
+  const locks = tables.map(({ request, destroysOn = [] }) => {
+    // Dropping triggers or deleting rows needs the strongest lock. Take it at once. Taking it later may cause a
+    // deadlock with readers that are about to write.
+    const mode: LockMode = destroysOn.includes(node) ? 'access exclusive' : 'share row exclusive';
+    return `begin lock table ${quoteTable(request.table)} in ${mode} mode;
+      exception when undefined_table or invalid_schema_name then null; end;`;
+  });
+  const lock = `do ${quoteText(`begin ${locks.join('\n')} end`)}`;
+  const limited = `set local statement_timeout = ${batchLockedWithinMs}; ${lock}; set local statement_timeout = 0`;
+  const targets = tables.map(({ request }) => quoteTable(request.table)).join(', ');
+  return awaitLock(client, tables.length === 1 ? lock : limited, `${targets} on node ${node}`);
 }
 
 type LockMode = 'share row exclusive' | 'access exclusive';
 
 /** Waits for running writes, and keeps new ones out. */
-export async function lockOutWriters(
+export const lockOutWriters = (
   client: pg.Client,
   target: string,
   node: string,
   mode: LockMode,
-): Promise<void> {
+): Promise<void> => awaitLock(client, `lock table ${target} in ${mode} mode`, `${target} on node ${node}`);
+
+async function awaitLock(client: pg.Client, sql: string, what: string): Promise<void> {
   try {
-    await client.query(`set local lock_timeout = ${lockTimeoutMs}; lock table ${target} in ${mode} mode`);
+    await client.query(`set local lock_timeout = ${lockTimeoutMs}; ${sql}`);
   } catch (cause) {
-    if (!hasCondition(cause, 'lock_not_available')) throw cause;
-    throw new PgquorumError('table_busy', `${target} on node ${node}`, { cause });
+    if (!hasCondition(cause, 'lock_not_available', 'query_canceled')) throw cause;
+    throw new PgquorumError('table_busy', what, { cause });
   }
 }
 
@@ -201,23 +252,25 @@ export async function lockOutWriters(
  */
 type AttachMode = 'begin' | 'reset' | 'refill';
 
+/** What happens to one table. */
 interface Plan {
+  readonly request: AttachRequest;
+  readonly found: readonly Found[];
+  /** The nodes on which the collection is installed. */
+  readonly todo: readonly Found[];
+  readonly decided: DecidedCollection;
   readonly mode: AttachMode;
   readonly definition: CollectionDefinition;
+  readonly table: CollectionTable;
   readonly like: ExistingTable;
   /** Nodes without the table. */
   readonly missing: readonly string[];
   /** Nodes on which triggers are dropped or rows deleted. */
   readonly destroysOn: readonly string[];
-  readonly sequences: KeySequences;
   readonly warnings: readonly string[];
 }
 
-function check(
-  { name, request }: AttachOptions,
-  found: readonly Found[],
-  decided: LiveCollection | null,
-): Plan {
+function check({ name, request }: TableToAttach, found: readonly Found[], decided: DecidedCollection): Plan {
   refuseUnknown(request.merge, found);
   const inspected = found.map((one) => one.inspected);
   const { refusals, warnings } = checkAttachable(name, request, inspected);
@@ -240,15 +293,15 @@ function check(
     .toSorted((a, b) => Number(a.changed !== null) - Number(b.changed !== null))
     .flatMap((one) => one.inspected.table ?? []);
   const like = modelOf(tables);
-  const known = decided?.definition;
-  const definition =
-    mode === 'refill' ? known! : attachedDefinition(like, request, mode === 'reset' ? undefined : known);
+  const live = mode === 'reset' ? null : decided.live;
+  // The request for a schema has no options for single tables, so it finishes an attach as it was decided.
+  const isKept = live !== null && (mode === 'refill' || request.withSchema === true);
+  const definition = isKept ? live.definition : attachedDefinition(like, request, live?.definition);
   if (
-    mode !== 'reset' &&
-    decided !== null &&
-    (!sameDefinition(decided.definition, definition) ||
-      decided.table.schema !== like.schema ||
-      decided.table.table !== like.name)
+    live !== null &&
+    (!sameDefinition(live.definition, definition) ||
+      live.table.schema !== like.schema ||
+      live.table.table !== like.name)
   )
     throw new PgquorumError('collection_exists', `collection ${name} has a different definition`);
   const missing = inspected.filter(({ table }) => table === null).map(({ node }) => node);
@@ -264,14 +317,15 @@ function check(
         wayOut: 'create the table here with the same definition, without rows, and repeat the request',
       })),
     );
-  const destroysOn = toInstall(found, mode)
+  const todo = found.filter(
+    ({ existing, changed }) => existing === null || changed !== null || mode === 'reset',
+  );
+  const destroysOn = todo
     .filter((one) => one.existing !== null || losesRows(one, request.merge))
     .map(({ node }) => node.name);
-  return { mode, definition, like, missing, destroysOn, warnings, sequences: keySequences(inspected) };
+  const table = attachedTable(name, like, definition);
+  return { request, found, todo, decided, mode, definition, table, like, missing, destroysOn, warnings };
 }
-
-const toInstall = (found: readonly Found[], mode: AttachMode): Found[] =>
-  found.filter(({ existing, changed }) => existing === null || changed !== null || mode === 'reset');
 
 const losesRows = ({ node }: Found, merge: Merge | null): boolean =>
   merge?.kind === 'only' && merge.node !== node.name;
@@ -308,50 +362,69 @@ export function refuse(refusals: readonly Refusal[]): PgquorumError {
   );
 }
 
+/** The tables may have changed since the caller has checked them, so they are inspected again under their locks. */
 async function install(
-  options: AttachOptions,
   change: OpenChange,
-  found: readonly Found[],
-): Promise<AttachOutcome> {
-  const plan = check(options, found, change.decided.live);
-  const { mode, definition, like, warnings } = plan;
-  const { merge } = options.request;
-  const table = attachedTable(options.name, like, definition);
-  const epoch = mode === 'reset' ? change.nextEpoch : change.decided.epoch;
-  const todo = toInstall(found, mode);
-  const notes = await settled(
-    todo.map(async (one) => {
-      if (one.inspected.table === null) return createTable(one, plan);
-      if (losesRows(one, merge)) await empty(one.client, like);
-      return [];
-    }),
-  );
-  const statementsOn = (name: string): string[] => {
-    const one = todo.find(({ node }) => node.name === name);
-    if (one === undefined) return [];
-    const { existing, role } = one;
-    return [
-      ...(mode === 'reset' && existing !== null
-        ? [...detachStatements(existing.table), ...resetStatements(options.name)]
-        : []),
-      // Definitions from the catalog contain qualified names. Nothing must be found through the search path of this
-      // session.
-      'set local search_path = pg_catalog',
-      ...(existing !== null && mode === 'refill'
-        ? // if the table was gone, its node did not know the types of the key
-          reinstallStatements({ ...existing.table, key: table.key }, definition, role, epoch)
-        : installStatements(table, definition, role, epoch)),
-    ];
-  };
-  // With a new epoch, changes of the old table that are still on their way do not get into the new one.
-  if (mode === 'reset' || change.decided.live === null)
-    await change.decide({ kind: 'create-collection', table, definition, replicas: [], epoch }, statementsOn);
-  else if (todo.length > 0) {
-    const mark = mode === 'begin' ? [markReconciledSql(change.decided)] : [];
-    await change.onEach(({ client, name }) => runAll(client, [...statementsOn(name), ...mark]));
+  tables: readonly TableToAttach[],
+  options: InstallOptions,
+): Promise<AttachOutcome[]> {
+  await change.onEach(({ client, name }) => lockTables(client, tables, name));
+  const plans = await planAll(change, tables, options);
+  const outcomes: AttachOutcome[] = [];
+  // One table after the other, because this uses savepoints.
+  for (const plan of plans) {
+    const { todo, definition, missing: created, warnings } = plan;
+    const notes = await settled(
+      todo.map(async (one) => {
+        if (one.inspected.table === null) return createTable(one, plan);
+        if (losesRows(one, plan.request.merge)) await empty(one.client, plan.like);
+        return [];
+      }),
+    );
+    outcomes.push({
+      attached: todo.length > 0,
+      definition,
+      created,
+      warnings: [...warnings, ...notes.flat()],
+    });
   }
-  const created = todo.flatMap(({ node, inspected }) => (inspected.table === null ? [node.name] : []));
-  return { attached: todo.length > 0, definition, created, warnings: [...warnings, ...notes.flat()] };
+  // With a new epoch, changes of the old table that are still on their way do not get into the new one.
+  const epochOf = ({ mode, decided }: Plan): number => (mode === 'reset' ? change.nextEpoch : decided.epoch);
+  const creations = plans
+    .filter(({ mode, decided }) => mode === 'reset' || decided.live === null)
+    .map((plan) => {
+      const { decided, table, definition } = plan;
+      const kind = 'create-collection' as const;
+      return { kind, name: decided.name, table, definition, replicas: [], epoch: epochOf(plan) };
+    });
+  await change.decide(creations, (node) => plans.flatMap((plan) => statementsOn(node, plan, epochOf(plan))));
+  return outcomes;
+}
+
+function statementsOn(
+  node: string,
+  { todo, decided, mode, table, definition }: Plan,
+  epoch: number,
+): string[] {
+  // This finishes an attach that was decided before.
+  const mark =
+    mode === 'begin' && decided.live !== null && todo.length > 0 ? [markReconciledSql(decided)] : [];
+  const one = todo.find((found) => found.node.name === node);
+  if (one === undefined) return mark;
+  const { existing, role } = one;
+  return [
+    ...(mode === 'reset' && existing !== null
+      ? [...detachStatements(existing.table), ...resetStatements(decided.name)]
+      : []),
+    // Definitions from the catalog contain qualified names. Nothing must be found through the search path of this
+    // session.
+    'set local search_path = pg_catalog',
+    ...(existing !== null && mode === 'refill'
+      ? // if the table was gone, its node did not know the types of the key
+        reinstallStatements({ ...existing.table, key: table.key }, definition, role, epoch)
+      : installStatements(table, definition, role, epoch)),
+    ...mark,
+  ];
 }
 
 /** Deletes all rows without writing versions, so that the other nodes do not receive the deletes. */
@@ -370,10 +443,10 @@ async function empty(client: pg.Client, table: ExistingTable): Promise<void> {
  */
 async function createTable(
   { client, node, existing }: Found,
-  { definition, like, sequences }: Plan,
+  { definition, like, found }: Plan,
 ): Promise<string[]> {
   if (existing === null || existing.definition.attached !== undefined)
-    return createLike(client, node, like, sequences);
+    return createLike(client, node, like, keySequences(found.map(({ inspected }) => inspected)));
   const { table } = existing;
   await runAll(client, createTableStatements(table, definition));
   await reconcileIndexes(client, tableNameOf(table), wantedIndexes({ table, definition }, 0), {

@@ -36,6 +36,7 @@ import {
   changedCollection,
   type CollectionCommand,
 } from '../../cluster/topology/collection-commands.ts';
+import type { Command } from '../../cluster/topology/decide.ts';
 import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import type { Committed } from '../../cluster/nodes/revisions.ts';
 import { readMemberStatus, storeTopology } from '../../cluster/control/tables.pg.ts';
@@ -282,7 +283,12 @@ export class OpenChange {
 
   /** The collection as it is decided now. */
   get decided(): DecidedCollection {
-    return collectionNamed(this.#topology, this.#options.name);
+    return this.decidedOf(this.#options.name);
+  }
+
+  /** For a change of several collections. */
+  decidedOf(name: string): DecidedCollection {
+    return collectionNamed(this.#topology, name);
   }
 
   /** Throws `collection_not_found`. */
@@ -340,13 +346,18 @@ export class OpenChange {
       await this.onEach(reconcile, [behind], () => true);
   }
 
-  /** Drops or detaches an earlier collection of the name on the nodes that still have it. */
-  dropEarlier(): Promise<void> {
+  /** Drops or detaches earlier collections of these names on the nodes that still have them. */
+  dropEarlier(names = [this.#options.name]): Promise<void> {
+    const isOwn = (name: string): boolean => name === this.#options.name;
     return this.onEach(async (one) => {
-      const state = await this.#takeState(one);
-      const statements = await prepareDrop(one.client, this.decided, 'late', state);
-      if (statements.length === 0) this.#states.set(one, state);
-      await runAll(one.client, statements);
+      const states = await settled(
+        names.map((name) => (isOwn(name) ? this.#takeState(one) : readState(one.client, name))),
+      );
+      for (const [at, name] of names.entries()) {
+        const statements = await prepareDrop(one.client, this.decidedOf(name), 'late', states[at]!);
+        if (statements.length === 0 && isOwn(name)) this.#states.set(one, states[at]!);
+        await runAll(one.client, statements);
+      }
     });
   }
 
@@ -381,33 +392,22 @@ export class OpenChange {
     );
   }
 
-  /** For a caller that makes the change itself. `statementsOn` gives the rest of it for each node. */
-  decide(change: CollectionChange, statementsOn: (node: string) => readonly string[]): Promise<void> {
-    return this.#decideAfter(change, ({ client, name }, next) =>
-      runAll(client, [...statementsOn(name), markReconciledSql(next)]),
-    );
-  }
-
-  /** Like `decide`, for several collections whose names were never used. They are decided together. */
-  async createAll(
-    all: readonly Pick<LiveCollection, 'table' | 'definition'>[],
+  /**
+   * For a caller that makes the changes itself. `statementsOn` gives the rest of them for each node. All are decided
+   * together. Without changes, the statements only run.
+   */
+  async decide(
+    changes: readonly (CollectionChange & { readonly name: string })[],
     statementsOn: (node: string) => readonly string[],
   ): Promise<void> {
-    const commands = all.map(({ table, definition }): CollectionCommand => {
-      return {
-        kind: 'create-collection',
-        name: table.collection,
-        revision: 0,
-        table,
-        definition,
-        replicas: [],
-      };
-    });
+    const commands = changes.map((one) => ({ ...one, revision: this.decidedOf(one.name).revision }));
     const marks = commands.map((command) => markReconciledSql(changedCollection(this.#topology, command)));
     const run = ({ client, name }: Open): Promise<void> => runAll(client, [...statementsOn(name), ...marks]);
-    await settled([this.onEach(run), this.#store.prepare()]);
-    this.#before = this.#topology;
-    this.#topology = await this.#store.propose({ kind: 'change-collections', commands }, this.#options.by);
+    if (commands.length === 0) return this.onEach(run);
+    return this.#proposeAfter(
+      commands.length === 1 ? commands[0]! : { kind: 'change-collections', commands },
+      run,
+    );
   }
 
   /** `work` gets the collection as it will be. Throws before that if the change is not allowed. */
@@ -418,7 +418,11 @@ export class OpenChange {
     const { name, revision } = this.decided;
     const command: CollectionCommand = { ...change, name, revision };
     const next = changedCollection(this.#topology, command);
-    await settled([this.onEach((one) => work(one, next)), this.#store.prepare()]);
+    return this.#proposeAfter(command, (one) => work(one, next));
+  }
+
+  async #proposeAfter(command: Command, work: (one: Open) => Promise<void>): Promise<void> {
+    await settled([this.onEach(work), this.#store.prepare()]);
     this.#before = this.#topology;
     this.#topology = await this.#store.propose(command, this.#options.by);
   }

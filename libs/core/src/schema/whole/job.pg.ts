@@ -4,7 +4,7 @@
  * to do. The rows of each table are copied by the work of the job `attach`, several tables at a time.
  */
 import { newestTopology } from '../../cluster/control/store.pg.ts';
-import { collectionNamed } from '../../cluster/topology/topology.ts';
+import { collectionNamed, type Topology } from '../../cluster/topology/topology.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -16,13 +16,13 @@ import { settled } from '../../postgres/settled.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { attachWork, type AttachJobOptions } from '../attach/attach-job.pg.ts';
 import type { AttachJob, Progress } from '../attach/attach-progress.ts';
-import { refuse } from '../attach/attach.pg.ts';
+import { installTables, needsAll, refuse, type InstallOptions } from '../attach/attach.pg.ts';
 import { hasRows } from '../attach/refill.pg.ts';
+import { changeCollection } from '../create/change.pg.ts';
 import { deferredIndexes } from '../indexes/deferred.pg.ts';
 import { runAsOwners, type OwnedStatement } from './as-owner.pg.ts';
-import { installTables, markSchemas } from './install.pg.ts';
 import { createMissing, type Place } from './objects.pg.ts';
-import { inLanes, needsAll, planSchemas, sessionsOn, type Planned, type PlanOptions } from './plan.pg.ts';
+import { inLanes, planSchemas, sessionsOn, type Planned, type PlanOptions } from './plan.pg.ts';
 import type { AttachSchemaJob, Copying } from './request.ts';
 import { fixed, inWaves, isReplicated, type TableWork } from './tables.ts';
 import { separateSequences } from './sequences.pg.ts';
@@ -62,14 +62,19 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
     const { live } = collectionNamed(topology, collection!);
     return live === null || live.definition.attached !== undefined;
   });
-  let done = 0;
+  const left = tables
+    .filter(
+      (one) => one.action === 'attach' || one.nodes.some(({ table }) => table?.collection !== one.collection),
+    )
+    .map(({ collection, request }) => ({ name: collection!, request }));
+  let done = tables.length - left.length;
   const onInstalled = (count: number): Promise<void> => {
     failpoint('attach-schema-installed');
     return job.report({ done: (done += count), total: tables.length, unit: 'tables' });
   };
-  const install = { nodes: options.nodes, topology, by: job.arguments.by, onInstalled };
-  await installTables(tables, install);
-  await markSchemas(tables, install);
+  const install = { nodes: planned.sequences.places.map(({ node }) => node), by: job.arguments.by };
+  await installTables(left, { ...install, onInstalled });
+  await markSchemas(tables, topology, install);
   const filled = await withWork(open, tables);
   const { waves, circle } = planned.switchesOff ? { waves: [], circle: filled } : inWaves(filled);
   const local = planned.tables.filter((one) => !isReplicated(one)).map(({ table }) => table);
@@ -129,6 +134,25 @@ function explained(node: string, cause: unknown): unknown {
   if (isLockConflict(cause)) return new PgquorumError('table_busy', `${reason} (node ${node})`, { cause });
   if (!isStatementError(cause)) return cause;
   return refuse([{ node, reason, wayOut: 'run the statement yourself, or exclude the table' }]);
+}
+
+/** A schema whose tables were all attached one by one has no collection yet that marks it as attached. */
+async function markSchemas(
+  tables: readonly TableWork[],
+  topology: Topology,
+  options: InstallOptions,
+): Promise<void> {
+  const isMarked = ({ action, collection }: TableWork): boolean =>
+    action === 'attach' ||
+    collectionNamed(topology, collection!).live?.definition.attached?.withSchema === true;
+  for (const some of Map.groupBy(tables, ({ schema }) => schema).values()) {
+    if (some.some(isMarked)) continue;
+    await changeCollection({
+      ...options,
+      name: some[0]!.collection!,
+      change: (before) => ({ ...before, attached: { ...before.attached!, withSchema: true } }),
+    });
+  }
 }
 
 /** Leaves out the tables that are empty everywhere and lack no index. What is written to them now has versions. */

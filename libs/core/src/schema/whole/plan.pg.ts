@@ -13,6 +13,7 @@ import { describeChange, type ChangedTable } from '../../collections/changed-tab
 import { tableNameOf } from '../../collections/definition.ts';
 import type { Refusal } from '../attach/attach-refusals.ts';
 import { parseTableName } from '../attach/attach-request.ts';
+import { needsAll } from '../attach/attach.pg.ts';
 import { attachedDefinition, attachedTable } from '../attach/attached-definition.ts';
 import { compareRows } from '../attach/compare-rows.pg.ts';
 import { isSame } from '../attach/row-report.ts';
@@ -55,9 +56,6 @@ export interface Planned {
   /** Whether triggers and foreign keys leave replicated rows alone on all nodes. */
   readonly switchesOff: boolean;
 }
-
-export const needsAll =
-  'a schema can be attached only while all nodes can be reached, because each may have rows';
 
 export const sessionsOn = (nodes: readonly NodeAddress[]): Sessions<NodeAddress> =>
   new Sessions(nodes, { application: 'pgquorum attach', pipeline: true });
