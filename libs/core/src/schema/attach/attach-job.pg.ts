@@ -19,7 +19,7 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { type AttachJob, AttachProgress } from './attach-progress.ts';
-import { backfill } from './backfill.pg.ts';
+import { backfill, type Filling } from './backfill.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import { buildDeferredIndexes, deferredIndexes } from '../indexes/deferred.pg.ts';
@@ -150,18 +150,12 @@ class Attaching {
     const { table, definition } = await this.#read(clients[0]!);
     const stamped: StampedTable = { ...table, updatedAt: definition.attached?.updatedAt ?? null };
     const columns = await writableColumns(clients[0]!, table);
+    const filling = { ...this.#place, progress: this.#progress, table: stamped, columns };
     if (this.#progress.at.conflicts === null)
       await this.#progress.note({ conflicts: await countOpen(clients[0]!, this.#collection) });
     const refilled = await Promise.all(clients.map((client) => isRefilled(client, this.#collection)));
     if (refilled.includes(true)) {
-      await refill({
-        ...this.#place,
-        progress: this.#progress,
-        table: stamped,
-        columns,
-        refilled,
-        definition,
-      });
+      await refill({ ...filling, refilled, definition });
       await this.#index(table);
       return this.#result();
     }
@@ -179,11 +173,12 @@ class Attaching {
     this.#progress.total = Number.isNaN(most) ? null : most * clients.length * 2;
     if (this.#progress.at.phase === 'adopt') await this.#progress.note({ phase: 'stamp' });
     if (this.#progress.at.phase === 'stamp') {
-      await this.#stamp(stamped, columns, withRows);
+      await stampAll(filling, withRows);
       await this.#progress.note({ phase: 'verify', node: 0, after: null });
     }
     if (this.#progress.at.phase === 'verify') {
-      await this.#verify(stamped, columns);
+      for (let { node } = this.#progress.at; node < clients.length; node += 1)
+        await verifyAttached(filling, node);
       await this.#progress.note({ phase: 'index', node: 0, after: null });
     }
     await this.#index(table);
@@ -212,53 +207,6 @@ class Attaching {
     return found;
   }
 
-  async #stamp(table: StampedTable, columns: readonly string[], withRows: readonly boolean[]): Promise<void> {
-    const { clients, job, batchRows } = this.#place;
-    const log = await clients[0]!.query<{ log: string }>('select log from pgquorum.node');
-    for (let node = this.#progress.at.node; node < clients.length; node += 1) {
-      const others = clients.filter((_, at) => at !== node && withRows[at]);
-      await backfill({
-        client: clients[node]!,
-        table,
-        others,
-        columns,
-        mayKeep: log.rows[0]!.log === 'wal' && others.length === clients.length - 1,
-        from:
-          this.#progress.at.node === node
-            ? { after: this.#progress.at.after, left: this.#progress.at.left }
-            : { after: null, left: 0 },
-        batchRows,
-        signal: job.signal,
-        onBatch: ({ scanned, stamped, agreed, at }) =>
-          this.#progress.note({
-            node,
-            ...at,
-            done: this.#progress.at.done + scanned,
-            stamped: this.#progress.at.stamped + stamped,
-            agreed: this.#progress.at.agreed + agreed,
-          }),
-      });
-    }
-  }
-
-  async #verify(table: StampedTable, columns: readonly string[]): Promise<void> {
-    const { clients, nodes, job, batchRows, stallMs } = this.#place;
-    const named = clients.map((client, at) => ({ client, name: nodes[at]!.name }));
-    for (let node = this.#progress.at.node; node < named.length; node += 1)
-      await verifyAttached({
-        from: named[node]!,
-        others: named.filter((_, at) => at !== node),
-        table,
-        columns,
-        after: this.#progress.at.node === node ? this.#progress.at.after : null,
-        batchRows,
-        stallMs,
-        signal: job.signal,
-        onBatch: ({ checked, after }) =>
-          this.#progress.note({ node, after, done: this.#progress.at.done + checked }),
-      });
-  }
-
   /**
    * Uses separate connections without a deadline for answers, because building an index may take long. Meanwhile the
    * progress counts indexes instead of rows.
@@ -283,6 +231,16 @@ class Attaching {
     };
     await withNodes(lacking, job.signal, ({ open }) => settled(open.map(build)));
     await this.#progress.note({});
+  }
+}
+
+async function stampAll(filling: Filling, withRows: readonly boolean[]): Promise<void> {
+  const { clients, progress } = filling;
+  const log = await clients[0]!.query<{ log: string }>('select log from pgquorum.node');
+  for (let { node } = progress.at; node < clients.length; node += 1) {
+    const others = clients.filter((_, at) => at !== node && withRows[at]);
+    const mayKeep = log.rows[0]!.log === 'wal' && others.length === clients.length - 1;
+    await backfill({ ...filling, node, others, mayKeep });
   }
 }
 

@@ -24,7 +24,7 @@ export interface Progress {
   /** Index of the node in the list, and the key after which to continue there. */
   readonly node: number;
   readonly after: readonly string[] | null;
-  /** See RoundPlace. */
+  /** Number of rows that were in use, and are left for the next round of the backfill. */
   readonly left: number;
   /** The shard that is being copied. */
   readonly shard: number;
@@ -67,10 +67,19 @@ export class AttachProgress {
     this.#at = { ...beginning, of };
   }
 
+  /** Where the present phase continues on this node. */
+  placeOn(node: number): Pick<Progress, 'after' | 'left'> {
+    return this.#at.node === node ? this.#at : { after: null, left: 0 };
+  }
+
   /** The checkpoint is durable when this resolves. */
-  async note(change: Partial<Progress>): Promise<void> {
-    this.#at = { ...this.#at, ...change };
-    const { done } = this.#at;
+  async note(
+    change: Partial<Progress>,
+    added: Partial<Pick<Progress, 'done' | 'stamped' | 'agreed'>> = {},
+  ): Promise<void> {
+    const sum = (count: keyof typeof added): number => this.#at[count] + (added[count] ?? 0);
+    const done = sum('done');
+    this.#at = { ...this.#at, ...change, done, stamped: sum('stamped'), agreed: sum('agreed') };
     const total = this.total === null ? undefined : Math.max(this.total, done);
     await this.#job.report({ done, total, unit: 'rows' }, this.#at);
   }

@@ -12,6 +12,7 @@
  * the next round.
  */
 import type pg from 'pg';
+import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { until } from '../../platform/loops.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
@@ -23,38 +24,32 @@ import {
   stampNextSql,
   type StampedTable,
 } from '../../collections/unversioned-rows.ts';
+import type { AttachProgress, Progress } from './attach-progress.ts';
 
-export type KeyPlace = readonly string[] | null;
-
-/** The position in a round, which goes from the first key to the last. */
-export interface RoundPlace {
-  readonly after: KeyPlace;
-  /** Number of rows that were in use and are left for the next round. */
-  readonly left: number;
-}
-
-export interface BackfillOptions {
-  readonly client: pg.Client;
+/** What all steps of the job work with. They name a node by its index in `nodes`. */
+export interface Filling {
+  readonly job: JobHandle;
+  readonly progress: AttachProgress;
+  readonly nodes: readonly JobNode[];
+  /** One connection for each node. */
+  readonly clients: readonly pg.Client[];
   readonly table: StampedTable;
-  /** Nodes that may have the same rows. */
-  readonly others: readonly pg.Client[];
   /** The columns that are compared. */
   readonly columns: readonly string[];
+  readonly batchRows: number;
+  /** The job gives up if nothing arrives for this time. */
+  readonly stallMs: number;
+}
+
+export interface BackfillOptions extends Filling {
+  readonly node: number;
+  /** Nodes that may have the same rows. */
+  readonly others: readonly pg.Client[];
   /**
    * True if rows that all other nodes have may be left out of the change log. False if others than the nodes read the
    * change log.
    */
   readonly mayKeep: boolean;
-  readonly from: RoundPlace;
-  readonly batchRows: number;
-  readonly signal: AbortSignal;
-  /** Called after each batch is committed. */
-  readonly onBatch: (batch: {
-    readonly scanned: number;
-    readonly stamped: number;
-    readonly agreed: number;
-    readonly at: RoundPlace;
-  }) => Promise<void>;
 }
 
 interface Stamped {
@@ -70,24 +65,29 @@ const roundPauseMs = 500;
 /** Repeats until a round skips no row. Rows that are written in the meantime get their versions from the triggers. */
 export async function backfill(options: BackfillOptions): Promise<void> {
   const skipsNone = async (pauses: number): Promise<boolean> =>
-    (await round(options, pauses === 0 ? options.from : { after: null, left: 0 })) === 0;
-  await until(skipsNone, { everyMs: roundPauseMs, signal: options.signal });
+    (await round(
+      options,
+      pauses === 0 ? options.progress.placeOn(options.node) : { after: null, left: 0 },
+    )) === 0;
+  await until(skipsNone, { everyMs: roundPauseMs, signal: options.job.signal });
 }
 
 /** Runs from one position to the last key. Returns how many rows were left for the next round. */
-async function round(options: BackfillOptions, from: RoundPlace): Promise<number> {
+async function round(options: BackfillOptions, from: Pick<Progress, 'after' | 'left'>): Promise<number> {
+  const { job, progress, node } = options;
+  const client = options.clients[node]!;
   let { after, left } = from;
   let rows = options.batchRows;
   for (;;) {
-    options.signal.throwIfAborted();
+    job.signal.throwIfAborted();
     try {
-      const { scanned, stamped, agreed, last } = await transactionWith(options.client, givesWay, () =>
+      const { scanned, stamped, agreed, last } = await transactionWith(client, givesWay, () =>
         batch(options, after, rows),
       );
       if (stamped > 0) failpoint('backfill-committed');
       if (last === null) return left;
       after = last;
-      await options.onBatch({ scanned, stamped, agreed, at: { after, left } });
+      await progress.note({ node, after, left }, { done: scanned, stamped, agreed });
       rows = Math.min(options.batchRows, rows * 2);
     } catch (cause) {
       if (!isLockConflict(cause)) throw cause;
@@ -95,7 +95,7 @@ async function round(options: BackfillOptions, from: RoundPlace): Promise<number
         rows = Math.max(1, rows >> 3);
         continue;
       }
-      const next = await options.client.query<{ key: string[] }>(nextKeySql(options.table, after !== null), [
+      const next = await client.query<{ key: string[] }>(nextKeySql(options.table, after !== null), [
         ...(after ?? []),
         1,
       ]);
@@ -106,8 +106,9 @@ async function round(options: BackfillOptions, from: RoundPlace): Promise<number
   }
 }
 
-async function batch(options: BackfillOptions, after: KeyPlace, rows: number) {
-  const { client, table, others, columns } = options;
+async function batch(options: BackfillOptions, after: Progress['after'], rows: number) {
+  const { table, others, columns } = options;
+  const client = options.clients[options.node]!;
   const found = await client.query<Stamped>(
     stampNextSql(table, after !== null, others.length > 0 ? columns : null),
     [...(after ?? []), rows],

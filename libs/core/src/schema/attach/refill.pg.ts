@@ -7,32 +7,22 @@
 import type pg from 'pg';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
 import { NodeCopy } from '../../replication/copy/copy.pg.ts';
 import { emptyReport } from '../../replication/verify/report.ts';
-import type { AttachProgress } from './attach-progress.ts';
-import { backfill } from './backfill.pg.ts';
+import { backfill, type Filling } from './backfill.pg.ts';
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
-import { adoptSql, versionsToAdoptSql, type StampedTable } from '../../collections/unversioned-rows.ts';
+import { adoptSql, versionsToAdoptSql } from '../../collections/unversioned-rows.ts';
 
-export interface RefillOptions {
+export interface RefillOptions extends Filling {
   readonly cluster: string;
   readonly logger: Logger;
   readonly paces?: Paces | undefined;
-  readonly job: JobHandle;
-  readonly progress: AttachProgress;
-  readonly nodes: readonly JobNode[];
-  /** One connection for each node. */
-  readonly clients: readonly pg.Client[];
   /** For each node, whether its table was replaced. */
   readonly refilled: readonly boolean[];
-  readonly table: StampedTable;
-  readonly columns: readonly string[];
   readonly definition: CollectionDefinition;
-  readonly batchRows: number;
 }
 
 export async function refill(options: RefillOptions): Promise<void> {
@@ -43,7 +33,7 @@ export async function refill(options: RefillOptions): Promise<void> {
     throw new PgquorumError('internal', `no node has the versions of collection ${table.collection}`);
   const steps = [
     ['adopt', (target: number) => adopt(options, sources[0]!, target)],
-    ['stamp', (target: number) => stamp(options, target)],
+    ['stamp', (target: number) => backfill({ ...options, node: target, others: [], mayKeep: false })],
     ['copy', (target: number) => copy(options, sources, target)],
   ] as const;
   for (const [at, [phase, step]] of steps.entries()) {
@@ -77,39 +67,9 @@ async function adopt(options: RefillOptions, source: number, target: number): Pr
     ]);
     after = rows.at(-1)!.key;
     const same = taken.rows.filter((row) => row.same).length;
-    const { agreed, stamped, done } = progress.at;
-    await progress.note({
-      node: target,
-      after,
-      agreed: agreed + same,
-      stamped: stamped + taken.rows.length - same,
-      done: done + rows.length,
-    });
+    const added = { done: rows.length, agreed: same, stamped: taken.rows.length - same };
+    await progress.note({ node: target, after }, added);
   }
-}
-
-/** Gives versions to the rows whose keys no other node knows. */
-function stamp(
-  { clients, job, progress, table, columns, batchRows }: RefillOptions,
-  target: number,
-): Promise<void> {
-  return backfill({
-    client: clients[target]!,
-    table,
-    others: [],
-    columns,
-    mayKeep: false,
-    from: { after: progress.at.after, left: progress.at.left },
-    batchRows,
-    signal: job.signal,
-    onBatch: ({ scanned, stamped, at }) =>
-      progress.note({
-        node: target,
-        ...at,
-        done: progress.at.done + scanned,
-        stamped: progress.at.stamped + stamped,
-      }),
-  });
 }
 
 /** One source is enough, because it has all states. If the shards are spread over the nodes, all sources are needed. */
@@ -130,12 +90,7 @@ async function copy(options: RefillOptions, sources: readonly number[], target: 
       });
       const after = from.length === 1 ? progress.at.after : null;
       for await (const { read, next } of copying.from(table.collection, { shard, after }, shard))
-        await progress.note({
-          node: target,
-          shard,
-          after: next?.after ?? null,
-          done: progress.at.done + read,
-        });
+        await progress.note({ node: target, shard, after: next?.after ?? null }, { done: read });
     }
     await progress.note({ node: target, shard: shard + 1, after: null });
   }

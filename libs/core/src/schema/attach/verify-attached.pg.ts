@@ -4,28 +4,14 @@
  * version that is found must be seen on the other nodes after some time. If two nodes have the same version, their rows
  * must be equal too, when version and row are read in one snapshot.
  */
-import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import type { KeyPlace } from './backfill.pg.ts';
+import type { Filling } from './backfill.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { keyTextsSql, rowHashSql, sameKey } from '../../collections/unversioned-rows.ts';
-
-export interface VerifyOptions {
-  readonly from: { readonly name: string; readonly client: pg.Client };
-  readonly others: readonly { readonly name: string; readonly client: pg.Client }[];
-  readonly table: CollectionTable;
-  readonly columns: readonly string[];
-  readonly after: KeyPlace;
-  readonly batchRows: number;
-  /** Gives up if nothing arrives for this time. */
-  readonly stallMs: number;
-  readonly signal: AbortSignal;
-  readonly onBatch: (batch: { readonly checked: number; readonly after: KeyPlace }) => Promise<void>;
-}
 
 const pollMs = 100;
 
@@ -66,31 +52,32 @@ interface VersionMark {
   readonly row: string;
 }
 
-export async function verifyAttached(options: VerifyOptions): Promise<void> {
-  const { from, table, columns, batchRows } = options;
-  let { after } = options;
-  for (;;) {
-    options.signal.throwIfAborted();
-    const found = await from.client.query<VersionMark>(nextVersionsSql(table, columns, after !== null), [
-      ...(after ?? []),
-      batchRows,
-    ]);
-    if (found.rows.length === 0) return;
-    await Promise.all(options.others.map((other) => arrived(options, other, found.rows)));
-    after = found.rows.at(-1)!.key;
-    await options.onBatch({ checked: found.rows.length, after });
+export async function verifyAttached(filling: Filling, node: number): Promise<void> {
+  const { job, progress, clients, table, columns, batchRows } = filling;
+  const others = [...clients.keys()].filter((other) => other !== node);
+  for (let { after } = progress.placeOn(node); ;) {
+    job.signal.throwIfAborted();
+    const { rows } = await clients[node]!.query<VersionMark>(
+      nextVersionsSql(table, columns, after !== null),
+      [...(after ?? []), batchRows],
+    );
+    if (rows.length === 0) return;
+    await Promise.all(others.map((other) => arrived(filling, { node, other }, rows)));
+    after = rows.at(-1)!.key;
+    await progress.note({ node, after }, { done: rows.length });
   }
 }
 
 async function arrived(
-  { from, table, columns, stallMs, signal }: VerifyOptions,
-  other: VerifyOptions['others'][number],
+  { job, nodes, clients, table, columns, stallMs }: Filling,
+  { node, other }: { readonly node: number; readonly other: number },
   marks: readonly VersionMark[],
 ): Promise<void> {
+  const [from, to] = [nodes[node]!.name, nodes[other]!.name];
   let wanted = marks;
   let deadline = monotonicMs() + stallMs;
   const haveArrived = async (): Promise<boolean> => {
-    const unlike = await other.client.query<{ version: VersionMark; arrived: boolean }>(
+    const unlike = await clients[other]!.query<{ version: VersionMark; arrived: boolean }>(
       unlikeSql(table, columns),
       [JSON.stringify(wanted)],
     );
@@ -98,15 +85,9 @@ async function arrived(
     if (different.length > 0)
       throw new PgquorumError(
         'attach_incomplete',
-        `${different.length} rows of ${table.collection} have the same version on ${from.name} and ` +
-          `${other.name}, but different values`,
-        {
-          extra: {
-            from: from.name,
-            to: other.name,
-            keys: different.slice(0, 5).map(({ version }) => version.key),
-          },
-        },
+        `${different.length} rows of ${table.collection} have the same version on ${from} and ` +
+          `${to}, but different values`,
+        { extra: { from, to, keys: different.slice(0, 5).map(({ version }) => version.key) } },
       );
     if (unlike.rows.length === 0) return true;
     if (unlike.rows.length < wanted.length) deadline = monotonicMs() + stallMs;
@@ -114,11 +95,11 @@ async function arrived(
     if (monotonicMs() > deadline)
       throw new PgquorumError(
         'attach_incomplete',
-        `${wanted.length} rows of ${table.collection} on ${from.name} are missing on ${other.name}, and none ` +
+        `${wanted.length} rows of ${table.collection} on ${from} are missing on ${to}, and none ` +
           `has arrived for ${Math.round(stallMs / 1000)} s`,
-        { extra: { from: from.name, to: other.name, keys: wanted.slice(0, 5).map(({ key }) => key) } },
+        { extra: { from, to, keys: wanted.slice(0, 5).map(({ key }) => key) } },
       );
     return false;
   };
-  await until(haveArrived, { everyMs: pollMs, signal });
+  await until(haveArrived, { everyMs: pollMs, signal: job.signal });
 }
