@@ -21,6 +21,7 @@ import { recordsMigrations } from '#core/schema/attach/attach-refusals.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import type { ExistingTable } from '#core/schema/tables/existing-table.ts';
 import { inspectTable } from '#core/schema/tables/inspect-table.pg.ts';
+import { usersDumpOptions } from '#core/schema/whole/objects.pg.ts';
 import { runtimeDatabase, runtimeRole, withClient, withDatabase } from './database.pg.ts';
 import type { PostgresSettings } from './find-postgres.ts';
 import { throwAwayNodes } from './throw-away.pg.ts';
@@ -154,15 +155,9 @@ async function copy({
   const file = join(folder, 'dump');
   const empty = withRows ? [] : tables.filter(({ name }) => !recordsMigrations(name));
   const args = [
-    '--format=custom',
+    ...usersDumpOptions(hidden, 10_000),
     `--file=${file}`,
-    '--no-publications',
-    '--no-subscriptions',
     '--no-tablespaces',
-    '--lock-wait-timeout=10000',
-    '--exclude-schema=pgquorum',
-    '--exclude-schema=pgquorum_ddl',
-    ...hidden.map((table) => `--exclude-table=${quoteTable(table)}`),
     ...empty.map((table) => `--exclude-table-data=${quoteTable(table)}`),
   ];
   await runProgram(await findProgram('pg_dump', { pgBin, major }), { server: real, args, signal });

@@ -1,5 +1,4 @@
 /** Serves the operations that attach whole schemas. */
-import { isDeepStrictEqual } from 'node:util';
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
@@ -33,17 +32,10 @@ export class AttachSchemasController {
     return previewSchemas({ nodes, request, defaults: this.#defaults, pgBin: this.settings.pgBin, signal });
   }
 
-  /** A request that is repeated while its job runs gets that job. */
   @Serves(api.attachSchemas)
   async attach(request: Input<'attachSchemas'>, { principal: by }: Call): Promise<Result<'attachSchemas'>> {
     const asked = attachSchemaJob.request({ ...request, defaults: this.#defaults, by });
-    const stored: unknown = JSON.parse(JSON.stringify(asked.arguments));
-    for (const state of ['running', 'waiting'] as const) {
-      const { items } = await this.jobs.list({ state, kind: asked.kind, limit: 100, after: null });
-      const job = items.find((one) => isDeepStrictEqual(one.arguments, stored));
-      if (job !== undefined) return { job };
-    }
-    return { job: await this.jobs.start(asked) };
+    return { job: await this.jobs.startOnce(asked) };
   }
 }
 

@@ -24,7 +24,6 @@ import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { RowScanner } from '#core/data/rows/scanner.pg.ts';
 import { parseRowFilter } from '#core/data/search/filter-sql.ts';
-import type { JobView } from '#core/jobs/job.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
@@ -34,12 +33,6 @@ import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
-
-/**
- * Enough for all unfinished jobs, since there are only few. If one is missed, a second job for the same collection does
- * no harm.
- */
-const jobsSeenMax = 1000;
 
 const openWithinMs = 5000;
 
@@ -198,24 +191,7 @@ export class CollectionsController {
     });
     if (request.dryRun) return this.directory.previewAttach(name, request);
     const { created, warnings } = await this.directory.attach(name, request, by);
-    const job =
-      (await this.#attaching(name)) ?? (await this.jobs.start(attachJob.request({ collection: name })));
-    return { job, created, warnings };
-  }
-
-  /** Returns the job that is already attaching the table, if there is one. */
-  async #attaching(name: string): Promise<JobView | undefined> {
-    for (const state of ['running', 'waiting'] as const) {
-      const { items } = await this.jobs.list({
-        state,
-        kind: attachJob.kind,
-        limit: jobsSeenMax,
-        after: null,
-      });
-      const found = items.find((job) => attachJob.argumentsOf(job).collection === name);
-      if (found !== undefined) return found;
-    }
-    return undefined;
+    return { job: await this.jobs.startOnce(attachJob.request({ collection: name })), created, warnings };
   }
 
   @Serves(api.detachTable)

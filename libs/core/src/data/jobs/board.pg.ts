@@ -2,6 +2,7 @@
  * Lists, starts and cancels the jobs of all nodes, for a gateway. A job is a row on one node, its home. While that node
  * is down, nothing is known about the job.
  */
+import { isDeepStrictEqual } from 'node:util';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
@@ -20,6 +21,8 @@ import { cancelJob, listJobs, readJob, startJob } from '../../jobs/job-store.pg.
 
 const startWithinMs = 10_000;
 const answerWithinMs = 3000;
+/** Enough for all unfinished jobs of a kind, since there are only few. */
+const unfinishedMax = 1000;
 
 export interface JobList {
   readonly items: JobView[];
@@ -51,6 +54,20 @@ export class JobBoard {
     return onFirst(homes, deadlineIn(startWithinMs), async (client, node) =>
       jobView(await startJob(client, request), node.name),
     );
+  }
+
+  /**
+   * Like `start`, but a request that is repeated while its job runs gets that job. Concurrent requests may still start
+   * two, so that must do no harm.
+   */
+  async startOnce(request: JobRequest): Promise<JobView> {
+    const stored: unknown = JSON.parse(JSON.stringify(request.arguments));
+    for (const state of ['running', 'waiting'] as const) {
+      const { items } = await this.list({ state, kind: request.kind, limit: unfinishedMax, after: null });
+      const job = items.find((one) => isDeepStrictEqual(one.arguments, stored));
+      if (job !== undefined) return job;
+    }
+    return this.start(request);
   }
 
   /** The nodes for a new job. Those whose replicator is alive come first. */

@@ -62,18 +62,18 @@ const databaseSql = `select current_database() as name, current_user::text as ro
     and not (has_table_privilege(c.oid, 'select') and has_schema_privilege(n.oid, 'usage'))`)} as hidden,
   ${rowsSql(`${tablesSql} and c.relkind = 'f'`)} as "foreign"`;
 
-const dumpOptions = [
-  '--schema-only',
+/** The options of pg_dump for the objects of users, without those of replication and without these tables. */
+export const usersDumpOptions = (without: readonly TableName[], lockWaitMs = lockWithinMs): string[] => [
   '--format=custom',
-  '--compress=0',
-  '--encoding=UTF8',
   '--no-publications',
   '--no-subscriptions',
-  '--no-security-labels',
   '--exclude-schema=pgquorum',
   '--exclude-schema=pgquorum_ddl',
-  `--lock-wait-timeout=${lockWithinMs}`,
+  `--lock-wait-timeout=${lockWaitMs}`,
+  ...without.map((table) => `--exclude-table=${quoteTable(table)}`),
 ];
+
+const tocOptions = ['--schema-only', '--compress=0', '--encoding=UTF8', '--no-security-labels'];
 
 /** One version of pg_dump reads all databases, so that equal objects have equal texts. */
 export async function readDatabases(places: readonly Place[], options: DumpOptions): Promise<Database[]> {
@@ -86,10 +86,7 @@ export async function readDatabases(places: readonly Place[], options: DumpOptio
   return settled(
     places.map(async ({ node }, at) => {
       const { hidden, foreign } = found[at]!;
-      const args = [
-        ...dumpOptions,
-        ...[...hidden, ...foreign, ...options.own].map((table) => `--exclude-table=${quoteTable(table)}`),
-      ];
+      const args = [...tocOptions, ...usersDumpOptions([...hidden, ...foreign, ...options.own])];
       const dump = await runProgram(program, { server: node, args, signal: options.signal });
       return { ...found[at]!, node: node.name, entries: readToc(dump).entries };
     }),
