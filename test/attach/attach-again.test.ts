@@ -71,6 +71,16 @@ test('a collection whose table was dropped by hand can be dropped, and made agai
   expect(await rowsOf(cluster, 0, 'docs')).toEqual([]);
 });
 
+test('a table that is dropped on a node before the rows have versions gets them with the next attach', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  cluster.replicate();
+  await cluster.query(0, 'create table early (id integer primary key); insert into early values (1), (2)');
+  await attach(cluster, 'early', { table: 'public.early' });
+  await cluster.query(1, 'drop table early');
+  await attachAll(cluster, 'early', { table: 'public.early' });
+  expect(await rowsOf(cluster, 1, 'early')).toEqual(['(1)', '(2)']);
+});
+
 /** Drops the table on n1 and creates it again with these rows. The other nodes keep theirs. */
 async function replaceOnFirst(cluster: TestCluster, rows: string): Promise<void> {
   // The new table has one of pgquorum's triggers, as after `pg_restore --clean`. That does not make it the old table.

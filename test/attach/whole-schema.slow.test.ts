@@ -194,6 +194,25 @@ test('all reasons are told at once, and one node can replace the rows of the oth
   ]);
 });
 
+test('a repeated request finishes the fixes and the batches that a busy table has interrupted', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  await cluster.everywhere(`create table log (line text);
+    create table aside (id int primary key); create table busy (id int primary key)`);
+  await cluster.query(0, `insert into log values ('one')`);
+  cluster.replicate();
+  const request = { schemas: ['public'], fix: true };
+  const tableBusy = { state: 'waiting', error: { code: 'table_busy' } };
+  await withClient(cluster.servers[1]!.url, async (user) => {
+    await user.query('begin; select from log');
+    expect(await attach(cluster, request)).toMatchObject(tableBusy);
+    await user.query('rollback; begin; lock table busy in row exclusive mode');
+    expect(await attach(cluster, request)).toMatchObject(tableBusy);
+  });
+  expect(await cluster.query(1, 'select name from pgquorum.collection')).toEqual([{ name: 'aside' }]);
+  expect(await attach(cluster, request)).toMatchObject({ state: 'done', result: { collections: 3 } });
+  expect(await rowsOf(cluster, 1, 'log')).toEqual(await rowsOf(cluster, 0, 'log'));
+});
+
 test('code of the application that runs while its objects are created has only its own rights', async () => {
   await using cluster = await foundTestCluster({ count: 2 });
   const app = `${cluster.cluster}_app`;

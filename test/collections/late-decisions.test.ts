@@ -162,6 +162,15 @@ test('an interrupted attach can be repeated only with the definition that was de
   expect([await catchUp(0), await catchUp(1)]).toEqual([true, true]);
 });
 
+test('an attach that only a node without rows has committed is finished by the same request', async () => {
+  await cluster.everywhere('create table half (id text primary key, embedding vector(3))');
+  await cluster.query(1, `insert into half values ('a')`);
+  await decideOnly('half', () => attaching('half'));
+  expect([await catchUp(0), await catchUp(1)]).toEqual([true, false]);
+  await attachCollection({ nodes, name: 'half', request: request({ table: 'public.half' }) });
+  expect([await catchUp(0), await catchUp(1)]).toEqual([true, true]);
+});
+
 test('an interrupted attach of a table that has replaced ours does not drop it', async () => {
   await cluster.create('mine');
   await cluster.everywhere(`drop table mine; create table mine (id text primary key, embedding vector(3));

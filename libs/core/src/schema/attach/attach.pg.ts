@@ -38,6 +38,7 @@ import {
 } from '../../collections/definition.ts';
 import type { ExistingTable, NodeTable } from '../tables/existing-table.ts';
 import { resetStatements } from '../../collections/forget.ts';
+import { versionTable } from '../../collections/trigger.ts';
 import { inspectTable, missingHere } from '../tables/inspect-table.pg.ts';
 import {
   createTableStatements,
@@ -150,12 +151,11 @@ export async function previewAttach(options: AttachOptions): Promise<AttachPrevi
 
 /** Changes nothing. Locks no table of users, because a request that is refused must not block anybody. */
 async function examine(options: AttachOptions): Promise<{ plan: Plan; rows: RowReport | null }> {
-  const plan = await changing({ ...options, needsAll }, async (change) => {
+  const { plan, compared } = await changing({ ...options, needsAll }, async (change) => {
     const [planned] = await planAll(change, [options], options);
     change.discard();
-    return planned!;
+    return { plan: planned!, compared: await comparedNodes(planned!) };
   });
-  const compared = comparedNodes(plan.found);
   if (compared.length < 2 || (options.request.merge !== null && !options.request.dryRun))
     return { plan, rows: null };
   const table = { ...plan.table, updatedAt: plan.definition.attached?.updatedAt ?? null };
@@ -166,19 +166,22 @@ async function examine(options: AttachOptions): Promise<{ plan: Plan; rows: RowR
  * Returns the nodes whose rows must be compared. All nodes that keep their collection have the same rows, or will have
  * them, so one of them is enough.
  */
-function comparedNodes(found: readonly Found[]): ComparedNode[] {
+async function comparedNodes({ found, table }: Plan): Promise<ComparedNode[]> {
   const kept = found.filter(({ existing, changed }) => existing !== null && changed === null);
-  const fresh = found.filter((one) => !kept.includes(one));
   // A table that replaces another one may be empty on purpose, so it counts. A table without rows that is attached for
   // the first time is just filled.
-  const counts = ({ inspected: { table }, changed }: Found): boolean =>
-    table !== null && (table.hasRows || (changed !== null && kept.length > 0));
-  return [
-    ...kept.slice(0, 1).map((one) => ({ one, versioned: true })),
-    ...fresh.map((one) => ({ one, versioned: false })),
-  ]
-    .filter(({ one, versioned }) => versioned || counts(one))
-    .map(({ one, versioned }) => ({ node: one.node, versioned }));
+  const counts = ({ inspected, changed }: Found): boolean =>
+    inspected.table !== null && (inspected.table.hasRows || (changed !== null && kept.length > 0));
+  const fresh = found.filter((one) => !kept.includes(one) && counts(one));
+  const compared = fresh.map(({ node }) => ({ node, versioned: false }));
+  const model = kept.find(counts) ?? kept[0];
+  if (model === undefined || fresh.length === 0) return compared;
+  // An attach that was interrupted may have committed only on nodes that are still to be filled.
+  const isUnfilled =
+    !counts(model) &&
+    fresh.every(({ changed }) => changed === null) &&
+    (await model.client.query(`select from ${versionTable(table)} limit 1`)).rowCount === 0;
+  return isUnfilled ? compared : [{ node: model.node, versioned: true }, ...compared];
 }
 
 /** Keeps the order of the request's nodes. A node that still has a dropped collection of a name drops it first. */
@@ -211,7 +214,7 @@ async function inspect(
   return { client, node, existing, changed: rows[0] ?? null, inspected, role };
 }
 
-/** Takes one round trip, and skips the tables that the node lacks. A single table causes no deadlock, so it may wait. */
+/** Takes one round trip, and skips the tables that the node lacks. A single table may wait longer than a batch. */
 function lockTables(client: pg.Client, tables: readonly TableToAttach[], node: string): Promise<void> {
   const locks = tables.map(({ request, destroysOn = [] }) => {
     // Dropping triggers or deleting rows needs the strongest lock. Take it at once. Taking it later may cause a

@@ -31,16 +31,22 @@ export async function refill(options: RefillOptions): Promise<void> {
   const sources = nodes.flatMap((_, at) => (refilled[at] ? [] : [at]));
   if (sources.length === 0)
     throw new PgquorumError('internal', `no node has the versions of collection ${table.collection}`);
+  // If the first attach has not ended, the other nodes have rows without versions too, and these would not be copied.
+  const stamped = options.definition.attached === undefined ? targets : [...nodes.keys()];
+  const stamp = (node: number): Promise<void> => {
+    const others = refilled[node] ? [] : clients.filter((_, at) => at !== node && !refilled[at]);
+    return backfill({ ...options, node, others, mayKeep: false });
+  };
   const steps = [
-    ['adopt', (target: number) => adopt(options, sources[0]!, target)],
-    ['stamp', (target: number) => backfill({ ...options, node: target, others: [], mayKeep: false })],
-    ['copy', (target: number) => copy(options, sources, target)],
+    ['adopt', targets, (target: number) => adopt(options, sources[0]!, target)],
+    ['stamp', stamped, stamp],
+    ['copy', targets, (target: number) => copy(options, sources, target)],
   ] as const;
-  for (const [at, [phase, step]] of steps.entries()) {
+  for (const [at, [phase, all, step]] of steps.entries()) {
     if (progress.at.phase !== phase) continue;
-    for (const target of targets.filter((one) => one >= progress.at.node)) {
-      if (target > progress.at.node) await progress.note({ node: target, after: null, left: 0, shard: 0 });
-      await step(target);
+    for (const node of all.filter((one) => one >= progress.at.node)) {
+      if (node > progress.at.node) await progress.note({ node, after: null, left: 0, shard: 0 });
+      await step(node);
     }
     const next = steps[at + 1]?.[0] ?? 'verify';
     await progress.note({ phase: next, node: 0, after: null, left: 0, shard: 0 });

@@ -10,7 +10,7 @@ import {
   type Refusal,
 } from '../attach/attach-refusals.ts';
 import { parseAttach, parseTableName, type AttachRequest } from '../attach/attach-request.ts';
-import type { ExistingTable, NodeTable } from '../tables/existing-table.ts';
+import type { ExistingColumn, ExistingTable, NodeTable } from '../tables/existing-table.ts';
 import { localReasonTexts, type ListedTable } from './local-tables.ts';
 import type { CollectionDefaults, PlannedTable, SchemaRequest } from './request.ts';
 
@@ -57,9 +57,34 @@ export function fixed(table: ExistingTable): { statements: string[]; table: Exis
     ),
   ];
   const columns = table.columns.map((one) => (always.includes(one) ? { ...one, identity: 'd' } : one));
-  const key = table.key ?? { name: '', columns: [], deferrable: false, definition: '' };
-  return { statements, table: { ...table, replicaIdentity: 'd', columns, key } };
+  const after = { ...table, replicaIdentity: 'd', columns };
+  if (table.key !== null) return { statements, table: after };
+  // Another node may have the key already, from a job that was interrupted. The tables must compare as equal then.
+  const parts = [addedKey.name, ...table.partitionColumns.flatMap((name) => name ?? [])];
+  const key = { name: '', columns: parts, deferrable: false, definition: '' };
+  const keyed = columns.map((one) => (parts.includes(one.name) ? { ...one, notNull: true } : one));
+  return { statements, table: { ...after, columns: [...keyed, addedKey], key } };
 }
+
+/** The column that `addKeySql` adds. */
+const addedKey: ExistingColumn = {
+  name: 'pgquorum_id',
+  type: 'uuid',
+  baseType: 'uuid',
+  plainType: 'uuid',
+  isDomain: false,
+  send: 'uuid_send',
+  modifier: -1,
+  notNull: true,
+  default: null,
+  comparableDefault: null,
+  generated: '',
+  identity: '',
+  collation: null,
+  storage: null,
+  comment: null,
+  sequence: null,
+};
 
 export function planTables(tables: readonly Surveyed[], context: TablesContext): TableWork[] {
   const live = [...context.topology.collections.values()].flatMap(({ live }) => live?.table ?? []);
@@ -101,7 +126,7 @@ function planTable(
   const after = one.nodes.map(({ table, ...node }) => ({
     ...node,
     table: table && {
-      ...(asked.fix ? fixed(table).table : table),
+      ...(asked.fix && (table.key !== null || !isDoubled(one, asked)) ? fixed(table).table : table),
       isOwned: true,
       hidesRows: table.hidesRows && table.isOwned,
     },
@@ -136,12 +161,12 @@ function whyLocal(one: Surveyed, { request, replicatesDdl }: TablesContext): str
   if (reason === 'not_attached') return null;
   if (!canHaveKey(modelOf(one))) return 'partitioned by an expression, so it can have no primary key';
   if (reason !== 'no_key' || request.fix !== true) return localReasonTexts[reason];
-  // Equal rows would get different keys, and be there twice afterwards.
-  const isDoubled = holders.filter(({ table }) => table!.hasRows).length > 1;
-  return isDoubled && request.merge?.startsWith('only:') !== true
-    ? 'no primary key, and rows on several nodes'
-    : null;
+  return isDoubled(one, request) ? 'no primary key, and rows on several nodes' : null;
 }
+
+/** If such a table got a key, equal rows would get different ones, and be there twice afterwards. */
+const isDoubled = ({ nodes }: Surveyed, { merge }: SchemaRequest): boolean =>
+  nodes.filter(({ table }) => table?.hasRows).length > 1 && merge?.startsWith('only:') !== true;
 
 function notesOf({ uniques, foreignKeys, triggersAll }: ExistingTable): string[] {
   const counts = {
