@@ -130,6 +130,18 @@ const banned: readonly Banned[] = [
     broken: inProduct('await node.statusPool.query(sql);'),
   },
   {
+    what: 'a further query on pg_attribute',
+    pattern: /\bpg_attribute\b/,
+    instead: 'describeTable, describeTableSql or columnsFrom of postgres/columns.pg.ts',
+    where: product,
+    // The script of the event triggers runs as a superuser, who must be able to read all of it in one place.
+    // A backup (snapshot, shape) watches the catalog rows themselves for changes, also those of dropped columns.
+    // `quantized` reads the column of an index, in a statement that goes with each search and must stay short.
+    except:
+      /\/(postgres\/columns\.pg|changes\/script|take\/snapshot\.pg|archive\/shape\.pg|search\/quantized)\.ts$/,
+    broken: inProduct('select a.attname from pg_attribute a'),
+  },
+  {
     what: 'new Kafka and new Admin',
     pattern: /\bnew (kafka\.)?(Kafka|Admin|Producer|Consumer)\(/,
     instead: 'TopicConnection of changelog/kafka/client.kafka.ts',

@@ -13,7 +13,7 @@ import {
   definedInTable,
 } from './definition.ts';
 import { widestType } from './key-types.ts';
-import { columnBaseTypeSql } from './type-name.ts';
+import { columnsFrom } from '../postgres/columns.pg.ts';
 import { writersSql, type Writers } from './writers.ts';
 
 export interface CollectionRow {
@@ -42,20 +42,17 @@ interface Queryable {
  * Key types are read from the version table, because the collection's own table may have been dropped or renamed on the
  * queried node.
  */
+const ofKeySql = (fact: 'type' | 'collationName'): string =>
+  `(select array_agg(a."${fact}" order by array_position(c.key_columns, a.name::text)) from ${columnsFrom(fact)} a
+    where a.relation = to_regclass(format('pgquorum.%I', 'version_' || c.name)) and a.name = any(c.key_columns))`;
+
 const listSql = `select c.name, c.table_schema, c.table_name, c.key_columns, c.definition, c.created_at,
   (select o.epoch::float8 from pgquorum.reconciled o where o.collection = c.name) as epoch,
-  (select array_agg(format_type(a.atttypid, a.atttypmod) order by array_position(c.key_columns, a.attname::text))
-   from pg_attribute a where a.attrelid = to_regclass(format('pgquorum.%I', 'version_' || c.name))
-   and a.attname = any(c.key_columns)) as key_types,
-  (select jsonb_object_agg(a.attname, ${columnBaseTypeSql('a')}) from pg_attribute a
-   where a.attrelid = c.relation and a.attname = any(c.key_columns)) as table_types,
-  case when c.definition ? 'attached' then (select jsonb_object_agg(a.attname, format_type(a.atttypid, null))
-   from pg_attribute a where a.attrelid = c.relation and a.attnum > 0 and not a.attisdropped) end as columns,
-  (select array_agg((select format('%I.%I', n.nspname, l.collname) from pg_collation l
-  join pg_namespace n on n.oid = l.collnamespace where l.oid = a.attcollation)
-  order by array_position(c.key_columns, a.attname::text))
-   from pg_attribute a where a.attrelid = to_regclass(format('pgquorum.%I', 'version_' || c.name))
-   and a.attname = any(c.key_columns)) as key_collations,
+  ${ofKeySql('type')} as key_types, ${ofKeySql('collationName')} as key_collations,
+  (select jsonb_object_agg(a.name, a."plainType") from ${columnsFrom('plainType')} a
+   where a.relation = c.relation and a.name = any(c.key_columns)) as table_types,
+  case when c.definition ? 'attached' then (select jsonb_object_agg(a.name, format_type(a."typeOid", null))
+   from ${columnsFrom('typeOid')} a where a.relation = c.relation) end as columns,
   (select jsonb_agg(jsonb_build_object('collection', m.collection, 'shard', m.shard, 'epoch', m.epoch, 'replicas',
   m.replicas, 'next', m.next) order by m.shard) from pgquorum.shard_map m where m.collection = c.name) as map,
   ${writersSql} as writers

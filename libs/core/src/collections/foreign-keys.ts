@@ -1,4 +1,5 @@
 /** The foreign keys that refer to collections, as the catalog of a node has them. Pure. */
+import { columnNameSql, columnsFrom } from '../postgres/columns.pg.ts';
 import { quoteName } from '../postgres/identifier.ts';
 
 export interface ForeignKey {
@@ -39,13 +40,11 @@ export const foreignKeysFrom = `pg_constraint f
 /** SQL: the columns of a ForeignKey, from `foreignKeysFrom`. */
 export const foreignKeyColumns = `f.conname as name, ${tableSql('f.conrelid')} as table, c.name as collection,
   p.name as parent, ${tableSql('f.confrelid')} as "parentTable", f.confdeltype as "onDelete",
-  (select json_agg(json_build_object('name', a.attname, 'parent', b.attname,
-      'type', format_type(b.atttypid, b.atttypmod),
-      'operator', ${operatorSql('k.operator')},
+  (select json_agg(json_build_object('name', ${columnNameSql('f.conrelid', 'k.own')}, 'parent', b.name,
+      'type', b.type, 'operator', ${operatorSql('k.operator')},
       'isReset', coalesce(to_jsonb(k.own) <@ nullif(to_jsonb(f) -> 'confdelsetcols', 'null'), true)) order by k.at)
     from unnest(f.conkey, f.confkey, f.conpfeqop) with ordinality k(own, parent, operator, at)
-    join pg_attribute a on a.attrelid = f.conrelid and a.attnum = k.own
-    join pg_attribute b on b.attrelid = f.confrelid and b.attnum = k.parent) as columns`;
+    join ${columnsFrom('type')} b on b.relation = f.confrelid and b.number = k.parent) as columns`;
 
 /** SQL: the row `child` refers to the row `parent`. */
 export const refersSql = ({ columns }: ForeignKey, child: string, parent: string): string =>

@@ -4,15 +4,13 @@
  */
 import type { CollectionTable } from './definition.ts';
 import { versionTable } from './trigger.ts';
+import { columnsFrom, type Column } from '../postgres/columns.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 
 /** Column name -> Postgres text form. */
 export type RowTexts = Readonly<Record<string, string | null>>;
 
-export interface TableColumn {
-  readonly name: string;
-  /** As SQL writes it, with its modifier: `vector(3)`, `text`. */
-  readonly type: string;
+export interface TableColumn extends Column<'name' | 'type'> {
   /** `generated always as identity`: the column can be inserted, but never updated. */
   readonly fixed: boolean;
   /** The name of the type if it is one of pgvector's types for dense vectors. */
@@ -22,13 +20,11 @@ export interface TableColumn {
 }
 
 /** Columns that can be written, so without generated columns. $1 the schema, $2 the table. */
-export const columnsSql = `select a.attname as name, format_type(a.atttypid, a.atttypmod) as type,
-  a.attidentity = 'a' as fixed,
-  (select y.typname from pg_type y where y.oid = a.atttypid and y.typname in ('vector', 'halfvec')) as vector,
-  exists (select from pg_type y where y.oid = a.atttypid and y.typname = 'sparsevec') as sparse from pg_attribute a
-  join pg_class c on c.oid = a.attrelid join pg_namespace n on n.oid = c.relnamespace
-  where n.nspname = $1 and c.relname = $2 and a.attnum > 0 and not a.attisdropped and a.attgenerated = ''
-  order by a.attnum`;
+export const columnsSql = `select a.name, a.type, a.identity = 'a' as fixed,
+    case when y.typname in ('vector', 'halfvec') then y.typname end as vector, y.typname = 'sparsevec' as sparse
+  from ${columnsFrom('type', 'typeOid', 'identity', 'generated')} a join pg_type y on y.oid = a."typeOid"
+  join pg_class c on c.oid = a.relation join pg_namespace n on n.oid = c.relnamespace
+  where n.nspname = $1 and c.relname = $2 and a.generated = '' order by a.number`;
 
 const tableOf = (table: CollectionTable) => quoteTable({ schema: table.schema, name: table.table });
 
@@ -43,7 +39,7 @@ export const lockRowSql = (table: CollectionTable, columns: readonly TableColumn
   `select ${rowTextsSql(columns, 't')} as row from ${tableOf(table)} t where ${hasKey(table, 't')} for no key update`;
 
 /** SQL: the row of `alias` as JSON texts, as conflict records store rows. */
-export const rowTextsSql = (columns: readonly TableColumn[], alias: string): string =>
+export const rowTextsSql = (columns: readonly Column<'name'>[], alias: string): string =>
   jsonObject(columns.map(({ name }) => `${quoteText(name)}, ${alias}.${quoteName(name)}::text`));
 
 /** A function takes at most 100 arguments, so the object for a wide table is built in parts. */

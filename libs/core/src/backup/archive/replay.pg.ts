@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import { readKeyText } from '../../changelog/wal/values.ts';
-import { namesObjectsSql } from '../../collections/type-name.ts';
+import { describeTable, type Column } from '../../postgres/columns.pg.ts';
 import { keyText, type KeyTexts, type RowDelta, type TableImage } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
@@ -98,22 +98,13 @@ function labelOf({ table, values }: RowDelta): string {
   return `${conflictsLabel} ${collection?.toString('utf8')}`;
 }
 
+type ReplayedColumn = Column<'name' | 'type' | 'named'>;
+
 interface HeldRow {
   readonly values: RowDelta['values'];
   /** The key of the row in the table that has the values that are left out. */
   readonly formerKey: KeyTexts;
 }
-
-interface Column {
-  readonly name: string;
-  readonly type: string;
-  /** Its values are the names of catalog objects, as text. */
-  readonly named: boolean;
-}
-
-const columnsSql = `select a.attname as name, format_type(a.atttypid, a.atttypmod) as type,
-  ${namesObjectsSql('t')} as named from pg_attribute a join pg_type t on t.oid = a.atttypid
-  where a.attrelid = $1::regclass and a.attnum > 0 and not a.attisdropped`;
 
 let stages = 0;
 const buffer = new SendBuffer();
@@ -129,7 +120,7 @@ class TableReplay {
   /** The columns of a table never change within an archive. */
   #image: TableImage | null = null;
   #keyAt: readonly number[] = [];
-  #columns: readonly Column[] | null = null;
+  #columns: readonly ReplayedColumn[] | null = null;
 
   constructor(client: pg.Client, table: string, keyColumns: readonly string[]) {
     this.#client = client;
@@ -187,7 +178,7 @@ class TableReplay {
     this.#held.clear();
   }
 
-  async #write(columns: readonly Column[]): Promise<void> {
+  async #write(columns: readonly ReplayedColumn[]): Promise<void> {
     const names = columns.map(({ name }) => quoteName(name));
     const keys = this.#keyAt.map((at) => names[at]!);
     const same = this.#keyAt.map((at, place) => `p.${names[at]} = s.k${place}::${columns[at]!.type}`);
@@ -213,10 +204,10 @@ class TableReplay {
   }
 
   /** In the order of the archived values. */
-  async #readColumns(): Promise<Column[]> {
-    const { rows } = await this.#client.query<Column>(columnsSql, [this.#table]);
+  async #readColumns(): Promise<ReplayedColumn[]> {
+    const dumped = await describeTable(this.#client, this.#table, ['name', 'type', 'named']);
     return this.#image!.columns.map(({ name }) => {
-      const column = rows.find((one) => one.name === name);
+      const column = dumped.find((one) => one.name === name);
       if (column === undefined)
         throw this.#damaged(`it has the column ${name}, which the dump does not have`);
       return column;

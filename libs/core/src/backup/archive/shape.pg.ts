@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import { columnsMarkSql } from '../../collections/columns-mark.ts';
-import { baseTypeNameSql, namesObjectsSql } from '../../collections/type-name.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { publicationName } from '../../model/names.ts';
 
 export interface ArchivedColumn {
@@ -48,9 +48,9 @@ const versionsOidSql = `(select v.oid from pg_class v where v.relnamespace = 'pg
   and v.relname = ('version_' || c.name)::name)`;
 
 /** A dump has the values that the enums of its columns had then, and cannot take a row with a later one. */
-const labelsSql = `(select coalesce(string_agg(e.enumlabel, ',' order by e.oid), '') from pg_attribute a
-  join pg_type t on t.oid = a.atttypid join pg_enum e on e.enumtypid in (t.oid, t.typelem, t.typbasetype)
-  where a.attrelid = c.relation and a.attnum > 0)`;
+const labelsSql = `(select coalesce(string_agg(e.enumlabel, ',' order by e.oid), '')
+  from ${columnsFrom('typeOid')} a join pg_type t on t.oid = a."typeOid"
+  join pg_enum e on e.enumtypid in (t.oid, t.typelem, t.typbasetype) where a.relation = c.relation)`;
 
 export const marksSql = `jsonb_build_object(
   'publication', (select concat_ws(' ', p.oid, p.pubinsert, p.pubupdate, p.pubviaroot,
@@ -69,10 +69,10 @@ export const marksSql = `jsonb_build_object(
     from pgquorum.collection c))`;
 
 const tablesSql = `select r.oid::bigint::float8 as oid, r.kind, r.collection, r.key_columns as "keyColumns",
-  (select coalesce(jsonb_agg(jsonb_build_object('name', a.attname, 'type', ${baseTypeNameSql('t')},
-      'named', case when ${namesObjectsSql('t')} then format_type(a.atttypid, null) end) order by a.attnum), '[]')
-    from pg_attribute a join pg_type t on t.oid = a.atttypid
-    where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '') as columns
+  (select coalesce(jsonb_agg(jsonb_build_object('name', a.name, 'type', a."baseType",
+      'named', case when a.named then format_type(a."typeOid", null) end) order by a.number), '[]')
+    from ${columnsFrom('baseType', 'named', 'typeOid', 'generated')} a
+    where a.relation = r.oid and a.generated = '') as columns
   from (
     select c.relation::oid as oid, 'rows' as kind, c.name as collection, c.key_columns from pgquorum.collection c
     union all select ${versionsOidSql}, 'versions', c.name, c.key_columns from pgquorum.collection c

@@ -12,6 +12,7 @@ import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 import { keyColumnsSql } from '../../collections/row-address.ts';
 import { keyTextSql, shardSql, versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { columnNameSql, describeTable } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
@@ -110,9 +111,8 @@ interface ActingKey {
 /** The foreign keys with an action that refer to table $1, from other tables than those in $2. */
 const actingKeysSql = `select k.conname as name, k.conrelid::regclass::text as child,
     k.confdeltype in ('c', 'n', 'd') as "onDelete", k.confupdtype in ('c', 'n', 'd') as "onUpdate",
-    (select json_agg(json_build_array(c.attname, p.attname)) from unnest(k.conkey, k.confkey) u(child, parent)
-      join pg_attribute c on c.attrelid = k.conrelid and c.attnum = u.child
-      join pg_attribute p on p.attrelid = k.confrelid and p.attnum = u.parent) as pairs
+    (select json_agg(json_build_array(${columnNameSql('k.conrelid', 'u.child')},
+      ${columnNameSql('k.confrelid', 'u.parent')})) from unnest(k.conkey, k.confkey) u(child, parent)) as pairs
   from pg_constraint k where k.contype = 'f' and k.conparentid = 0 and k.confrelid = $1::regclass
     and k.conrelid <> all($2::text[]::regclass[]) order by 2, 1`;
 
@@ -159,13 +159,9 @@ async function commonColumns(
   existing: ExistingTable,
   stage: Stage,
 ): Promise<Difference['columns']> {
-  const { rows } = await client.query<{ name: string; type: string }>(
-    `select a.attname as name, format_type(a.atttypid, a.atttypmod) as type from pg_attribute a
-     where a.attrelid = $1::regclass and a.attnum > 0 and not a.attisdropped`,
-    [stage.rows],
-  );
+  const stagedColumns = await describeTable(client, stage.rows, ['name', 'type']);
   return existing.columns.flatMap((column) => {
-    const staged = rows.find(({ name }) => name === column.name);
+    const staged = stagedColumns.find(({ name }) => name === column.name);
     if (staged === undefined || column.generated !== '') return [];
     return {
       ...column,

@@ -8,6 +8,7 @@ import { tableNameOf, type CollectionTable } from '../../collections/definition.
 import { createVersionsSql } from '../../collections/install.ts';
 import { keyColumnsSql } from '../../collections/row-address.ts';
 import { shardSql } from '../../collections/trigger.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -130,9 +131,9 @@ async function dropChecks(client: pg.Client, table: string): Promise<string[]> {
     `select format('drop constraint %I', c.conname) as drop,
        format('add constraint %I %s', c.conname, pg_get_constraintdef(c.oid)) as add
      from pg_constraint c where c.conrelid = $1::regclass and c.contype = 'c'
-     union all select format('alter %I drop not null', a.attname), format('alter %I set not null', a.attname)
-     from pg_attribute a where a.attrelid = $1::regclass and a.attnum > 0 and a.attnotnull and not exists (
-       select from pg_index i where i.indrelid = a.attrelid and i.indisprimary and a.attnum = any(i.indkey))`,
+     union all select format('alter %I drop not null', a.name), format('alter %I set not null', a.name)
+     from ${columnsFrom('notNull')} a where a.relation = $1::regclass and a."notNull" and not exists (
+       select from pg_index i where i.indrelid = a.relation and i.indisprimary and a.number = any(i.indkey))`,
     [table],
   );
   for (const { drop } of rows) await client.query(`alter table ${table} ${drop}`);

@@ -7,6 +7,7 @@ import { crc32 } from 'node:zlib';
 import type pg from 'pg';
 import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
+import { describeTable } from '../../postgres/columns.pg.ts';
 import { copyOut } from '../../postgres/driver/copy-out.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { sharedTables, type CopiedTable, type DumpPart } from '../format/manifest.ts';
@@ -22,13 +23,8 @@ function relationOf(table: CollectionTable, part: DumpPart): string {
 }
 
 export async function shapeOf(client: pg.Client, table: CollectionTable, part: DumpPart): Promise<PartShape> {
-  const { rows } = await client.query<{ name: string }>(
-    `select a.attname as name from pg_attribute a
-     where a.attrelid = $1::regclass and a.attnum > 0 and not a.attisdropped and a.attgenerated = ''
-     order by a.attnum`,
-    [relationOf(table, part)],
-  );
-  const columns = rows.map(({ name }) => name);
+  const writable = await describeTable(client, relationOf(table, part), ['name'], { writableOnly: true });
+  const columns = writable.map(({ name }) => name);
   if (part !== 'versions') return { columns, digestColumns: columns.length };
   const first = [...table.key.map(({ name }) => name), ...lastingColumns];
   return { columns: [...new Set([...first, ...columns])], digestColumns: first.length };

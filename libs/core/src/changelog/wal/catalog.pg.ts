@@ -6,7 +6,7 @@ import type pg from 'pg';
 import type { TableImage } from '../../model/changes/change.ts';
 import { columnsMarkSql } from '../../collections/columns-mark.ts';
 import { widestType } from '../../collections/key-types.ts';
-import { baseTypeNameSql, columnBaseTypeSql, namesObjectsSql } from '../../collections/type-name.ts';
+import { describeTableSql, namesObjectsSql, type Column } from '../../postgres/columns.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry, until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -17,14 +17,8 @@ import type { RelationRole } from './join.ts';
 import type { Relation } from './pgoutput.ts';
 import { isKeyType } from './values.ts';
 
-export interface ReadColumn {
-  readonly name: string;
-  readonly type: string;
-  /** The type's binary output function, schema-qualified. Null if the type has none. */
-  readonly send: string | null;
-  /** Whether values are read as text because they name database objects. See namesObjectsSql. */
-  readonly named: boolean;
-}
+/** `type` is the base type, as in a TableImage. */
+export type ReadColumn = Column<'name' | 'send' | 'named'> & { readonly type: string };
 
 export interface PublishedCollection {
   readonly collection: string;
@@ -106,13 +100,15 @@ function hasSeen(snapshot: string, xid: number): boolean {
   return ((xid - next!) | 0) < 0 && !running.includes(xid);
 }
 
+const columnFacts = ['name', 'baseType', 'plainType', 'typeOid', 'send', 'named'] as const;
+
 interface CatalogRow {
   /** Null in the only row of a node without collections. */
   name: string | null;
   table_schema: string;
   table_name: string;
   key_columns: string[];
-  columns: (ReadColumn & { full: string; oid: string })[] | null;
+  columns: Column<(typeof columnFacts)[number]>[] | null;
   columns_mark: string;
   table_oid: string;
   versions_oid: string | null;
@@ -127,12 +123,8 @@ interface CatalogRow {
 const catalogSql = `select c.name, c.table_schema, c.table_name, c.key_columns, r.oid::text as table_oid,
    v.oid::text as versions_oid, s.snapshot,
    exists (select from pgquorum.schema_change) as replicates_schema,
-    (select jsonb_agg(jsonb_build_object('name', a.attname, 'type', ${baseTypeNameSql('t')}, 'send',
-    nullif(t.typsend, 0)::regproc::text, 'named', ${namesObjectsSql('t')}, 'oid', t.oid,
-    'full', ${columnBaseTypeSql('a')}) order by a.attnum)
-     from pg_attribute a join pg_type t on t.oid = a.atttypid
-     where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '') as columns,
-    ${columnsMarkSql('r.oid')} as columns_mark
+   ${describeTableSql('r.oid', columnFacts, { writableOnly: true })} as columns,
+   ${columnsMarkSql('r.oid')} as columns_mark
   from (select pg_current_snapshot()::text) s (snapshot) left join pgquorum.collection c on true
     left join pg_class v on v.relnamespace = 'pgquorum'::regnamespace and v.relname = 'version_' || c.name
     left join pg_namespace n on n.nspname = c.table_schema
@@ -185,14 +177,14 @@ export class OriginCatalog {
       const versionsOid = Number(row.versions_oid);
       this.known.set(collection, { collection, schema, table, keyColumns, tableOid, versionsOid });
       if (row.columns === null) continue;
-      const columns = row.columns;
-      for (const { oid, named } of columns) this.naming.set(Number(oid), named);
+      const columns = row.columns.map((column) => ({ ...column, type: column.baseType }));
+      for (const { typeOid, named } of columns) this.naming.set(Number(typeOid), named);
       const image: TableImage = {
         collection,
         columns: columns.map(({ name, type }) => ({ name, type, isKey: keyColumns.includes(name) })),
       };
       const keyTypes = keyColumns.map((key) =>
-        widestType(columns.find((column) => column.name === key)?.full ?? 'text'),
+        widestType(columns.find((column) => column.name === key)?.plainType ?? 'text'),
       );
       this.collections.set(collection, {
         collection,
@@ -262,7 +254,7 @@ export class OriginCatalog {
   private async nameObjects(types: readonly number[]): Promise<boolean> {
     if (!types.every((oid) => this.naming.has(oid))) {
       const { rows } = await this.client.query<{ oid: number; named: boolean }>(
-        `select u.oid, t.oid is null or ${namesObjectsSql('t')} as named
+        `select u.oid, t.oid is null or ${namesObjectsSql('t.oid')} as named
          from unnest($1::oid[]) u(oid) left join pg_type t on t.oid = u.oid`,
         [types],
       );

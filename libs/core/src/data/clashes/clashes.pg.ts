@@ -9,7 +9,7 @@ import type pg from 'pg';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
 import { ownLeases } from '../../cluster/leases/own.pg.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
-import { hasKey, rowTextsSql, type RowTexts, type TableColumn } from '../../collections/row-statements.ts';
+import { hasKey, rowTextsSql, type RowTexts } from '../../collections/row-statements.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { keyText, type DataChange, type KeyTexts } from '../../model/changes/change.ts';
 import {
@@ -21,6 +21,7 @@ import {
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import { describeTable } from '../../postgres/columns.pg.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
@@ -209,15 +210,12 @@ async function findClash(reached: readonly Reached[], id: string): Promise<Noted
   return reports;
 }
 
-const allColumnsSql = `select attname as name from pg_attribute
-  where attrelid = $1::regclass and attnum > 0 and not attisdropped order by attnum`;
-
 /** Returns nothing if the node has no version of the key. */
 async function readSide({ node, client }: Reached, collection: string, key: KeyTexts): Promise<Side[]> {
   const table = (await readCollection(client, collection))?.table;
   if (table === undefined) return [];
   const target = quoteTable({ schema: table.schema, name: table.table });
-  const { rows: columns } = await client.query<TableColumn>(allColumnsSql, [target]);
+  const columns = await describeTable(client, target, ['name']);
   const { rows } = await client.query<{ fields: VersionFields; deleted: boolean; row: RowTexts | null }>(
     `select json_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text) as fields, v.deleted,
       (select ${rowTextsSql(columns, 't')} from ${target} t where ${hasKey(table, 't')}) as row

@@ -10,6 +10,7 @@
  * its transaction ends. So this job misses no record: it reads the columns first, and then completes all records.
  */
 import type pg from 'pg';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
@@ -39,11 +40,11 @@ interface Changed {
 /** Collections whose table has changed its columns since their records were last completed. */
 const changedSql = `select c.name, c.table_schema as schema, c.table_name as table, t.shape, t.columns
   from pgquorum.collection c
-  join lateral (select r.oid::text || array_agg(a.attnum || ' ' || a.attname order by a.attnum) as shape,
-      coalesce(array_agg(a.attname::text order by a.attnum) filter (where a.attgenerated = '' and a.attidentity = ''),
+  join lateral (select r.oid::text || array_agg(a.number || ' ' || a.name order by a.number) as shape,
+      coalesce(array_agg(a.name::text order by a.number) filter (where a.generated = '' and a.identity = ''),
       '{}') as columns
-    from pg_class r join pg_attribute a on a.attrelid = r.oid
-    where r.oid = ${tableOidSql} and a.attnum > 0 and not a.attisdropped group by r.oid) t on true
+    from pg_class r join ${columnsFrom('generated', 'identity')} a on a.relation = r.oid
+    where r.oid = ${tableOidSql} group by r.oid) t on true
   left join pgquorum.record_shape s on s.collection = c.name
   where s.columns is distinct from t.shape`;
 

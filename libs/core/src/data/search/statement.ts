@@ -15,6 +15,7 @@ import { rangeIndexName } from '../../collections/range-index.ts';
 import { idSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { sameKey } from '../../collections/unversioned-rows.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { foundByIndexSql, groupsSql, rowFilterSql, type Filtered, type FilterIndexes } from './filter-sql.ts';
@@ -335,12 +336,12 @@ export function tableStatement({ table, definition }: Collection): {
           and not exists (select from pgquorum.index_check k where k.collection = $1 and k.state <> 'whole') as
           "isVectorIndexed",
         (select json_build_object(
-            'metadata', coalesce(bool_or(a.amname = 'gin' and m.attname = $2), false),
+            'metadata', coalesce(bool_or(a.amname = 'gin' and m.name = $2), false),
             'ranges', array_remove(array_agg($3::jsonb ->> c.relname), null),
-            'columns', array_remove(array_agg(case when a.amname = 'btree' and m.attnum = i.indkey[0]
-              then m.attname end), null))
+            'columns', array_remove(array_agg(case when a.amname = 'btree' and m.number = i.indkey[0]
+              then m.name end), null))
           from pg_index i join pg_class c on c.oid = i.indexrelid join pg_am a on a.oid = c.relam
-          left join pg_attribute m on m.attrelid = i.indrelid and m.attnum = any(i.indkey)
+          left join ${columnsFrom()} m on m.relation = i.indrelid and m.number = any(i.indkey)
           where i.indrelid = ${relation} and i.indisvalid and i.indpred is null) as indexes
       from (select ${relation}::oid as relid union select relid from pg_partition_tree(${relation})) r`,
     values: [table.collection, metadataColumn(table), JSON.stringify(Object.fromEntries(ranges))],

@@ -4,6 +4,7 @@
  */
 import type pg from 'pg';
 import { schemaChangesSetting } from '../../cluster/topology/schema-changes.ts';
+import { columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';
 import { comparableSql } from '../../postgres/comparable.ts';
 import { schemaNumberSql } from '../../replication/apply/schema/run.pg.ts';
 import type { NodeSchema } from './schema-problems.ts';
@@ -29,11 +30,9 @@ const objectsSql = `with replicated as (
   object (name, definition) as (
     select case when r.relkind in ('r', 'p') then 'table ' else 'view ' end || r.name,
       concat_ws(' ', r.relkind, r.relowner::regrole, r.relrowsecurity, pg_get_viewdef(r.oid, true)) from relation r
-    union all select format('column %s.%I', r.name, a.attname), concat_ws(' ', format_type(a.atttypid, a.atttypmod),
-      a.attnotnull, a.attidentity, a.attgenerated, a.attcollation::regcollation,
-      pg_get_expr(f.adbin, f.adrelid, true))
-    from relation r join pg_attribute a on a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped
-    left join pg_attrdef f on f.adrelid = r.oid and f.adnum = a.attnum
+    union all select format('column %s.%I', r.name, a.name),
+      concat_ws(' ', a.type, a."notNull", a.identity, a.generated, a."collationName", a."comparableDefault")
+    from relation r join ${columnsFrom(...declaredFacts, 'collationName')} a on a.relation = r.oid
     union all select format('constraint %I on %s', k.conname, r.name), pg_get_constraintdef(k.oid, true)
     from relation r join pg_constraint k on k.conrelid = r.oid and k.contype in ('p', 'u', 'x', 'c', 'f')
       and k.conparentid = 0

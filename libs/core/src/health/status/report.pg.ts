@@ -16,6 +16,7 @@ import { brokenIndexesSql } from '../../collections/broken-index.ts';
 import { changedTablesSql } from '../../collections/changed-table.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { absentStandbysSql } from '../../postgres/standbys.pg.ts';
 import { unconfirmed } from '../../membership/identity/identity.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
@@ -202,9 +203,9 @@ const isFullSql = `(select count(*) from pg_stat_activity a where a.datid is not
     - current_setting('reserved_connections')::integer`;
 
 const largeObjectsSql = `select c.name as collection, format('%I.%I', c.table_schema, c.table_name) as "table",
-    quote_ident(a.attname) as "column"
-  from pgquorum.collection c join pg_attribute a on a.attrelid = c.relation and a.attnum > 0 and not a.attisdropped
-  where exists (select from pg_largeobject_metadata) and pgquorum.names_large_objects(a.atttypid) order by 1, 3`;
+    quote_ident(a.name) as "column"
+  from pgquorum.collection c join ${columnsFrom('typeOid')} a on a.relation = c.relation
+  where exists (select from pg_largeobject_metadata) and pgquorum.names_large_objects(a."typeOid") order by 1, 3`;
 
 const detailsSql = `select pg_is_in_recovery() as "isStandby",
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",

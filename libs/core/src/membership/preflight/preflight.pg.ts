@@ -7,6 +7,7 @@ import { groupText, neededGroupsSetting, sharedTransactions } from '../../collec
 import { statfs } from 'node:fs/promises';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -176,8 +177,8 @@ const foreignTablesSql = `
   where c.relkind = 'r' and c.relpersistence = 'p' and not c.relispartition and n.nspname <> 'pgquorum'
     and r.rolname <> current_user
     and not exists (select from unnest($1::text[]) t where parse_ident(t) = array[n.nspname, c.relname]::text[])
-    and exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid
-      where a.attrelid = c.oid and t.typname in ('vector', 'halfvec', 'sparsevec'))
+    and exists (select from ${columnsFrom('typeOid')} a join pg_type t on t.oid = a."typeOid"
+      where a.relation = c.oid and t.typname in ('vector', 'halfvec', 'sparsevec'))
   order by 1`;
 
 const collectionsSql = `
@@ -185,9 +186,9 @@ const collectionsSql = `
     pg_get_userbyid(t.relowner) = current_user as owned, greatest(0, t.reltuples)::float8 as rows,
     pg_stat_get_numscans(t.oid)::float8 as scans, m.name as metadata, s.definition ? 'attached' as "isAttached",
     exists (
-      select from pg_index i join pg_attribute a on a.attrelid = t.oid and a.attnum = any(i.indkey::int2[])
+      select from pg_index i join ${columnsFrom()} a on a.relation = t.oid and a.number = any(i.indkey::int2[])
         join pg_opclass o on o.oid = any(i.indclass::oid[])
-      where i.indrelid = t.oid and i.indisvalid and a.attname = m.name
+      where i.indrelid = t.oid and i.indisvalid and a.name = m.name
         and o.opcname in ('jsonb_ops', 'jsonb_path_ops')
     ) as "isMetadataIndexed",
     s.definition ->> 'writes' is not distinct from 'leased'

@@ -2,6 +2,7 @@
 import { keyPartTextsSql } from '../../collections/trigger.ts';
 import { operatorSql } from '../../collections/foreign-keys.ts';
 import { keyText, type DataChange, type KeyTexts } from '../../model/changes/change.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { noteClashSql } from '../apply/parking/clash.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
@@ -31,10 +32,9 @@ const indexesSql = `select r.relname as name, pg_get_expr(i.indpred, i.indrelid)
       from generate_series(1, i.indnkeyatts) at join pg_opclass l on l.oid = i.indclass[at - 1]
       left join pg_amop m on m.amopfamily = l.opcfamily and m.amopstrategy = 3
         and m.amoplefttype = l.opcintype and m.amoprighttype = l.opcintype) as parts,
-    array(select format('(%s)::%s as %I', pg_get_expr(d.adbin, d.adrelid),
-        format_type(a.atttypid, a.atttypmod), a.attname)
-      from pg_attribute a join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
-      where a.attrelid = i.indrelid and a.attgenerated <> '') as generated
+    array(select format('(%s)::%s as %I', a."defaultSql", a.type, a.name)
+      from ${columnsFrom('defaultSql', 'type', 'generated')} a
+      where a.relation = i.indrelid and a.generated <> '') as generated
   from pg_index i join pg_class r on r.oid = i.indexrelid
   where i.indrelid = $1::regclass and i.indisunique and not i.indisprimary order by r.relname`;
 

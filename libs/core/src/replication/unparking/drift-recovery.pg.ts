@@ -6,7 +6,7 @@
  */
 import { keyText, type TableImage } from '../../model/changes/change.ts';
 import { noteLostPartition } from '../../collections/partitions.pg.ts';
-import { baseTypeNameSql } from '../../collections/type-name.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -32,12 +32,10 @@ const compareEveryMs = 2000;
 const laterMs = 10_000;
 const answerWithinMs = 5000;
 
-const shapeSql = `select coalesce(jsonb_object_agg(a.attname, ${baseTypeNameSql('t')} || a.attgenerated::text),
-  '{}')::text as shape
-  from pgquorum.collection c
-  join pg_attribute a on a.attrelid = to_regclass(format('%I.%I', c.table_schema, c.table_name))
-  join pg_type t on t.oid = a.atttypid
-  where c.name = $1 and a.attnum > 0 and not a.attisdropped`;
+const shapeSql = `select coalesce(jsonb_object_agg(a.name, a."baseType" || a.generated::text), '{}')::text as shape
+  from pgquorum.collection c join ${columnsFrom('baseType', 'generated')} a
+    on a.relation = to_regclass(format('%I.%I', c.table_schema, c.table_name))
+  where c.name = $1`;
 
 /** A change that the current state of its key has not replaced. */
 export interface LeftChange extends ParkedChange {

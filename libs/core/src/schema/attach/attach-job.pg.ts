@@ -10,6 +10,7 @@ import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { changeIndexes } from '../ddl/index-job.pg.ts';
 import { withNodes, type OpenNode } from '../ddl/nodes.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { describeTable } from '../../postgres/columns.pg.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
@@ -255,12 +256,8 @@ async function writableColumns(
   client: pg.Client,
   table: StampedTable | CollectionRow['table'],
 ): Promise<string[]> {
-  const rows = await client.query<{ name: string }>(
-    `select a.attname as name from pg_attribute a where a.attrelid = $1::regclass and a.attnum > 0
-      and not a.attisdropped and a.attgenerated = ''`,
-    [quoteTable({ schema: table.schema, name: table.table })],
-  );
-  return rows.rows.map(({ name }) => name);
+  const target = quoteTable({ schema: table.schema, name: table.table });
+  return (await describeTable(client, target, ['name'], { writableOnly: true })).map(({ name }) => name);
 }
 
 /**

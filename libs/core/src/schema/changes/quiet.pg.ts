@@ -17,6 +17,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { monotonicMs, randomId } from '../../platform/runtime.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { isLockConflict, isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { TableName } from '../../postgres/identifier.ts';
@@ -58,8 +59,8 @@ export interface KeylessTable extends TableName {
 
 /** A table that is partitioned by an expression is left out, because it can have no key. */
 const keylessSql = `select n.nspname as schema, r.relname as name, format('%I.%I', n.nspname, r.relname) as "table",
-    array(select distinct a.attname::text from pg_partitioned_table p join pg_attribute a on a.attrelid = p.partrelid
-      and a.attnum = any (p.partattrs) where p.partrelid = any (pgquorum.tree_of(r.oid))) as "partitionColumns"
+    array(select distinct a.name::text from pg_partitioned_table p join ${columnsFrom()} a on a.relation = p.partrelid
+      and a.number = any (p.partattrs) where p.partrelid = any (pgquorum.tree_of(r.oid))) as "partitionColumns"
   from pg_namespace n join pg_class r on r.relnamespace = n.oid
   where n.nspname = any ($1) and r.relkind in ('r', 'p') and r.relpersistence = 'p' and not r.relispartition
     and not exists (select from pg_partitioned_table p where p.partrelid = r.oid and p.partexprs is not null)

@@ -7,7 +7,7 @@ import { dryRun } from '../../postgres/transaction.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { isOfDefinition } from '../../collections/indexes.ts';
-import { baseTypeNameSql } from '../../collections/type-name.ts';
+import { declaredFacts, describeTableSql } from '../../postgres/columns.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
@@ -17,14 +17,7 @@ import { parseDdl, sqlOf, type DdlStatement, type RelationName } from './stateme
 
 const copy = 'pg_temp.pgquorum_ddl';
 
-const shapeSql = `select
-  (select coalesce(jsonb_agg(jsonb_build_object('number', a.attnum, 'name', a.attname, 'type',
-  format_type(a.atttypid, a.atttypmod), 'collation', nullif(a.attcollation, 0)::text,
-     'baseType', (select ${baseTypeNameSql('t')} from pg_type t where t.oid = a.atttypid), 'notNull', a.attnotnull,
-     'defaultSql',
-     (select pg_get_expr(d.adbin, d.adrelid) from pg_attrdef d where d.adrelid = a.attrelid and d.adnum = a.attnum),
-     'generated', a.attgenerated <> '', 'identity', a.attidentity <> '') order by a.attnum), '[]')
-   from pg_attribute a where a.attrelid = '${copy}'::regclass and a.attnum > 0 and not a.attisdropped) as columns,
+const shapeSql = `select coalesce(${describeTableSql(`'${copy}'::regclass`, declaredFacts)}, '[]') as columns,
   (select coalesce(jsonb_agg(pg_get_constraintdef(c.oid) order by 1), '[]') from pg_constraint c
   where c.conrelid = '${copy}'::regclass and c.contype in ('p', 'u', 'x', 'f')) as "unique"`;
 

@@ -2,6 +2,7 @@
  * Checks what a statement changes in the table of a collection. It compares an empty copy of the table before and after
  * the statement. Pure.
  */
+import type { Column } from '../../postgres/columns.pg.ts';
 import { whenMissing } from '../../replication/apply/target/target-table.ts';
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { isWidening } from '../../collections/key-types.ts';
@@ -10,20 +11,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 
 export const refused = (detail: string): PgquorumError => new PgquorumError('ddl_refused', detail);
 
-export interface ColumnShape {
-  /** Stays the same when the column is renamed. */
-  readonly number: number;
-  readonly name: string;
-  /** Includes modifiers such as the length. */
-  readonly type: string;
-  /** The name of the type. For a domain, the name of the type under it. */
-  readonly baseType: string;
-  readonly collation: string | null;
-  readonly notNull: boolean;
-  readonly defaultSql: string | null;
-  readonly generated: boolean;
-  readonly identity: boolean;
-}
+export type ColumnShape = Column;
 
 export interface TableShape {
   readonly columns: readonly ColumnShape[];
@@ -90,7 +78,7 @@ const isSame = (a: ColumnShape, b: ColumnShape | undefined): boolean =>
   b !== undefined &&
   a.name === b.name &&
   a.type === b.type &&
-  a.collation === b.collation &&
+  a.collation?.name === b.collation?.name &&
   a.notNull === b.notNull &&
   a.generated === b.generated &&
   a.identity === b.identity;

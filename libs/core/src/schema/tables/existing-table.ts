@@ -2,6 +2,7 @@
  * Describes a table before it becomes a collection, as the catalog of one node shows it. All SQL in the
  * description uses qualified names. Pure.
  */
+import type { Column } from '../../postgres/columns.pg.ts';
 import { type TableName, quoteName, quoteTable } from '../../postgres/identifier.ts';
 
 /** The sequence from which a column gets its numbers. */
@@ -21,35 +22,7 @@ export interface ColumnSequence extends TableName {
   readonly position: string | null;
 }
 
-export interface ExistingColumn {
-  readonly name: string;
-  /** As in SQL, with modifier and schema. */
-  readonly type: string;
-  /** The name of the type. For a domain, the name of the type under it. */
-  readonly baseType: string;
-  /** Like `type`, but for a domain the type under it. */
-  readonly plainType: string;
-  readonly isDomain: boolean;
-  /** Null if the type has no binary output. */
-  readonly send: string | null;
-  readonly modifier: number;
-  readonly notNull: boolean;
-  readonly default: string | null;
-  /** The default in the form of postgres/comparable.ts. */
-  readonly comparableDefault: string | null;
-  /** '', or the kind of a generated column: 's' stored, 'v' virtual. */
-  readonly generated: string;
-  /** '' or an identity: 'a' always, 'd' by default. */
-  readonly identity: string;
-  /** Null for types without a collation. */
-  readonly collation: {
-    readonly name: string;
-    readonly deterministic: boolean;
-    readonly isTypes: boolean;
-  } | null;
-  /** Null if it is the default of the type. */
-  readonly storage: string | null;
-  readonly comment: string | null;
+export interface ExistingColumn extends Column {
   readonly sequence: ColumnSequence | null;
 }
 

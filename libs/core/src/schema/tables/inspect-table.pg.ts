@@ -9,7 +9,7 @@ import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import type { ExistingColumn, ExistingTable, NodeTable } from './existing-table.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
-import { baseTypeNameSql, columnBaseTypeSql } from '../../collections/type-name.ts';
+import { columnNameSql, columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';
 
 const collections = 'pgquorum.collection';
 /** Replaces the table of collections on a database that is not a node yet. */
@@ -22,30 +22,18 @@ const sequenceSql = `(select jsonb_build_object('schema', sn.nspname, 'name', sc
     s.seqmin::text, 'max', s.seqmax::text, 'cache', s.seqcache::text, 'cycle', s.seqcycle, 'position', null)
   from (
     select d.objid as oid, d.deptype as tie from pg_depend d where d.classid = 'pg_class'::regclass
-    and d.refclassid = 'pg_class'::regclass and d.refobjid = a.attrelid and d.refobjsubid = a.attnum
+    and d.refclassid = 'pg_class'::regclass and d.refobjid = a.relation and d.refobjsubid = a.number
     and d.deptype in ('a', 'i')
     union all
     select d.refobjid, 'n' from pg_attrdef f join pg_depend d on d.classid = 'pg_attrdef'::regclass and d.objid = f.oid
-    and d.refclassid = 'pg_class'::regclass where f.adrelid = a.attrelid and f.adnum = a.attnum
+    and d.refclassid = 'pg_class'::regclass where f.adrelid = a.relation and f.adnum = a.number
   ) found join pg_sequence s on s.seqrelid = found.oid join pg_class sc on sc.oid = s.seqrelid
   join pg_namespace sn on sn.oid = sc.relnamespace
   order by found.tie = 'n' limit 1)`;
 
-const columnsSql = `(select coalesce(jsonb_agg(jsonb_build_object('name', a.attname, 'type',
-  format_type(a.atttypid, a.atttypmod), 'baseType', ${baseTypeNameSql('t')}, 'isDomain', t.typtype = 'd',
-    'plainType', ${columnBaseTypeSql('a')},
-    'comparableDefault', ${comparableSql('pg_get_expr(f.adbin, f.adrelid, true)')},
-    'send', nullif(t.typsend, 0)::text, 'modifier', a.atttypmod, 'notNull', a.attnotnull, 'default',
-    case when a.attidentity = '' then pg_get_expr(f.adbin, f.adrelid) end, 'generated', a.attgenerated, 'identity',
-    a.attidentity,
-    'collation', (select jsonb_build_object('name', format('%I.%I', ln.nspname, l.collname), 'deterministic',
-    l.collisdeterministic, 'isTypes', l.oid = t.typcollation) from pg_collation l
-    join pg_namespace ln on ln.oid = l.collnamespace where l.oid = a.attcollation),
-    'storage', case when a.attstorage <> t.typstorage then a.attstorage end, 'comment',
-    col_description(a.attrelid, a.attnum), 'sequence', ${sequenceSql}) order by a.attnum), '[]')
-  from pg_attribute a join pg_type t on t.oid = a.atttypid left join pg_attrdef f on f.adrelid = a.attrelid
-  and f.adnum = a.attnum
-  where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped)`;
+const columnsSql = `(select coalesce(jsonb_agg(
+    (to_jsonb(a) - 'relation') || jsonb_build_object('sequence', ${sequenceSql}) order by a.number), '[]')
+  from ${columnsFrom(...declaredFacts)} a where a.relation = r.oid)`;
 
 const foreignKeysSql = (side: 'conrelid' | 'confrelid'): string =>
   `(select coalesce(jsonb_agg(jsonb_build_object('name', k.conname, 'from',
@@ -94,17 +82,16 @@ const tableSql = `select jsonb_build_object(
   'isPartition', r.relispartition, 'isInherited',
   exists (select from pg_inherits i where i.inhrelid = r.oid or i.inhparent = r.oid), 'replicaIdentity', r.relreplident,
   'partitionKey', pg_get_partkeydef(r.oid), 'partitions', ${partitionsSql},
-  'partitionColumns', array(select distinct a.attname from pg_partitioned_table p cross join unnest(p.partattrs) c(num)
-    left join pg_attribute a on a.attrelid = p.partrelid and a.attnum = c.num
-    where ${inTree('p.partrelid')} order by 1),
+  'partitionColumns', array(select distinct ${columnNameSql('p.partrelid', 'c.num')}
+    from pg_partitioned_table p cross join unnest(p.partattrs) c(num) where ${inTree('p.partrelid')} order by 1),
   'hidesRows', r.relrowsecurity and row_security_active(r.oid), 'policies',
   (select count(*) from pg_policy p where p.polrelid = r.oid), 'rules',
   (select count(*) from pg_rewrite w where w.ev_class = r.oid and w.rulename <> '_RETURN'),
   'rowsEstimated', r.reltuples, 'columns', ${columnsSql},
   'key', (select jsonb_build_object('name', k.conname, 'deferrable', k.condeferrable, 'definition',
   pg_get_constraintdef(k.oid),
-      'columns', (select jsonb_agg(a.attname order by c.ord) from unnest(k.conkey) with ordinality c(num, ord)
-      join pg_attribute a on a.attrelid = k.conrelid and a.attnum = c.num)) from pg_constraint k
+      'columns', (select jsonb_agg(${columnNameSql('k.conrelid', 'c.num')} order by c.ord)
+      from unnest(k.conkey) with ordinality c(num, ord))) from pg_constraint k
       where k.conrelid = r.oid and k.contype = 'p'),
   'uniques', (select coalesce(jsonb_agg(jsonb_build_object('name', ic.relname, 'definition',
   coalesce(pg_get_constraintdef(k.oid), pg_get_indexdef(i.indexrelid))) order by ic.relname), '[]')

@@ -127,14 +127,14 @@ function columnSql(column: ExistingColumn, sequences: ReadonlyMap<string, Sequen
     ...(collation === null || collation.isTypes ? [] : [`collate ${collation.name}`]),
     ...(column.generated === ''
       ? column.identity === ''
-        ? column.default === null
+        ? column.defaultSql === null
           ? []
-          : [`default ${column.default}`]
+          : [`default ${column.defaultSql}`]
         : [
             `generated ${column.identity === 'a' ? 'always' : 'by default'} as identity ` +
               `(${sequenceName(column)}${sequenceOptions(column, sequences)})`,
           ]
-      : [`generated always as (${column.default}) ${column.generated === 's' ? 'stored' : 'virtual'}`]),
+      : [`generated always as (${column.defaultSql}) ${column.generated === 's' ? 'stored' : 'virtual'}`]),
     ...(column.notNull ? ['not null'] : []),
   ].join(' ');
 }

@@ -6,6 +6,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { readToc } from '../../postgres/dump-toc.ts';
@@ -215,12 +216,12 @@ async function migrationRecords({ lack, source, replicated }: Creation): Promise
     const { rows } = await source.query<{ texts: string }>(
       `select array(select pg_catalog.record_out(t.*)::text from ${table} t)::text as texts`,
     );
-    const numbered = `select pg_get_serial_sequence(${quoteText(table)}, a.attname) as sequence, a.attname
-      from pg_attribute a where a.attrelid = ${quoteText(table)}::regclass and a.attnum > 0 and not a.attisdropped`;
+    const numbered = `select pg_get_serial_sequence(${quoteText(table)}, a.name) as sequence, a.name
+      from ${columnsFrom()} a where a.relation = ${quoteText(table)}::regclass`;
     const body = `declare one record; begin
       insert into ${table} overriding system value select * from unnest(${quoteText(rows[0]!.texts)}::${table}[]);
       for one in select * from (${numbered}) c where c.sequence is not null loop
-        execute format('select setval(%L, max(%I)) from %s', one.sequence, one.attname, ${quoteText(table)});
+        execute format('select setval(%L, max(%I)) from %s', one.sequence, one.name, ${quoteText(table)});
       end loop;
     end`;
     statements.push({ owner: one.maker!, sql: `do\n${quoteText(body)}` });

@@ -1,5 +1,6 @@
 /** Sets the sequences of attached schemas apart by steps or ranges, above all drawn numbers. Can be repeated. */
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteText, type TableName } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -36,15 +37,15 @@ const sequencesSql = `select format('%I.%I', n.nspname, c.relname) as name, s.se
     s.seqincrement > 0 and not s.seqcycle as "isUpwards",
     (select r.rolsuper and r.rolname <> current_user from pg_roles r where r.oid = c.relowner) as "isSuperusers",
     format('greatest((select last_value from %I.%I), %s)', n.nspname, c.relname, coalesce((
-      select string_agg(format('(select max(%I) from %s)', a.attname, a.attrelid::regclass), ', ')
-      from pg_attribute a where (a.attrelid, a.attnum) in (
+      select string_agg(format('(select max(%I) from %s)', a.name, a.relation::regclass), ', ')
+      from ${columnsFrom('typeOid')} a where (a.relation, a.number) in (
           select d.refobjid, d.refobjsubid union all
           select f.adrelid, f.adnum from pg_depend u join pg_attrdef f on f.oid = u.objid
           where u.classid = 'pg_attrdef'::regclass and u.refclassid = 'pg_class'::regclass and u.refobjid = c.oid)
-        and a.atttypid = any ('{int2,int4,int8}'::regtype[]) and has_table_privilege(a.attrelid, 'select')
-        and (select t.relkind in ('r', 'p') from pg_class t where t.oid = a.attrelid)
-        and not row_security_active(a.attrelid)
-        and ($4 or exists (select from pg_index i where i.indrelid = a.attrelid and i.indkey[0] = a.attnum))),
+        and a."typeOid" = any ('{int2,int4,int8}'::regtype[]) and has_table_privilege(a.relation, 'select')
+        and (select t.relkind in ('r', 'p') from pg_class t where t.oid = a.relation)
+        and not row_security_active(a.relation)
+        and ($4 or exists (select from pg_index i where i.indrelid = a.relation and i.indkey[0] = a.number))),
       'null')) as highest
   from pg_sequence s join pg_class c on c.oid = s.seqrelid join pg_namespace n on n.oid = c.relnamespace
   left join pg_depend d on d.classid = 'pg_class'::regclass and d.objid = c.oid

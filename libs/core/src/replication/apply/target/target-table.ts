@@ -1,16 +1,14 @@
 /** The description of a collection's table on the target node, for building statements. Pure. */
+import type { Column } from '../../../postgres/columns.pg.ts';
 import type { StampedTable } from '../../../collections/unversioned-rows.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import type { RowImage, TableImage } from '../../../model/changes/change.ts';
 import type { TypeShape } from './type-shape.ts';
 
-export interface TargetColumn {
-  readonly name: string;
+export interface TargetColumn extends Column<'name' | 'sqlType'> {
   /** Type name without schema, as in a TableImage. For a domain, the name of its base type. */
   readonly type: string;
   readonly typeOid: number;
-  /** Schema-qualified and quoted, for casts. */
-  readonly sqlType: string;
   /** The type's binary output function, schema-qualified. */
   readonly send: string;
   /**
@@ -60,15 +58,10 @@ export interface TargetTable extends StampedTable {
 /** Literals with casts, as pg_get_expr prints them. They have the same value on every node and at any time. */
 const constant = /^\(?(?:-?\d[\d.]*|true|false|null|e?'(?:[^']|'')*'|array\[\])\)?(?:::[\w ."()[\],]+)*$/i;
 
-export interface ColumnFacts {
-  readonly identity: boolean;
-  readonly notNull: boolean;
-  /** Null if there is no default. */
-  readonly defaultSql: string | null;
-}
+type ColumnFacts = Column<'identity' | 'notNull' | 'defaultSql'>;
 
 export function whenMissing({ identity, notNull, defaultSql }: ColumnFacts): Missing {
-  if (identity) return { kind: 'drift', why: 'which is an identity column on this node' };
+  if (identity !== '') return { kind: 'drift', why: 'which is an identity column on this node' };
   if (defaultSql !== null)
     return constant.test(defaultSql)
       ? { kind: 'fill', sql: defaultSql }
@@ -78,21 +71,12 @@ export function whenMissing({ identity, notNull, defaultSql }: ColumnFacts): Mis
     : { kind: 'fill', sql: 'null' };
 }
 
-/** What `add column` has given to the rows that existed: pg_attribute.attmissingval. */
-export interface AddedValue {
-  readonly sql: string;
-  readonly hex: string;
-}
-
 /**
  * Like `whenMissing`, where schema changes replicate. The origin has added the column after it wrote the row, so the
  * row has there what `add column` gave it, whatever the default is now. The catalog keeps that value until the table is
  * rewritten. If it is not known, the row is fetched again when the origin has the column (drift-recovery.pg.ts).
  */
-export function whenAdded(
-  column: ColumnFacts & { readonly added: AddedValue | null; readonly named: boolean },
-  isRewritten: boolean,
-): Missing {
+export function whenAdded(column: ColumnFacts & Column<'added' | 'named'>, isRewritten: boolean): Missing {
   const byDefault = whenMissing(column);
   const { added } = column;
   if (added === null || column.named)

@@ -11,21 +11,16 @@ import type { RangePartitioning } from '../../../model/placement/partitioning.ts
 import { columnsMarkSql } from '../../../collections/columns-mark.ts';
 import { operatorSql } from '../../../collections/foreign-keys.ts';
 import { epochSql } from '../../../collections/epoch.ts';
-import { baseTypeNameSql, namesObjectsSql } from '../../../collections/type-name.ts';
-import {
-  whenAdded,
-  whenMissing,
-  type AddedValue,
-  type TargetColumn,
-  type TargetTable,
-} from './target-table.ts';
+import { columnNameSql, describeTableSql, type Column } from '../../../postgres/columns.pg.ts';
+import { whenAdded, whenMissing, type TargetColumn, type TargetTable } from './target-table.ts';
 import { firstOwnOid, withOids, type TypeShape } from './type-shape.ts';
 
 /** How long a definition is cached. */
 const freshMs = 30_000;
 
-/** What comes before the only element of an array in binary format. */
-const arrayHeaderBytes = 24;
+const typeFacts = ['baseType', 'sqlType', 'typeOid', 'typeCategory', 'modifier', 'collationName'] as const;
+const valueFacts = ['notNull', 'generated', 'identity', 'defaultSql', 'added', 'send', 'named'] as const;
+type FoundColumn = Column<(typeof typeFacts | typeof valueFacts)[number] | 'name'>;
 
 interface TableRow {
   table_schema: string;
@@ -43,33 +38,16 @@ interface TableRow {
   changed_key: string | null;
   follows_schema: boolean;
   is_rewritten: boolean;
-  columns:
-    | {
-        name: string;
-        type: string;
-        oid: string;
-        sql_type: string;
-        send: string;
-        goes_alone: boolean;
-        generated: boolean;
-        named: boolean;
-        identity: boolean;
-        has_modifier: boolean;
-        notNull: boolean;
-        defaultSql: string | null;
-        added: AddedValue | null;
-        collation: string | null;
-      }[]
-    | null;
+  columns: FoundColumn[] | null;
 }
 
 /** A unique constraint has only plain columns, with their own collations, and no predicate. */
 const deferrableSql = `(select json_agg(json_build_object('name', x.relname, 'same', (
     select string_agg(format(
       case when i.indnullsnotdistinct then '(o.%1$I %2$s t.%1$I or o.%1$I is null and t.%1$I is null)'
-      else 'o.%1$I %2$s t.%1$I' end, a.attname, ${operatorSql('m.amopopr')}), ' and ')
+      else 'o.%1$I %2$s t.%1$I' end, ${columnNameSql('i.indrelid', 'i.indkey[at]')},
+      ${operatorSql('m.amopopr')}), ' and ')
     from generate_series(0, i.indnkeyatts - 1) at
-    join pg_attribute a on a.attrelid = i.indrelid and a.attnum = i.indkey[at]
     join pg_opclass l on l.oid = i.indclass[at]
     join pg_amop m on m.amopfamily = l.opcfamily and m.amopstrategy = 3
       and m.amoplefttype = l.opcintype and m.amoprighttype = l.opcintype)))
@@ -87,20 +65,7 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
      ${deferrableSql} as deferrable,
      (select t.key_column from pgquorum.changed_table t where t.collection = $1) as changed_key,
      c.definition -> 'attached' ->> 'updatedAt' as updated_at, ${keepsSiblingsSql('c.name')} as keeps_siblings,
-     (select jsonb_agg(jsonb_build_object('name', a.attname, 'type', ${baseTypeNameSql('t')}, 'oid', t.oid::text,
-     'sql_type', format('%I.%I', n.nspname, t.typname), 'send',
-     (select format('%I.%I', fn.nspname, f.proname) from pg_proc f join pg_namespace fn on fn.oid = f.pronamespace
-     where f.oid = t.typsend), 'goes_alone', t.typcategory in ('A', 'C'), 'generated', a.attgenerated <> '',
-     'named', ${namesObjectsSql('t')}, 'identity', a.attidentity <> '', 'notNull', a.attnotnull,
-       'has_modifier', a.atttypmod >= 0,
-       'collation', nullif(a.attcollation, 0)::regcollation::text,
-       'added', case when a.atthasmissing and t.typsend <> 0 then jsonb_build_object(
-         'sql', quote_literal((a.attmissingval::text::text[])[1]),
-         'hex', encode(substr(anyarray_send(a.attmissingval), ${arrayHeaderBytes + 1}), 'hex')) end,
-       'defaultSql', (select pg_get_expr(d.adbin, d.adrelid) from pg_attrdef d where d.adrelid = r.oid
-       and d.adnum = a.attnum)) order by a.attnum)
-      from pg_attribute a join pg_type t on t.oid = a.atttypid join pg_namespace n on n.oid = t.typnamespace
-      where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped) as columns
+     ${describeTableSql('r.oid', ['name', ...typeFacts, ...valueFacts])} as columns
    from pgquorum.collection c
    left join pg_class r on r.oid = to_regclass(format('%I.%I', c.table_schema, c.table_name)) and r.oid = c.relation
    where c.name = $1`;
@@ -109,9 +74,9 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
  * A key may come from a node whose table is wider already (collections/key-types.ts). So its type has no length, and
  * is never a domain.
  */
-const keyColumn = ({ name, type, collation, has_modifier }: NonNullable<TableRow['columns']>[number]) => ({
+const keyColumn = ({ name, baseType: type, collationName: collation, modifier }: FoundColumn) => ({
   name,
-  ...(['numeric', 'bpchar', 'float4', 'float8'].includes(type) && !has_modifier
+  ...(['numeric', 'bpchar', 'float4', 'float8'].includes(type) && modifier < 0
     ? { hasSpellings: true as const }
     : {}),
   type: `pg_catalog.${type.replace(/^int[24]$/, 'int8')}`,
@@ -175,17 +140,16 @@ export class TargetCatalog {
       );
     const columns: TargetColumn[] = [];
     for (const column of row.columns) {
-      const { name, type, oid, sql_type: sqlType, send, goes_alone: goesAlone, generated } = column;
       columns.push({
-        name,
-        type,
-        typeOid: Number(oid),
-        sqlType,
-        send,
-        goesAlone,
-        generated,
+        name: column.name,
+        type: column.baseType,
+        typeOid: Number(column.typeOid),
+        sqlType: column.sqlType,
+        send: column.send!,
+        goesAlone: ['A', 'C'].includes(column.typeCategory),
+        generated: column.generated !== '',
         missing: row.follows_schema ? whenAdded(column, row.is_rewritten) : whenMissing(column),
-        shape: await this.shapeOf(Number(oid)),
+        shape: await this.shapeOf(Number(column.typeOid)),
         named: column.named ? new Map<string, Buffer>() : null,
       });
     }
@@ -211,11 +175,11 @@ export class TargetCatalog {
   /** Null if the type contains no user-defined types: built-in types have the same oids everywhere. */
   private async shapeOf(oid: number): Promise<TypeShape | null> {
     if (oid < firstOwnOid) return null;
-    const rows = await this.client.query<{ base: string; element: string | null; fields: string[] | null }>(
+    type Parts = { base: string; element: string | null; fields: Column<'typeOid'>[] | null };
+    const rows = await this.client.query<Parts>(
       `select t.typbasetype::text as base,
         case when t.typsubscript = 'array_subscript_handler'::regproc then t.typelem::text end as element,
-         (select array_agg(a.atttypid::text order by a.attnum) from pg_attribute a where t.typtype = 'c'
-         and a.attrelid = t.typrelid and a.attnum > 0 and not a.attisdropped) as fields
+        ${describeTableSql('t.typrelid', ['typeOid'])} as fields
        from pg_type t where t.oid = $1`,
       [oid],
     );
@@ -230,7 +194,8 @@ export class TargetCatalog {
     }
     if (fields === null) return null;
     const shapes: { oid: number; shape: TypeShape | null }[] = [];
-    for (const field of fields) shapes.push({ oid: Number(field), shape: await this.shapeOf(Number(field)) });
+    for (const { typeOid } of fields)
+      shapes.push({ oid: Number(typeOid), shape: await this.shapeOf(Number(typeOid)) });
     return shapes.some((field) => field.oid >= firstOwnOid || field.shape !== null)
       ? { kind: 'composite', fields: shapes }
       : null;

@@ -16,6 +16,7 @@ import type { ShardRole } from '../../../model/shards/entry.ts';
 import { hasCode } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { monotonicMs } from '../../../platform/runtime.ts';
+import { columnsFrom } from '../../../postgres/columns.pg.ts';
 import { hold } from '../../../postgres/driver/pipeline.pg.ts';
 import { isConnectionError, isLockConflict } from '../../../postgres/classify.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
@@ -169,12 +170,12 @@ interface TableFacts {
 /** The statements check all this again. Reading it first only avoids refusals that are certain. */
 const factsSql = `select pgquorum.is_plain(r.oid, $3) and not row_security_active(r.oid) as plain,
     (select json_agg(json_build_array(s.shard, s.role)) from pgquorum.shard_role s where s.collection = $1) as roles,
-    array(select case when a.atttypid in ('int2'::regtype, 'int4'::regtype, 'int8'::regtype) then 'number'
-        when a.atttypid = 'uuid'::regtype then 'bytes'
-        when a.atttypid in ('text'::regtype, 'varchar'::regtype) and a.attcollation = '"C"'::regcollation then 'bytes'
-        end
-      from unnest($4::text[]) with ordinality k(name, place)
-      left join pg_attribute a on a.attrelid = r.oid and a.attname = k.name order by k.place) as sorts
+    array(select case when a."typeOid" in ('int2'::regtype, 'int4'::regtype, 'int8'::regtype) then 'number'
+        when a."typeOid" = 'uuid'::regtype then 'bytes'
+        when a."typeOid" in ('text'::regtype, 'varchar'::regtype) and a."collationName" = 'pg_catalog."C"'
+        then 'bytes' end
+      from unnest($4::text[]) with ordinality k(name, place) left join ${columnsFrom('typeOid', 'collationName')} a
+        on a.relation = r.oid and a.name = k.name order by k.place) as sorts
   from pg_class r where r.oid = to_regclass($2)`;
 
 interface FactsRow {

@@ -1,6 +1,7 @@
 /** Writes the rows of a batch, and detects whether a user's trigger changed them. */
 import type { RowDelta, RowImage } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
+import { columnsFrom, type Column } from '../../../postgres/columns.pg.ts';
 import { arrayOf, type ColumnArray } from '../../../postgres/binary-array.ts';
 import { quoteName, quoteTable } from '../../../postgres/identifier.ts';
 import { throwIfRefused } from '../../../postgres/refusal.ts';
@@ -182,10 +183,8 @@ function* inStatements(rows: readonly Values[], columns: readonly TargetColumn[]
  * a temporary value that no other row has, and then its real one, in the same transaction.
  */
 
-interface IndexedColumn {
+interface IndexedColumn extends Column<'name' | 'type'> {
   readonly index: number;
-  readonly name: string;
-  readonly type: string;
   /** The column's type. For a domain it is the type that the domain is made from. */
   readonly base: string;
   readonly length: number;
@@ -193,20 +192,20 @@ interface IndexedColumn {
 }
 
 /** For an index on an expression, pg_depend lists the columns. */
-const columnsSql = `select i.indexrelid::int as index, a.attname as name, format_type(a.atttypid, a.atttypmod) as type,
+const columnsSql = `select i.indexrelid::int as index, a.name, a.type,
     format_type(coalesce(nullif(t.typbasetype, 0), t.oid), null) as base,
-    greatest(a.atttypmod, t.typtypmod) - 4 as length,
-    not (a.attnotnull or t.typnotnull or i.indnullsnotdistinct) as nullable
+    greatest(a.modifier, t.typtypmod) - 4 as length,
+    not (a."notNull" or t.typnotnull or i.indnullsnotdistinct) as nullable
   from pg_index i
     cross join lateral (
       select k.attnum from unnest(i.indkey::int2[]) with ordinality k(attnum, place) where k.place <= i.indnkeyatts
       union
       select d.refobjsubid from pg_depend d
       where d.classid = 'pg_class'::regclass and d.objid = i.indexrelid and d.refobjid = i.indrelid) c
-    join pg_attribute a on a.attrelid = i.indrelid and a.attnum = c.attnum and a.attnum > 0 and a.attgenerated = ''
-    join pg_type t on t.oid = a.atttypid
-  where i.indrelid = $1::regclass and (i.indisunique or i.indisexclusion) and a.attname <> all($2::text[])
-  order by i.indexrelid, a.attnum`;
+    join ${columnsFrom('type', 'typeOid', 'modifier', 'notNull', 'generated')} a
+      on a.relation = i.indrelid and a.number = c.attnum and a.generated = '' join pg_type t on t.oid = a."typeOid"
+  where i.indrelid = $1::regclass and (i.indisunique or i.indisexclusion) and a.name <> all($2::text[])
+  order by i.indexrelid, a.number`;
 
 /** A value that probably no other row has. If one has it, the transaction fails and is retried later. */
 function freeValue({ type, base, length, nullable }: IndexedColumn): string | null {

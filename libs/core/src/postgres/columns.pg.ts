@@ -1,0 +1,137 @@
+/**
+ * Describes the columns of tables. Dropped columns and system columns are left out. A statement computes only the facts
+ * that its caller names. No fact calls a function of pgquorum, so all work in a database that is not a node yet.
+ */
+import type pg from 'pg';
+import { comparableSql } from './comparable.ts';
+
+/** SQL for a value of type T, from the row `att` of pg_attribute. */
+const fact = <T>(sql: string) => sql as string & { readonly value: T };
+const ofType = <T>(sql: string) => fact<T>(`(select ${sql} from pg_type typ where typ.oid = att.atttypid)`);
+const ofDefault = (sql: string) =>
+  fact<string | null>(
+    `(select ${sql} from pg_attrdef d where d.adrelid = att.attrelid and d.adnum = att.attnum)`,
+  );
+const ofCollation = (sql: string) => `(select ${sql} from pg_collation l where l.oid = att.attcollation)`;
+const collationName = `format('%s.%I', l.collnamespace::regnamespace, l.collname)`;
+
+const underDomains = (sql: string): string =>
+  `(with recursive under (type, modifier) as (select att.atttypid, att.atttypmod union all
+      select d.typbasetype, d.typtypmod from under u join pg_type d on d.oid = u.type and d.typtype = 'd'
+    ) select ${sql} from under u join pg_type b on b.oid = u.type and b.typtype <> 'd')`;
+
+/**
+ * SQL: whether a value of the type contains the oid of a catalog object (`regclass`, `regconfig` …), directly or inside
+ * an array, domain, composite or range. The same oid means another object on another node. So these values are sent as
+ * text, which contains the object's name.
+ */
+export const namesObjectsSql = (typeOid: string): string =>
+  `(with recursive inside as (
+     select ${typeOid} as oid
+     union select part.oid from inside i join pg_type y on y.oid = i.oid cross join lateral (
+       select y.typbasetype as oid union all select y.typelem union all select f.atttypid from pg_attribute f
+       where f.attrelid = y.typrelid and f.attnum > 0 and not f.attisdropped
+       union all select g.rngsubtype from pg_range g where y.oid in (g.rngtypid, g.rngmultitypid)) part
+       where part.oid <> 0
+   ) select exists (select from inside i join pg_type n on n.oid = i.oid
+   where n.typnamespace = 'pg_catalog'::regnamespace and n.typtype = 'b' and n.typname like 'reg%'))`;
+
+/** Where the only element of an array begins in its binary format. */
+const elementAt = 25;
+
+/** What `create table` has declared. These facts include the defaults, so they lock the table. */
+const declared = {
+  name: fact<string>('att.attname'),
+  /** Stays the same when the column is renamed. */
+  number: fact<number>('att.attnum'),
+  /** As SQL writes it under the search path, with its modifier: `vector(3)`, `text`. */
+  type: fact<string>('format_type(att.atttypid, att.atttypmod)'),
+  /** Like `type`, but for a domain the type under it, with the length or precision of the domain. */
+  plainType: fact<string>(`case when att.atttypid < 16384 then format_type(att.atttypid, att.atttypmod)
+    else ${underDomains('format_type(u.type, u.modifier)')} end`),
+  /** The name without schema. For a domain that of the type under it, which the replication protocol announces. */
+  baseType: ofType<string>(
+    `case typ.typtype when 'd' then ${underDomains('b.typname')} else typ.typname end::text`,
+  ),
+  /** Negative if there is none. */
+  modifier: fact<number>('att.atttypmod'),
+  isDomain: ofType<boolean>(`typ.typtype = 'd'`),
+  /** The type's binary output function, schema-qualified. Null if the type has none. */
+  send: ofType<string | null>(`(select format('%s.%I', f.pronamespace::regnamespace, f.proname) from pg_proc f
+    where f.oid = typ.typsend)`),
+  /** Null for types without a collation. */
+  collation: ofType<Readonly<{ name: string; deterministic: boolean; isTypes: boolean }> | null>(
+    ofCollation(`jsonb_build_object('name', ${collationName}, 'deterministic', l.collisdeterministic,
+      'isTypes', l.oid = typ.typcollation)`),
+  ),
+  notNull: fact<boolean>('att.attnotnull'),
+  /** '', or the kind of a generated column: 's' stored, 'v' virtual. */
+  generated: fact<string>('att.attgenerated'),
+  /** '', or the kind of an identity: 'a' always, 'd' by default. */
+  identity: fact<string>('att.attidentity'),
+  /** The default, or the expression of a generated column. Locks the table, so it waits behind an `alter table`. */
+  defaultSql: ofDefault('pg_get_expr(d.adbin, d.adrelid)'),
+  /** The same in the form of comparable.ts. Locks the table too. No other fact does. */
+  comparableDefault: ofDefault(comparableSql('pg_get_expr(d.adbin, d.adrelid, true)')),
+  /** Null if it is the default of the type. */
+  storage: ofType<string | null>('nullif(att.attstorage, typ.typstorage)'),
+  comment: fact<string | null>('col_description(att.attrelid, att.attnum)'),
+};
+
+const facts = {
+  ...declared,
+  collationName: fact<string | null>(ofCollation(collationName)),
+  /** Schema-qualified and quoted, without the modifier. */
+  sqlType: ofType<string>(`format('%s.%I', typ.typnamespace::regnamespace, typ.typname)`),
+  typeOid: fact<string>('att.atttypid'),
+  typeCategory: ofType<string>('typ.typcategory'),
+  /** See namesObjectsSql. */
+  named: fact<boolean>(namesObjectsSql('att.atttypid')),
+  /** What `add column` has given to the rows that existed, as a literal and in binary format. */
+  added: ofType<{ readonly sql: string; readonly hex: string } | null>(
+    `case when att.atthasmissing and typ.typsend <> 0 then jsonb_build_object(
+      'sql', quote_literal((att.attmissingval::text::text[])[1]),
+      'hex', encode(substr(anyarray_send(att.attmissingval), ${elementAt}), 'hex')) end`,
+  ),
+};
+
+type Fact = keyof typeof facts;
+type Declared = keyof typeof declared;
+export const declaredFacts = Object.keys(declared) as readonly Declared[];
+
+/** A column with these facts. */
+export type Column<F extends Fact = Declared> = { readonly [K in F]: (typeof facts)[K]['value'] };
+
+const from = 'from pg_attribute att where att.attnum > 0 and not att.attisdropped';
+
+/** SQL: the columns of all relations, to join like a view. It has `relation`, `number`, `name`, and these facts. */
+export function columnsFrom(...wanted: readonly Fact[]): string {
+  const list = [...new Set(['number', 'name', ...wanted] as const)].map((one) => `${facts[one]} as "${one}"`);
+  return `(select att.attrelid as relation, ${list.join(', ')} ${from})`;
+}
+
+/** SQL: the name of a column, or null. */
+export const columnNameSql = (relation: string, number: string): string =>
+  `(select att.attname ${from} and att.attrelid = ${relation} and att.attnum = ${number})`;
+
+/** SQL: the columns of the relation with this oid as a JSON array, in their order. Null if there are none. */
+export function describeTableSql(
+  relation: string,
+  wanted: readonly Fact[],
+  { writableOnly = false } = {},
+): string {
+  const pairs = wanted.map((one) => `'${one}', ${facts[one]}`);
+  return `(select jsonb_agg(jsonb_build_object(${pairs.join(', ')}) order by att.attnum)
+    ${from} and att.attrelid = ${relation}${writableOnly ? ` and att.attgenerated = ''` : ''})`;
+}
+
+/** `table` is a quoted name. Fails if there is no such table. */
+export async function describeTable<F extends Fact>(
+  client: Pick<pg.ClientBase, 'query'>,
+  table: string,
+  wanted: readonly F[],
+  options: { readonly writableOnly?: boolean } = {},
+): Promise<Column<F>[]> {
+  const sql = `select ${describeTableSql('$1::regclass', wanted, options)} as columns`;
+  return (await client.query<{ columns: Column<F>[] | null }>(sql, [table])).rows[0]!.columns ?? [];
+}
