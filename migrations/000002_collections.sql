@@ -77,6 +77,14 @@ comment on column pgquorum.collection.unversioned_at is
 comment on column pgquorum.collection.compared_at is
   'When the last comparison of all rows began that left no difference between the nodes.';
 
+create function pgquorum.version_key_name(name text) returns text
+  language sql immutable
+  return case when name in ('rank', 'epoch', 'hlc', 'origin', 'counter', 'clock', 'seen', 'deleted', 'applied', 'shard',
+    'request', 'crdt', 'unopposed') then '__key_' || name else name end;
+comment on function pgquorum.version_key_name(text) is
+  'The name of a key column in the version table, which has these columns itself'
+  ' (libs/core/src/collections/key-sql.ts).';
+
 create view pgquorum.changed_table as
 select * from (
   select c.name as collection, format('%I.%I', c.table_schema, c.table_name) as "table",
@@ -114,7 +122,7 @@ select * from (
       from pg_attribute a where a.attrelid = own.oid and a.attname = k.name::name limit 1
     ) a on true
     where a.atttypid is null or pgquorum.key_type(a.atttypid) <> (
-      select v.atttypid from pg_attribute v where v.attname = k.name::name and v.attrelid = (
+      select v.atttypid from pg_attribute v where v.attname = pgquorum.version_key_name(k.name)::name and v.attrelid = (
         select r.oid from pg_class r
         where r.relname = ('version_' || c.name)::name and r.relnamespace = 'pgquorum'::regnamespace
       )

@@ -413,10 +413,12 @@ $$;
 comment on function pgquorum.place_partition_triggers(oid) is
   'Gives the triggers of a collection''s table to its partitions, and takes them from former ones.';
 
-create function pgquorum.same_key_sql(here pgquorum.collection, other text) returns text
-  language sql immutable set search_path = pg_catalog, pg_temp
-  return (select string_agg(format('v.%1$I = %2$s.%1$I', k, other), ' and ') from unnest(here.key_columns) k);
-comment on function pgquorum.same_key_sql(pgquorum.collection, text) is 'SQL: the rows v and other have the same key.';
+create function pgquorum.same_key_sql(here pgquorum.collection, other text, is_version boolean default false)
+  returns text language sql immutable set search_path = pg_catalog, pg_temp
+  return (select string_agg(format('v.%I = %s.%I', n, other, case when is_version then n else k end), ' and ')
+    from unnest(here.key_columns) k, pgquorum.version_key_name(k) n);
+comment on function pgquorum.same_key_sql(pgquorum.collection, text, boolean) is
+  'SQL: the version v has the same key as other, which is a row or another version.';
 
 create function pgquorum.delete_vanished(here pgquorum.collection, is_all boolean) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set row_security = off as $$
@@ -452,10 +454,10 @@ begin
     ) update pgquorum.conflict c set state = 'superseded', state_hlc = $2, state_origin = $1, applied = false
     from deleted v where c.collection = $3 and %5$s and c.state = 'open' and c.kind <> 'clash' and $4 $sql$,
     version, here.relation, case when is_all then 'false' else pgquorum.same_key_sql(here, 't') end,
-    pgquorum.same_key_sql(here, 'g'),
-    (select string_agg(format('v.%I = (c.key_texts ->> %s)::%s', k.name, k.place - 1, format_type(a.atttypid, -1)),
+    pgquorum.same_key_sql(here, 'g', is_version => true),
+    (select string_agg(format('v.%I = (c.key_texts ->> %s)::%s', a.attname, k.place - 1, format_type(a.atttypid, -1)),
       ' and ') from unnest(here.key_columns) with ordinality k (name, place)
-      join pg_attribute a on a.attrelid = version and a.attname = k.name)
+      join pg_attribute a on a.attrelid = version and a.attname = pgquorum.version_key_name(k.name))
   ) using me, floor, here.name, here.definition #>> '{conflicts,strategy}' <> 'vector-clock';
 end
 $$;

@@ -15,7 +15,8 @@ comment on table pgquorum.unfolded is
 
 create function pgquorum.crdt_target(
   collection text, key text, writes boolean,
-  out rows text, out versions text, out matches text, out key_sql text, out texts text[], out fields jsonb
+  out rows text, out versions text, out matches text, out version_matches text, out key_sql text, out texts text[],
+  out fields jsonb
 ) language plpgsql stable set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_column
 declare
@@ -53,8 +54,10 @@ begin
   -- Types without their length: a cast to varchar(3) would cut a text, and find another row.
   select
       string_agg(format('k.%I = ($1)[%s]::%s', c.name, c.place, format_type(a.atttypid, -1)), ' and ' order by c.place),
+      string_agg(format('k.%I = ($1)[%s]::%s', pgquorum.version_key_name(c.name), c.place, format_type(a.atttypid, -1)),
+        ' and ' order by c.place),
       string_agg(format('k.%I::text', c.name), ', ' order by c.place)
-    into matches, key_sql
+    into matches, version_matches, key_sql
     from unnest(found_collection.key_columns) with ordinality c(name, place)
     join pg_attribute a on a.attrelid = target and a.attname = c.name;
   key_sql := format('pgquorum.key_text(%s)', key_sql);
@@ -91,7 +94,7 @@ begin
   end if;
   execute format(
     'select k.origin, k.counter, coalesce(k.seen, k.clock) as seen, k.crdt, k.shard from %s k'
-      ' where %s and not k.deleted for no key update', target.versions, target.matches
+      ' where %s and not k.deleted for no key update', target.versions, target.version_matches
   ) into version using target.texts;
   if version.seen is null then
     raise exception 'the row of collection % has no version', crdt_carry_out.collection using errcode = 'PQ007',
@@ -137,7 +140,7 @@ begin
   end if;
   -- If the key has no open conflicts, other nodes can apply this operation before the earlier ones of other nodes.
   execute format('update %s k set crdt = $2, seen = $3, unopposed = $4, applied = false where %s',
-    target.versions, target.matches
+    target.versions, target.version_matches
   ) using target.texts, changed, version.seen || jsonb_build_object(me, crdt_carry_out.counter),
     case when not exists (select from pgquorum.conflict c
       where c.collection = crdt_carry_out.collection and c.key = canonical and c.state = 'open'
@@ -197,7 +200,7 @@ declare
 begin
   target := pgquorum.crdt_target(crdt_get.collection, crdt_get.key, false);
   execute format('select true, (select k.crdt from %s k where %s) from %s k where %s',
-    target.versions, target.matches, target.rows, target.matches) into is_there, state using target.texts;
+    target.versions, target.version_matches, target.rows, target.matches) into is_there, state using target.texts;
   return case when is_there then pgquorum.crdt_values(state, target.fields) end;
 end
 $$;

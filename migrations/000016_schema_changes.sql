@@ -261,9 +261,8 @@ create function pgquorum.why_unfit(of_table regclass) returns text
       when a.attgenerated <> '' then 'is generated and part of the key: choose another key'
       when not (select l.collisdeterministic from pg_collation l where l.oid = a.attcollation) then
         'is part of the key and has a nondeterministic collation: use "C"'
-      when starts_with(a.attname, '__') or a.attname in ('rank', 'epoch', 'hlc', 'origin', 'counter', 'clock', 'seen',
-        'deleted', 'applied', 'shard', 'request', 'crdt', 'unopposed') then
-        'is part of the key and has a name that pgquorum uses itself: choose another name'
+      when starts_with(a.attname, '__') then
+        'is part of the key and begins with "__", like the columns that pgquorum uses next to it: choose another name'
     end from pg_attribute a join pg_type t on t.oid = a.atttypid
     where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped
   ) found (reason) where r.oid = of_table
@@ -330,6 +329,8 @@ begin
         format('trim_scale\(([a-z.]*"[a-z_]*_key_%s_?")\)', one.place),
         case when one.key ->> 'type' in ('real', 'double precision') then '(\1 + 0::real)' else '\1' end, 'g');
     end if;
+    statement := replace(statement, format('pgquorum_version_key_%s_', one.place),
+      pgquorum.version_key_name(one.key ->> 'name'));
     statement := replace(replace(replace(statement, format('pgquorum_key_%s_', one.place), one.key ->> 'name'),
       format('pgquorum_type_%s_', one.place), one.key ->> 'type'),
       format(' collate pgquorum_collation_%s_', one.place), coalesce(' collate ' || (one.key ->> 'collation'), ''));
@@ -349,6 +350,8 @@ declare
   name_now text := live ->> 'table';
   key_now text[] := array(select k ->> 'name' from jsonb_array_elements(live -> 'key') k);
   at integer := (select min(n) from generate_subscripts(key_now, 1) n where key_now[n] <> here.key_columns[n]);
+  in_versions text := pgquorum.version_key_name(here.key_columns[at]);
+  in_versions_now text := pgquorum.version_key_name(key_now[at]);
   body text;
 begin
   if at is null and name_now = here.table_name then return; end if;
@@ -359,7 +362,11 @@ begin
     body := replace(body, format('"%s"."%s"', here.table_schema, here.table_name), 'pgquorum_table_');
     if at is not null then
       body := replace(body, 'collate "C"', 'pgquorum_collation_');
+      -- The version table may have another name for the column: see versionKeys in trigger.ts.
+      body := replace(body, format('v."%s"', in_versions), 'v.pgquorum_version_key_');
+      body := replace(body, format('/* v */"%s"', in_versions), '/* v */pgquorum_version_key_');
       body := replace(body, format('"%s"', here.key_columns[at]), format('"%s"', key_now[at]));
+      body := replace(body, 'pgquorum_version_key_', format('"%s"', in_versions_now));
       body := replace(body, 'pgquorum_collation_', 'collate "C"');
     end if;
     body := replace(body, format('tg_table_name <> %L', here.table_name), format('tg_table_name <> %L', name_now));
@@ -368,11 +375,12 @@ begin
     execute replace(body, 'pgquorum_table_', format('"%s"."%s"', schema_now, name_now));
   end loop;
   if at is not null then
-    execute format('alter table %s rename %I to %I', version, here.key_columns[at], key_now[at]);
+    execute format('alter table %s rename %I to %I', version, in_versions, in_versions_now);
     select regexp_replace(pg_get_triggerdef(g.oid), '^CREATE(.*keep_request).*', 'CREATE OR REPLACE\1') into strict body
       from pg_trigger g where g.tgrelid = version and g.tgname = 'pgquorum_replaced';
     execute format('%s(%s); alter table %s enable always trigger pgquorum_replaced', body,
-      (select string_agg(quote_literal(n), ', ') from unnest(here.name || key_now) n), version);
+      (select format('%L, ', here.name) || string_agg(quote_literal(pgquorum.version_key_name(n)), ', ')
+        from unnest(key_now) n), version);
   end if;
   update pgquorum.collection c set table_name = name_now, key_columns = key_now where c.name = here.name;
 end
@@ -934,8 +942,8 @@ begin
   end if;
   -- The key is the same if it has the same columns, whatever their names are now, and the same kinds of type.
   if pgquorum.key_of(format('pgquorum.%I', 'version_' || here.name)::regclass) = (
-    select jsonb_agg(c.value || jsonb_build_object('name', coalesce(
-      event #> array['before', of_table::text, 'columns', a.attnum::text, 'name'], c.value -> 'name'))
+    select jsonb_agg(c.value || jsonb_build_object('name', pgquorum.version_key_name(coalesce(
+      event #>> array['before', of_table::text, 'columns', a.attnum::text, 'name'], c.value ->> 'name')))
       order by c.ordinality)
     from jsonb_array_elements(key) with ordinality c
     join pg_attribute a on a.attrelid = of_table and a.attname = c.value ->> 'name'
@@ -1120,8 +1128,7 @@ begin
   ) is not true or not pgquorum.has_rows(here.relation) then return; end if;
   execute format(
     'select exists (select from %s t where not exists (select from pgquorum.%I v where not v.deleted and %s))',
-    here.relation, 'version_' || here.name,
-    (select string_agg(format('v.%1$I = t.%1$I', k), ' and ') from unnest(here.key_columns) k)) into has_new_keys;
+    here.relation, 'version_' || here.name, pgquorum.same_key_sql(here, 't')) into has_new_keys;
   if has_new_keys or here.definition ? 'replicationFactor' or here.definition ->> 'writes' = 'leased' then
     perform pgquorum.refuse_schema_change(
       format('it computes keys of %s, or values that other nodes write', here.relation),

@@ -279,8 +279,8 @@ begin
   end if;
   -- The key is the same if it has the same columns, whatever their names are now, and the same kinds of type.
   if pgquorum.key_of(format('pgquorum.%I', 'version_' || here.name)::regclass) = (
-    select jsonb_agg(c.value || jsonb_build_object('name', coalesce(
-      event #> array['before', of_table::text, 'columns', a.attnum::text, 'name'], c.value -> 'name'))
+    select jsonb_agg(c.value || jsonb_build_object('name', pgquorum.version_key_name(coalesce(
+      event #>> array['before', of_table::text, 'columns', a.attnum::text, 'name'], c.value ->> 'name')))
       order by c.ordinality)
     from jsonb_array_elements(key) with ordinality c
     join pg_attribute a on a.attrelid = of_table and a.attname = c.value ->> 'name'
@@ -1143,7 +1143,7 @@ begin
   end if;
   execute format(
     'select k.origin, k.counter, coalesce(k.seen, k.clock) as seen, k.crdt, k.shard from %s k'
-      ' where %s and not k.deleted for no key update', target.versions, target.matches
+      ' where %s and not k.deleted for no key update', target.versions, target.version_matches
   ) into version using target.texts;
   if version.seen is null then
     raise exception 'the row of collection % has no version', crdt_carry_out.collection using errcode = 'PQ007',
@@ -1189,7 +1189,7 @@ begin
   end if;
   -- If the key has no open conflicts, other nodes can apply this operation before the earlier ones of other nodes.
   execute format('update %s k set crdt = $2, seen = $3, unopposed = $4, applied = false where %s',
-    target.versions, target.matches
+    target.versions, target.version_matches
   ) using target.texts, changed, version.seen || jsonb_build_object(me, crdt_carry_out.counter),
     case when not exists (select from pgquorum.conflict c
       where c.collection = crdt_carry_out.collection and c.key = canonical and c.state = 'open'
@@ -1332,7 +1332,7 @@ declare
 begin
   target := pgquorum.crdt_target(crdt_get.collection, crdt_get.key, false);
   execute format('select true, (select k.crdt from %s k where %s) from %s k where %s',
-    target.versions, target.matches, target.rows, target.matches) into is_there, state using target.texts;
+    target.versions, target.version_matches, target.rows, target.matches) into is_there, state using target.texts;
   return case when is_there then pgquorum.crdt_values(state, target.fields) end;
 end
 $$;
@@ -1408,7 +1408,7 @@ COMMENT ON FUNCTION pgquorum.crdt_put(target jsonb, path text[], value jsonb) IS
 -- Name: crdt_target(text, text, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.crdt_target(collection text, key text, writes boolean, OUT rows text, OUT versions text, OUT matches text, OUT key_sql text, OUT texts text[], OUT fields jsonb) RETURNS record
+CREATE FUNCTION pgquorum.crdt_target(collection text, key text, writes boolean, OUT rows text, OUT versions text, OUT matches text, OUT version_matches text, OUT key_sql text, OUT texts text[], OUT fields jsonb) RETURNS record
     LANGUAGE plpgsql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET plan_cache_mode TO 'force_generic_plan'
@@ -1449,8 +1449,10 @@ begin
   -- Types without their length: a cast to varchar(3) would cut a text, and find another row.
   select
       string_agg(format('k.%I = ($1)[%s]::%s', c.name, c.place, format_type(a.atttypid, -1)), ' and ' order by c.place),
+      string_agg(format('k.%I = ($1)[%s]::%s', pgquorum.version_key_name(c.name), c.place, format_type(a.atttypid, -1)),
+        ' and ' order by c.place),
       string_agg(format('k.%I::text', c.name), ', ' order by c.place)
-    into matches, key_sql
+    into matches, version_matches, key_sql
     from unnest(found_collection.key_columns) with ordinality c(name, place)
     join pg_attribute a on a.attrelid = target and a.attname = c.name;
   key_sql := format('pgquorum.key_text(%s)', key_sql);
@@ -1460,10 +1462,10 @@ end
 $_$;
 
 --
--- Name: FUNCTION crdt_target(collection text, key text, writes boolean, OUT rows text, OUT versions text, OUT matches text, OUT key_sql text, OUT texts text[], OUT fields jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION crdt_target(collection text, key text, writes boolean, OUT rows text, OUT versions text, OUT matches text, OUT version_matches text, OUT key_sql text, OUT texts text[], OUT fields jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.crdt_target(collection text, key text, writes boolean, OUT rows text, OUT versions text, OUT matches text, OUT key_sql text, OUT texts text[], OUT fields jsonb) IS 'Checks the caller''s rights, and returns where a key of a collection is found, as parts of SQL.';
+COMMENT ON FUNCTION pgquorum.crdt_target(collection text, key text, writes boolean, OUT rows text, OUT versions text, OUT matches text, OUT version_matches text, OUT key_sql text, OUT texts text[], OUT fields jsonb) IS 'Checks the caller''s rights, and returns where a key of a collection is found, as parts of SQL.';
 
 --
 -- Name: crdt_total(jsonb, text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1754,10 +1756,10 @@ begin
     ) update pgquorum.conflict c set state = 'superseded', state_hlc = $2, state_origin = $1, applied = false
     from deleted v where c.collection = $3 and %5$s and c.state = 'open' and c.kind <> 'clash' and $4 $sql$,
     version, here.relation, case when is_all then 'false' else pgquorum.same_key_sql(here, 't') end,
-    pgquorum.same_key_sql(here, 'g'),
-    (select string_agg(format('v.%I = (c.key_texts ->> %s)::%s', k.name, k.place - 1, format_type(a.atttypid, -1)),
+    pgquorum.same_key_sql(here, 'g', is_version => true),
+    (select string_agg(format('v.%I = (c.key_texts ->> %s)::%s', a.attname, k.place - 1, format_type(a.atttypid, -1)),
       ' and ') from unnest(here.key_columns) with ordinality k (name, place)
-      join pg_attribute a on a.attrelid = version and a.attname = k.name)
+      join pg_attribute a on a.attrelid = version and a.attname = pgquorum.version_key_name(k.name))
   ) using me, floor, here.name, here.definition #>> '{conflicts,strategy}' <> 'vector-clock';
 end
 $_$;
@@ -2053,6 +2055,8 @@ begin
         format('trim_scale\(([a-z.]*"[a-z_]*_key_%s_?")\)', one.place),
         case when one.key ->> 'type' in ('real', 'double precision') then '(\1 + 0::real)' else '\1' end, 'g');
     end if;
+    statement := replace(statement, format('pgquorum_version_key_%s_', one.place),
+      pgquorum.version_key_name(one.key ->> 'name'));
     statement := replace(replace(replace(statement, format('pgquorum_key_%s_', one.place), one.key ->> 'name'),
       format('pgquorum_type_%s_', one.place), one.key ->> 'type'),
       format(' collate pgquorum_collation_%s_', one.place), coalesce(' collate ' || (one.key ->> 'collation'), ''));
@@ -2195,6 +2199,8 @@ declare
   name_now text := live ->> 'table';
   key_now text[] := array(select k ->> 'name' from jsonb_array_elements(live -> 'key') k);
   at integer := (select min(n) from generate_subscripts(key_now, 1) n where key_now[n] <> here.key_columns[n]);
+  in_versions text := pgquorum.version_key_name(here.key_columns[at]);
+  in_versions_now text := pgquorum.version_key_name(key_now[at]);
   body text;
 begin
   if at is null and name_now = here.table_name then return; end if;
@@ -2205,7 +2211,11 @@ begin
     body := replace(body, format('"%s"."%s"', here.table_schema, here.table_name), 'pgquorum_table_');
     if at is not null then
       body := replace(body, 'collate "C"', 'pgquorum_collation_');
+      -- The version table may have another name for the column: see versionKeys in trigger.ts.
+      body := replace(body, format('v."%s"', in_versions), 'v.pgquorum_version_key_');
+      body := replace(body, format('/* v */"%s"', in_versions), '/* v */pgquorum_version_key_');
       body := replace(body, format('"%s"', here.key_columns[at]), format('"%s"', key_now[at]));
+      body := replace(body, 'pgquorum_version_key_', format('"%s"', in_versions_now));
       body := replace(body, 'pgquorum_collation_', 'collate "C"');
     end if;
     body := replace(body, format('tg_table_name <> %L', here.table_name), format('tg_table_name <> %L', name_now));
@@ -2214,11 +2224,12 @@ begin
     execute replace(body, 'pgquorum_table_', format('"%s"."%s"', schema_now, name_now));
   end loop;
   if at is not null then
-    execute format('alter table %s rename %I to %I', version, here.key_columns[at], key_now[at]);
+    execute format('alter table %s rename %I to %I', version, in_versions, in_versions_now);
     select regexp_replace(pg_get_triggerdef(g.oid), '^CREATE(.*keep_request).*', 'CREATE OR REPLACE\1') into strict body
       from pg_trigger g where g.tgrelid = version and g.tgname = 'pgquorum_replaced';
     execute format('%s(%s); alter table %s enable always trigger pgquorum_replaced', body,
-      (select string_agg(quote_literal(n), ', ') from unnest(here.name || key_now) n), version);
+      (select format('%L, ', here.name) || string_agg(quote_literal(pgquorum.version_key_name(n)), ', ')
+        from unnest(key_now) n), version);
   end if;
   update pgquorum.collection c set table_name = name_now, key_columns = key_now where c.name = here.name;
 end
@@ -4420,19 +4431,33 @@ $_$;
 COMMENT ON FUNCTION pgquorum.run_schema_change(given jsonb, statement text) IS 'Runs the statement of another node''s schema change as the migration role. Returns false if it has run here before.';
 
 --
--- Name: same_key_sql(pgquorum.collection, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: version_key_name(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.same_key_sql(here pgquorum.collection, other text) RETURNS text
+CREATE FUNCTION pgquorum.version_key_name(name text) RETURNS text
+    LANGUAGE sql IMMUTABLE
+    RETURN CASE WHEN (name = ANY (ARRAY['rank'::text, 'epoch'::text, 'hlc'::text, 'origin'::text, 'counter'::text, 'clock'::text, 'seen'::text, 'deleted'::text, 'applied'::text, 'shard'::text, 'request'::text, 'crdt'::text, 'unopposed'::text])) THEN ('__key_'::text || name) ELSE name END;
+
+--
+-- Name: FUNCTION version_key_name(name text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.version_key_name(name text) IS 'The name of a key column in the version table, which has these columns itself (libs/core/src/collections/key-sql.ts).';
+
+--
+-- Name: same_key_sql(pgquorum.collection, text, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.same_key_sql(here pgquorum.collection, other text, is_version boolean DEFAULT false) RETURNS text
     LANGUAGE sql IMMUTABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    RETURN (SELECT string_agg(format('v.%1$I = %2$s.%1$I'::text, k.k, same_key_sql.other), ' and '::text) AS string_agg FROM unnest((same_key_sql.here).key_columns) k(k));
+    RETURN (SELECT string_agg(format('v.%I = %s.%I'::text, n.n, same_key_sql.other, CASE WHEN same_key_sql.is_version THEN n.n ELSE k.k END), ' and '::text) AS string_agg FROM unnest((same_key_sql.here).key_columns) k(k), LATERAL pgquorum.version_key_name(k.k) n(n));
 
 --
--- Name: FUNCTION same_key_sql(here pgquorum.collection, other text); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION same_key_sql(here pgquorum.collection, other text, is_version boolean); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.same_key_sql(here pgquorum.collection, other text) IS 'SQL: the rows v and other have the same key.';
+COMMENT ON FUNCTION pgquorum.same_key_sql(here pgquorum.collection, other text, is_version boolean) IS 'SQL: the version v has the same key as other, which is a row or another version.';
 
 --
 -- Name: send_made_values(pgquorum.collection, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4455,8 +4480,7 @@ begin
   ) is not true or not pgquorum.has_rows(here.relation) then return; end if;
   execute format(
     'select exists (select from %s t where not exists (select from pgquorum.%I v where not v.deleted and %s))',
-    here.relation, 'version_' || here.name,
-    (select string_agg(format('v.%1$I = t.%1$I', k), ' and ') from unnest(here.key_columns) k)) into has_new_keys;
+    here.relation, 'version_' || here.name, pgquorum.same_key_sql(here, 't')) into has_new_keys;
   if has_new_keys or here.definition ? 'replicationFactor' or here.definition ->> 'writes' = 'leased' then
     perform pgquorum.refuse_schema_change(
       format('it computes keys of %s, or values that other nodes write', here.relation),
@@ -5443,9 +5467,8 @@ CREATE FUNCTION pgquorum.why_unfit(of_table regclass) RETURNS text
       when a.attgenerated <> '' then 'is generated and part of the key: choose another key'
       when not (select l.collisdeterministic from pg_collation l where l.oid = a.attcollation) then
         'is part of the key and has a nondeterministic collation: use "C"'
-      when starts_with(a.attname, '__') or a.attname in ('rank', 'epoch', 'hlc', 'origin', 'counter', 'clock', 'seen',
-        'deleted', 'applied', 'shard', 'request', 'crdt', 'unopposed') then
-        'is part of the key and has a name that pgquorum uses itself: choose another name'
+      when starts_with(a.attname, '__') then
+        'is part of the key and begins with "__", like the columns that pgquorum uses next to it: choose another name'
     end from pg_attribute a join pg_type t on t.oid = a.atttypid
     where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped
   ) found (reason) where r.oid = of_table
@@ -5792,7 +5815,7 @@ CREATE VIEW pgquorum.changed_table AS
                          LIMIT 1) a ON (true))
                   WHERE ((a.atttypid IS NULL) OR (pgquorum.key_type(a.atttypid) <> ( SELECT v.atttypid
                            FROM pg_attribute v
-                          WHERE ((v.attname = (k.name)::name) AND (v.attrelid = ( SELECT r.oid
+                          WHERE ((v.attname = (pgquorum.version_key_name(k.name))::name) AND (v.attrelid = ( SELECT r.oid
                                    FROM pg_class r
                                   WHERE ((r.relname = (('version_'::text || c.name))::name) AND (r.relnamespace = ('pgquorum'::regnamespace)::oid))))))))
                   ORDER BY (a.atttypid IS NULL) DESC, k.name

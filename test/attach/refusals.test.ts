@@ -91,8 +91,8 @@ const cases: readonly Case[] = [
   },
   {
     what: 'a key column with a name of ours',
-    sql: 'create table t (origin text, id integer, primary key (origin, id))',
-    reason: /"origin" has a reserved name/,
+    sql: 'create table t (__origin text, id integer, primary key (__origin, id))',
+    reason: /"__origin" begins with "__": pgquorum keeps such names/,
     wayOut: /rename column/,
   },
   {

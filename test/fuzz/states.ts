@@ -2,6 +2,7 @@
  * Reads the content of a random table on a node as readable text that can be compared. Long values are shown by their
  * hash.
  */
+import { inVersions, isVersionOfSql, versionKeyName } from '#core/collections/key-sql.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import type { FinalRecord, FinalState, FinalVersion } from '../harness/checkers/ledger.ts';
@@ -37,10 +38,10 @@ const markerSql = {
 
 /** Selects the versions `v` of a table with the content of their rows. The caller adds a condition. */
 export const versionedRowsSql = (table: Table): string =>
-  `select '${table.name}' as collection, ${markerSql.key(table, 'v')} as key,
+  `select '${table.name}' as collection, ${markerSql.key(inVersions(table), 'v')} as key,
     v.origin || '.' || v.counter as dot, v.deleted, ${markerSql.row(table, 't')} as marker
    from pgquorum.version_${table.name} v
-   left join public.${table.name} t on ${table.key.map(({ name }) => `t.${name} = v.${name}`).join(' and ')}`;
+   left join public.${table.name} t on ${isVersionOfSql(table, 'v', 't')}`;
 
 /** Maps each key to lines that describe its row, its version and its open conflicts. */
 export async function statesOf(node: TestNode, table: Table): Promise<Map<string, string[]>> {
@@ -56,8 +57,9 @@ export async function statesOf(node: TestNode, table: Table): Promise<Map<string
     node,
     `select ${markerSql.key(table, 't')} as key, 'row ' || concat_ws(', ', ${row.join(', ')}) as line from ${target} t
      union all
-     select ${markerSql.key(table, 'v')},
-     'version ' || (to_jsonb(v) - 'applied' - 'unopposed' - ${table.key.map(({ name }) => `'${name}'`).join(' - ')}
+     select ${markerSql.key(inVersions(table), 'v')},
+     'version ' || (to_jsonb(v) - 'applied' - 'unopposed'
+       - ${table.key.map(({ name }) => `'${versionKeyName(name)}'`).join(' - ')}
        || jsonb_build_object('seen',
      coalesce(v.seen, v.clock)))::text from pgquorum.version_${table.name} v
      union all
@@ -75,7 +77,7 @@ export async function statesOf(node: TestNode, table: Table): Promise<Map<string
 export async function finalState(node: TestNode, table: Table): Promise<FinalState> {
   const versions = await query<FinalVersion>(
     node,
-    `select ${markerSql.key(table, 'v')} as key, v.origin, v.counter::text as counter, v.clock, v.deleted
+    `select ${markerSql.key(inVersions(table), 'v')} as key, v.origin, v.counter::text as counter, v.clock, v.deleted
       from pgquorum.version_${table.name} v`,
   );
   const records = await query<FinalRecord>(

@@ -68,6 +68,10 @@ const keyTypes: Readonly<Record<string, readonly string[]>> = {
   'long text': numbers.map((at) => `public.wide(${1800 + 40 * at}, ${at})`),
 };
 
+const versionColumns = 'rank epoch hlc origin counter clock seen deleted applied shard request crdt'.split(
+  ' ',
+);
+
 /** The first two actions do not change rows. */
 const foreignKeyActions = ['no action', 'restrict', 'cascade', 'set null', 'set default'];
 
@@ -142,7 +146,7 @@ class TableMaker {
     const home = this.#home(columns);
     const body = this.#lines.map((line) => `  ${line}`).join(',\n');
     const unlogged = refused === 'unlogged' ? 'unlogged ' : '';
-    const partitioned = refused === 'partitioned' ? ' partition by hash (id)' : '';
+    const partitioned = refused === 'partitioned' ? ` partition by hash (${key[0]!.name})` : '';
     if (refused === 'partitioned')
       this.#later.push(
         `create unlogged table public.${name}_all partition of public.${name}
@@ -183,7 +187,10 @@ class TableMaker {
     // A Postgres index entry has at most 2,704 bytes.
     const chosen = types.length > 1 ? types.filter((type) => type !== 'long text') : types;
     this.#features.push(...chosen.map((type) => `${type} key`));
-    const key = chosen.map((type, at) => ({ name: at === 0 ? 'id' : `id${at + 1}`, type: sqlOfKey(type) }));
+    const columns = this.#has('key named like a version column', 25)
+      ? this.#choice.fork('key names').some(versionColumns, chosen.length)
+      : ['id', 'id2', 'id3'];
+    const key = chosen.map((type, at) => ({ name: columns[at]!, type: sqlOfKey(type) }));
     for (const { name, type } of key) this.#lines.push(`${name} ${type} not null`);
     const keys = numbers.map((_, row) =>
       // The later columns of a key have repeated values.

@@ -43,8 +43,9 @@ interface Queryable {
  * queried node.
  */
 const ofKeySql = (fact: 'type' | 'collationName'): string =>
-  `(select array_agg(a."${fact}" order by array_position(c.key_columns, a.name::text)) from ${columnsFrom(fact)} a
-    where a.relation = to_regclass(format('pgquorum.%I', 'version_' || c.name)) and a.name = any(c.key_columns))`;
+  `(select array_agg(a."${fact}" order by k.place) from unnest(c.key_columns) with ordinality k(name, place)
+    join ${columnsFrom(fact)} a on a.relation = to_regclass(format('pgquorum.%I', 'version_' || c.name))
+      and a.name = pgquorum.version_key_name(k.name)::name)`;
 
 const listSql = `select c.name, c.table_schema, c.table_name, c.key_columns, c.definition, c.created_at,
   (select o.epoch::float8 from pgquorum.reconciled o where o.collection = c.name) as epoch,

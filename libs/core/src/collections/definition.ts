@@ -81,6 +81,8 @@ export interface CollectionDefinition {
 
 export interface KeyColumn {
   readonly name: string;
+  /** Only in templates, where `name` is a placeholder. Otherwise it follows from `name` (key-sql.ts). */
+  readonly versionName?: string;
   /** As SQL writes it, for example `uuid`. Once the collection is installed, the widest of its kind (key-types.ts). */
   readonly type: string;
   /** The type in the collection's table on the queried node, if that is narrower. */

@@ -11,6 +11,7 @@ import {
 } from './definition.ts';
 import { versionEpoch } from './epoch.ts';
 import { guardFunctionName } from './guard-trigger.ts';
+import { inVersions, keyColumnsSql } from './key-sql.ts';
 import { widestType } from './key-types.ts';
 import {
   keyTextSql,
@@ -136,7 +137,7 @@ export const createVersionsSql = (
   name = versionTable(table),
 ): string =>
   `create table ${name} (
-  ${widened(table).key.map(keyColumnSql).join(',\n  ')},
+  ${widened(inVersions(table)).key.map(keyColumnSql).join(',\n  ')},
   rank smallint not null,
   epoch bigint not null default ${versionEpoch(epoch)},
   hlc bigint not null,
@@ -149,13 +150,13 @@ export const createVersionsSql = (
   shard integer not null,
   request uuid,
   crdt jsonb,
-  unopposed bigint${keyLimit(widened(table))}
+  unopposed bigint${keyLimit(widened(inVersions(table)))}
 ) with (fillfactor = 50)`;
 
 /** The first statement adds the primary key. */
 export function versionIndexStatements(table: CollectionTable): [string, string] {
   const version = versionTable(table);
-  const keys = table.key.map((column) => quoteName(column.name)).join(', ');
+  const keys = keyColumnsSql(inVersions(table));
   return [
     `alter table ${version} add constraint ${quoteName(`version_${table.collection}_pkey`)} primary key (${keys})`,
     `create index ${quoteName(`version_${table.collection}_shard`)} on ${version} (shard, ${keys})`,
@@ -262,7 +263,7 @@ end`)}`;
 /** Creates the trigger of the version table. */
 function versionTriggerStatements(table: CollectionTable): string[] {
   const version = versionTable(table);
-  const columns = [table.collection, ...table.key.map(({ name }) => name)];
+  const columns = [table.collection, ...inVersions(table).key.map(({ name }) => name)];
   return [
     `create trigger pgquorum_replaced after update on ${version} for each row when (
         old.request is distinct from new.request and not ${isKeyedSql('old.request')}

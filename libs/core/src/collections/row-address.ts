@@ -8,6 +8,7 @@ import { PgquorumError } from '../platform/errors/error.ts';
 import { textArray } from '../postgres/binary-array.ts';
 import { quoteName, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable, KeyColumn } from './definition.ts';
+import { keyColumnsSql, keyEqualsSql } from './key-sql.ts';
 import { lengthOf, widestType } from './key-types.ts';
 import { keyTextSql } from './trigger.ts';
 
@@ -20,12 +21,9 @@ const partSql = (table: CollectionTable, text: string, at: number): string =>
 export const keyPartsSql = (table: CollectionTable, text: string): string =>
   table.key.map((_, at) => partSql(table, text, at)).join(', ');
 
-export const keyColumnsSql = (table: CollectionTable, prefix = ''): string =>
-  table.key.map(({ name }) => `${prefix}${quoteName(name)}`).join(', ');
-
 /** Condition: the row of `alias` has the key with this text. */
 export const hasIdSql = (table: CollectionTable, alias: string, text: string): string =>
-  table.key.map(({ name }, at) => `${alias}.${quoteName(name)} = ${partSql(table, text, at)}`).join(' and ');
+  keyEqualsSql(table, alias, (at) => partSql(table, text, at));
 
 /** Condition: the row of `alias` has one of the keys whose texts are in the parameter `ids`. */
 export function hasAnyIdSql(table: CollectionTable, alias: string, ids = '$1'): string {
@@ -43,12 +41,13 @@ export function hasAnyIdSql(table: CollectionTable, alias: string, ids = '$1'): 
  * That took five times as long as finding the row.
  */
 export const chosenByIds = (
-  table: CollectionTable,
   ids: readonly string[],
-): { readonly isChosen: (alias: string) => string; readonly value: unknown } =>
+): { readonly isChosen: IsChosen; readonly value: unknown } =>
   ids.length === 1
-    ? { isChosen: (alias) => hasIdSql(table, alias, '$1::text'), value: ids[0] }
-    : { isChosen: (alias) => hasAnyIdSql(table, alias), value: textArray(ids) };
+    ? { isChosen: (table, alias) => hasIdSql(table, alias, '$1::text'), value: ids[0] }
+    : { isChosen: hasAnyIdSql, value: textArray(ids) };
+
+export type IsChosen = (table: CollectionTable, alias: string) => string;
 
 export const idSql = (table: CollectionTable, alias: string): string => keyTextSql(table, `${alias}.`);
 

@@ -3,6 +3,7 @@
  * records that replication writes. For a few types, the type's output function gives another text. Pure.
  */
 import type { CollectionTable } from './definition.ts';
+import { hasJsonKeySql, inVersions, keyColumnsSql } from './key-sql.ts';
 import { versionTable } from './trigger.ts';
 import { columnsFrom, type Column } from '../postgres/columns.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
@@ -30,9 +31,7 @@ const tableOf = (table: CollectionTable) => quoteTable({ schema: table.schema, n
 
 /** Condition: the row of `alias` has the key whose texts are in the JSON array $1. */
 export const hasKey = (table: CollectionTable, alias: string): string =>
-  table.key
-    .map((column, at) => `${alias}.${quoteName(column.name)} = ($1::jsonb ->> ${at})::${column.type}`)
-    .join(' and ');
+  hasJsonKeySql(table, alias, '$1::jsonb');
 
 /** Locks the row of a key and returns it as JSON texts. $1 the key's texts. */
 export const lockRowSql = (table: CollectionTable, columns: readonly TableColumn[]): string =>
@@ -54,7 +53,7 @@ function jsonObject(pairs: readonly string[]): string {
 export const lockVersionSql = (table: CollectionTable): string =>
   `select v.rank, v.epoch::text as epoch, v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock, v.deleted,
     v.request, v.crdt, v.shard
-   from ${versionTable(table)} v where ${hasKey(table, 'v')} for update`;
+   from ${versionTable(table)} v where ${hasKey(inVersions(table), 'v')} for update`;
 
 const changeable = (table: CollectionTable, columns: readonly TableColumn[]): TableColumn[] =>
   columns.filter((column) => !column.fixed && !table.key.some(({ name }) => name === column.name));
@@ -84,7 +83,7 @@ export function updateRowSql(
  */
 export const advanceDotSql = (table: CollectionTable): string =>
   `select pgquorum.advance_dot((coalesce(v.seen, v.clock) ->> n.number::text)::bigint) from ${versionTable(table)} v,
-    pgquorum.identity n where ${hasKey(table, 'v')}`;
+    pgquorum.identity n where ${hasKey(inVersions(table), 'v')}`;
 
 /**
  * Gives a tombstone a new version, as the triggers do for a row. A tombstone has no row whose write would fire them. $1
@@ -96,15 +95,15 @@ export const touchTombstoneSql = (table: CollectionTable): string =>
     origin = n.number, counter = d.counter,
      clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.counter), seen = null, applied = false,
      request = nullif(current_setting('pgquorum.request', true), '')::uuid
-   from pgquorum.identity n, (select nextval('pgquorum.dot') as counter) d where ${hasKey(table, 'v')} and v.deleted`;
+   from pgquorum.identity n, (select nextval('pgquorum.dot') as counter) d
+   where ${hasKey(inVersions(table), 'v')} and v.deleted`;
 
 /** Inserts a row from its JSON texts, $1. Does nothing if the key already has a row. */
 export function insertRowSql(table: CollectionTable, columns: readonly TableColumn[]): string {
   const names = columns.map((column) => quoteName(column.name));
-  const keys = table.key.map((column) => quoteName(column.name));
   const values = columns.map((column) => `($1::jsonb ->> ${quoteText(column.name)})::${column.type}`);
   return `insert into ${tableOf(table)} (${names.join(', ')}) overriding system value select ${values.join(', ')}
-    on conflict (${keys.join(', ')}) do nothing`;
+    on conflict (${keyColumnsSql(table)}) do nothing`;
 }
 
 /** Deletes the row of a key. $1 the key's texts. */

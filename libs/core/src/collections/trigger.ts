@@ -20,6 +20,7 @@
  * while the table is empty, when reading the whole table looks cheapest. So sequential scans are off, and the
  * sub-selects are written so that they can be neither hashed nor joined.
  */
+import { inVersions, isVersionOfSql, keyColumnsSql, keyEqualsSql, sameKeySql } from './key-sql.ts';
 import { keyFormats, keyPartTextSql } from './key-types.ts';
 import type { ConflictRules } from './conflict-rules.ts';
 import { embeddingColumn, type CollectionTable } from './definition.ts';
@@ -43,17 +44,17 @@ export const triggerFunctionName = (
   event: TriggerEvent,
 ): string => `pgquorum.${quoteName(`bump_${event}_${table.collection}`)}`;
 
-const keyList = (table: CollectionTable, prefix: string): string =>
-  table.key.map((column) => `${prefix}${quoteName(column.name)}`).join(', ');
-const keyMatch = (table: CollectionTable, left: string, right: string): string =>
-  table.key
-    .map((column) => `${left}${quoteName(column.name)} = ${right}${quoteName(column.name)}`)
-    .join(' and ');
+/**
+ * The key columns of the version table, where they can have no alias. pgquorum.follow_rename tells them from the
+ * columns of the user's table by this comment, and everywhere else by the alias `v`.
+ */
+const versionKeys = (table: CollectionTable): string => keyColumnsSql(inVersions(table), '/* v */');
+
 /**
  * The canonical text of a key. Our own text columns have the collation "C". A column of the user's table may have
  * another one. Without `collate`, no index would serve the comparison, or Postgres would refuse it.
  */
-export const keyTextSql = (table: CollectionTable, prefix: string): string =>
+export const keyTextSql = (table: Pick<CollectionTable, 'key'>, prefix: string): string =>
   `${table.key.length === 1 ? '' : 'pgquorum.key_text'}` +
   `(${keyPartTextsSql(table, prefix, ' collate "C"')})`;
 
@@ -63,7 +64,7 @@ export const keyPartTextsSql = ({ key }: Pick<CollectionTable, 'key'>, prefix: s
 
 /** Selects the keys that the statement touched. */
 function touchedKeys(table: CollectionTable, event: TriggerEvent): string {
-  const from = (relation: string) => `select ${keyList(table, '')} from ${relation}`;
+  const from = (relation: string) => `select ${keyColumnsSql(table)} from ${relation}`;
   switch (event) {
     case 'insert':
       return from('new_rows');
@@ -85,7 +86,7 @@ function distinctKeysSql(table: CollectionTable, event: TriggerEvent): string {
   const touched = touchedKeys(table, event);
   return event === 'update'
     ? touched
-    : `select distinct ${keyList(table, '')} from (${touched}) touched_rows`;
+    : `select distinct ${keyColumnsSql(table)} from (${touched}) touched_rows`;
 }
 
 export const shardSql = (table: CollectionTable, prefix: string): string =>
@@ -132,19 +133,19 @@ function deletedSql(
   match: (row: string) => string,
 ): string {
   const target = quoteTable({ schema: table.schema, name: table.table });
-  const written = event === 'update' ? ` and exists (select from new_rows r where ${match('r.')})` : '';
+  const written = event === 'update' ? ` and exists (select from new_rows r where ${match('r')})` : '';
   const absent =
     event === 'delete'
       ? 'true'
       : `case when row_security_active(${quoteText(target)}::regclass)${written} then
         pgquorum.refuse_hidden(${quoteText(table.collection)}) else true end`;
-  return `coalesce((select false from ${target} t where ${match('t.')}), ${absent})`;
+  return `coalesce((select false from ${target} t where ${match('t')}), ${absent})`;
 }
 
 /** Local variables of the functions, one for each key column. Attach refuses key columns with names like these. */
 const oneNames = (table: CollectionTable): string[] => table.key.map((_, at) => `__key_${at}`);
-const oneMatch = (table: CollectionTable, left: string): string =>
-  table.key.map(({ name }, at) => `${left}${quoteName(name)} = __key_${at}`).join(' and ');
+const oneMatch = (table: CollectionTable, alias: string): string =>
+  keyEqualsSql(table, alias, (at) => `__key_${at}`);
 
 /** The CRDT state of a newly inserted row: a new life without any operations (model/crdt/state.ts). */
 const newLifeSql = (node: string, counter: string): string =>
@@ -214,20 +215,20 @@ function oneKeyStatement(
 ): string {
   const version = versionTable(table);
   // Only the key columns, because any other column may have the name of a variable.
-  const keys = `(select ${keyList(table, '')} from ${quoteTable({ schema: table.schema, name: table.table })})`;
+  const keys = `(select ${keyColumnsSql(table)} from ${quoteTable({ schema: table.schema, name: table.table })})`;
   const others = `not exists (select from (${touchedKeys(table, event).replace(' union ', ' union all ')}) k
-    where not (${oneMatch(table, 'k.')}))`;
+    where not (${oneMatch(table, 'k')}))`;
   if (event === 'insert') {
     const hash = oneShard(table);
     const lives = rules.strategy === 'crdt';
     const insert = (
       clock: string,
-    ): string => `insert into ${version} (${keyList(table, '')}, ${versionColumns(table)})
+    ): string => `insert into ${version} (${versionKeys(table)}, ${versionColumns(table)})
     select ${oneNames(table).join(', ')}, ${firstEpoch(table, hash)}
     ${rules.models === undefined ? 0 : 'coalesce(__rank, 0)'}, __floor, __me,
     __drawn, ${clock}, null, false, false, ${hash}, __request,
       ${lives ? newLifeSql('__me', '__drawn') : 'null'}
-    from ${keys} t where ${oneMatch(table, 't.')} and ${others}
+    from ${keys} t where ${oneMatch(table, 't')} and ${others}
     on conflict do nothing`;
     const first = insert(ownClock('__drawn'));
     return lives
@@ -236,7 +237,7 @@ function oneKeyStatement(
       : first;
   }
   const ranked = event === 'update' && rules.models !== undefined;
-  const row = `${event === 'delete' ? 'not ' : ''}exists (select from ${keys} t where ${oneMatch(table, 't.')})`;
+  const row = `${event === 'delete' ? 'not ' : ''}exists (select from ${keys} t where ${oneMatch(table, 't')})`;
   const unchanged =
     (ranked ? ' and (__rank is null or __rank >= v.rank)' : '') +
     (rules.strategy === 'crdt' ? ' and not v.deleted' : '');
@@ -244,7 +245,7 @@ function oneKeyStatement(
       origin = __me, counter = __drawn,
       clock = v.clock || jsonb_build_object(__me, __drawn), deleted = ${event === 'delete'}, applied = false,
       request = __request${ranked ? ', rank = coalesce(__rank, v.rank)' : ''}
-    where ${oneMatch(table, 'v.')} and v.seen is null
+    where ${oneMatch(inVersions(table), 'v')} and v.seen is null
     and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn${unchanged}
     and ${row} and ${others}`;
 }
@@ -284,30 +285,31 @@ function handleOpenConflicts(
 /** Draws new counters for all keys of a statement, if one key has already seen a higher counter of this node. */
 function redrawCounters(table: CollectionTable, event: TriggerEvent, { strategy }: ConflictRules): string {
   const version = versionTable(table);
-  const keys = keyList(table, '');
+  const keys = keyColumnsSql(table);
   const distinctKeys = distinctKeysSql(table, event);
   return `  -- Rare: the sequence was behind what a key had seen of our own counters. Draw again for all keys,
   -- beyond every counter given.
   if current_setting('pgquorum.dot_behind', true) = 'on' then
     perform set_config('pgquorum.dot_behind', 'off', true);
-    select max(v.counter) into __highest from ${version} v join (${distinctKeys}) k on ${keyMatch(table, 'v.', 'k.')};
+    select max(v.counter) into __highest from ${version} v
+    join (${distinctKeys}) k on ${isVersionOfSql(table, 'v', 'k')};
     perform pgquorum.advance_dot(__highest);
-    update ${version} v set counter = k.counter, clock = v.clock || jsonb_build_object(__me, k.counter)${
+    update ${version} v set counter = k.__counter, clock = v.clock || jsonb_build_object(__me, k.__counter)${
       strategy === 'crdt'
         ? `,
-      crdt = case when v.crdt ? (__me || '.' || v.counter) then ${newLifeSql('__me', 'k.counter')} else v.crdt end`
+      crdt = case when v.crdt ? (__me || '.' || v.counter) then ${newLifeSql('__me', 'k.__counter')} else v.crdt end`
         : ''
     }
-    from (select ${keys}, nextval('pgquorum.dot') as counter from (${distinctKeys} order by ${keys}) distinct_keys) k
-    where ${keyMatch(table, 'v.', 'k.')};
+    from (select ${keys}, nextval('pgquorum.dot') as __counter from (${distinctKeys} order by ${keys}) distinct_keys) k
+    where ${isVersionOfSql(table, 'v', 'k')};
   end if;
 `;
 }
 
 /** This `when` is never true. Its call records the lost writes, which data/writes/lost-writes.pg.ts reads. */
 const recordLostWrites = (table: CollectionTable): string => `
-      when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(table, 'v.')}, v.clock, v.seen)
-      then null`;
+      when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(inVersions(table), 'v.')},
+      v.clock, v.seen) then null`;
 
 /** Writes the versions of any number of keys in any state. */
 function bulkStatements(
@@ -316,26 +318,27 @@ function bulkStatements(
   { rules, ownRole }: TriggerOptions,
 ): string {
   const version = versionTable(table);
-  const keys = keyList(table, '');
+  const keys = keyColumnsSql(table);
   // This trigger runs before the truncate. Every row that exists now becomes a tombstone.
   const deleted =
-    event === 'truncate' ? 'true' : deletedSql(table, event, (row) => keyMatch(table, row, 'k.'));
+    event === 'truncate' ? 'true' : deletedSql(table, event, (row) => sameKeySql(table, row, 'k'));
   const distinctKeys = distinctKeysSql(table, event);
   const ranked = rules.models !== undefined && (event === 'insert' || event === 'update');
   const lives = rules.strategy === 'crdt';
   const inserts = lives && (event === 'insert' || event === 'update');
   const clock = inserts
-    ? `case when (select ${anythingPurged}) then ${clockAfterPurge(table, shardSql(table, 'k.'), 'k.counter')} else
-      ${ownClock('k.counter')} end`
-    : ownClock('k.counter');
+    ? `case when (select ${anythingPurged}) then ${clockAfterPurge(table, shardSql(table, 'k.'), 'k.__counter')} else
+      ${ownClock('k.__counter')} end`
+    : ownClock('k.__counter');
   const seenOwn = `coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)`;
-  return `  insert into ${version} as v (${keys}, ${versionColumns(table)})
-  select ${keyList(table, 'k.')}, ${firstEpoch(table, shardSql(table, 'k.'))}${ranked ? 'coalesce(__rank, 0)' : 0},
-  __floor, __me, k.counter, ${clock}, null,
+  return `  insert into ${version} as v (${versionKeys(table)}, ${versionColumns(table)})
+  select ${keyColumnsSql(table, 'k.')},
+  ${firstEpoch(table, shardSql(table, 'k.'))}${ranked ? 'coalesce(__rank, 0)' : 0},
+  __floor, __me, k.__counter, ${clock}, null,
   ${deleted}, false,
-    ${shardSql(table, 'k.')}, ${requestOfSql(table, 'k.')}, ${lives ? newLifeSql('__me', 'k.counter') : 'null'}
-  from (select ${keys}, nextval('pgquorum.dot') as counter from (${distinctKeys} order by ${keys}) distinct_keys) k
-  on conflict (${keys}) do update set
+    ${shardSql(table, 'k.')}, ${requestOfSql(table, 'k.')}, ${lives ? newLifeSql('__me', 'k.__counter') : 'null'}
+  from (select ${keys}, nextval('pgquorum.dot') as __counter from (${distinctKeys} order by ${keys}) distinct_keys) k
+  on conflict (${versionKeys(table)}) do update set
     ${setEpoch(table)}hlc = greatest(excluded.hlc, v.hlc + 1),
     origin = __me,
     counter = case
@@ -348,7 +351,7 @@ function bulkStatements(
       ranked
         ? `,
     rank = case when __rank is null then v.rank when __rank >= v.rank then __rank else
-    pgquorum.refuse_model(${keyTextSql(table, 'v.')}, __rank, v.rank) end`
+    pgquorum.refuse_model(${keyTextSql(inVersions(table), 'v.')}, __rank, v.rank) end`
         : ''
     }${
       // An insert over a tombstone starts a new life. It replaces all lives that were seen here, unless the insert
@@ -410,7 +413,7 @@ const rememberRequest = (table: CollectionTable, event: TriggerEvent, rules: Con
     ${rules.strategy === 'crdt' ? 'v.clock' : 'null'}
     from (${distinctKeysSql(table, event)}) k,
     lateral (select v.request, v.origin, v.counter, v.hlc, v.clock from ${versionTable(table)} v
-    where ${keyMatch(table, 'v.', 'k.')} offset 0) v
+    where ${isVersionOfSql(table, 'v', 'k')} offset 0) v
     where ${rules.strategy === 'crdt' ? 'v.request is not null' : isKeyedSql('v.request')}
     on conflict do nothing;
   end if;
@@ -445,8 +448,8 @@ function requireModel(table: CollectionTable, event: TriggerEvent, { models }: C
   const embedding =
     table.attached === undefined ? `r.${quoteName(column)}` : `to_jsonb(r) ->> ${quoteTextInBody(column)}`;
   const of = (rows: string): string =>
-    `select ${keyList(table, 'r.')}, ${embedding} as __embedding from ${rows} r where ${embedding} is not null`;
-  const isLater = `(select v.rank from ${versionTable(table)} v where ${keyMatch(table, 'v.', 'k.')}) > 1`;
+    `select ${keyColumnsSql(table, 'r.')}, ${embedding} as __embedding from ${rows} r where ${embedding} is not null`;
+  const isLater = `(select v.rank from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 'k')}) > 1`;
   return `  if __rank is null and current_setting('pgquorum.keeps_model', true) is distinct from 'on' and exists (
     select from (${of('new_rows')}${event === 'update' ? ` except ${of('old_rows')}` : ''}) k
     where ${models.length === 1 ? 'true' : isLater}) then
@@ -523,7 +526,7 @@ export function triggerFunction(
   const oneKey =
     event === 'truncate'
       ? ''
-      : `  select ${keyList(table, 'k.')}${unreadable === null ? '' : `, ${unreadable.maybeSql('k')}`} into
+      : `  select ${keyColumnsSql(table, 'k.')}${unreadable === null ? '' : `, ${unreadable.maybeSql('k')}`} into
         ${oneNames(table).join(', ')}${unreadable === null ? '' : ', __unreadable'}
         from ${event === 'delete' ? 'old_rows' : 'new_rows'} k;
   if not found then return null; end if;\n`;

@@ -9,6 +9,7 @@
  */
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable } from './definition.ts';
+import { hasGivenKeySql, hasJsonKeySql, inVersions, isVersionOfSql, keyColumnsSql } from './key-sql.ts';
 import { keyPartTextsSql, shardSql, versionTable } from './trigger.ts';
 import { versionEpochSql } from './epoch.ts';
 
@@ -35,10 +36,7 @@ const versionColumns =
 
 const epochOf = ({ collection }: CollectionTable): string => versionEpochSql(quoteText(collection));
 
-const keys = (table: CollectionTable, prefix: string): string =>
-  table.key.map(({ name }) => `${prefix}${quoteName(name)}`).join(', ');
-export const sameKey = (table: CollectionTable, a: string, b: string): string =>
-  table.key.map(({ name }) => `${a}${quoteName(name)} = ${b}${quoteName(name)}`).join(' and ');
+const versionKeys = (table: CollectionTable, prefix = ''): string => keyColumnsSql(inVersions(table), prefix);
 const targetOf = (table: CollectionTable): string => quoteTable({ schema: table.schema, name: table.table });
 
 /**
@@ -47,15 +45,15 @@ const targetOf = (table: CollectionTable): string => quoteTable({ schema: table.
  */
 export const stampCtes = (table: StampedTable, source: string, more = ''): string =>
   `fresh as materialized (
-     select ${keys(table, 't.')}, ${unversionedHlcSql(table, 't')} as pgquorum_hlc, n.number as pgquorum_origin,
-     nextval('pgquorum.dot') as pgquorum_counter${more}
+     select ${keyColumnsSql(table, 't.')}, ${unversionedHlcSql(table, 't')} as pgquorum_hlc,
+     n.number as pgquorum_origin, nextval('pgquorum.dot') as pgquorum_counter${more}
      from ${source} cross join (select * from pgquorum.identity limit 1) n
-     where not exists (select from ${versionTable(table)} v where ${sameKey(table, 'v.', 't.')})
+     where not exists (select from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 't')})
    ), inserted as (
-     insert into ${versionTable(table)} (${keys(table, '')}, ${versionColumns})
-     select ${keys(table, 'f.')}, 0, ${epochOf(table)}, f.pgquorum_hlc, f.pgquorum_origin, f.pgquorum_counter,
+     insert into ${versionTable(table)} (${versionKeys(table)}, ${versionColumns})
+     select ${keyColumnsSql(table, 'f.')}, 0, ${epochOf(table)}, f.pgquorum_hlc, f.pgquorum_origin, f.pgquorum_counter,
      jsonb_build_object(f.pgquorum_origin, f.pgquorum_counter), null, false, false, ${shardSql(table, 'f.')}, null, null
-     from fresh f order by ${keys(table, 'f.')} on conflict do nothing returning ${keys(table, '')}
+     from fresh f order by ${keyColumnsSql(table, 'f.')} on conflict do nothing returning ${versionKeys(table)}
    )`;
 
 /**
@@ -64,8 +62,8 @@ export const stampCtes = (table: StampedTable, source: string, more = ''): strin
  */
 export function nextRowsSql(table: CollectionTable, after: boolean): string {
   const place = table.key.map(({ type }, at) => `$${at + 1}::text::${type}`).join(', ');
-  return `select * from ${targetOf(table)} t${after ? ` where (${keys(table, 't.')}) > (${place})` : ''}
-    order by ${keys(table, 't.')} limit $${after ? table.key.length + 1 : 1}`;
+  return `select * from ${targetOf(table)} t${after ? ` where (${keyColumnsSql(table, 't.')}) > (${place})` : ''}
+    order by ${keyColumnsSql(table, 't.')} limit $${after ? table.key.length + 1 : 1}`;
 }
 
 /** A hash of the row that is the same on every node. `columns` are those that can be written. */
@@ -90,7 +88,7 @@ export function stampNextSql(table: StampedTable, after: boolean, hashed: readon
   const versions =
     hashed === null
       ? 'null'
-      : `(select jsonb_agg(${stamped}) from fresh f join inserted i on ${sameKey(table, 'f.', 'i.')})`;
+      : `(select jsonb_agg(${stamped}) from fresh f join inserted i on ${isVersionOfSql(table, 'i', 'f')})`;
   return `with batch as materialized (${nextRowsSql(table, after)}), ${stampCtes(table, 'batch t', hash)}
    select (select count(*)::int from batch) as scanned, (select count(*)::int from inserted) as stamped,
      (select ${keyTextsSql(table, 'b.')} from batch b
@@ -103,18 +101,15 @@ export const nextKeySql = (table: CollectionTable, after: boolean): string =>
   `select ${keyTextsSql(table, 't.')} as key from (${nextRowsSql(table, after)}) t`;
 
 /** Condition: the row `t` has the key of the version `u.version`. */
-const hasVersionKey = (table: CollectionTable): string =>
-  table.key
-    .map(({ name, type }, at) => `t.${quoteName(name)} = (u.version -> 'key' ->> ${at})::${type}`)
-    .join(' and ');
+const hasVersionKey = (table: CollectionTable): string => hasJsonKeySql(table, 't', `u.version -> 'key'`);
 
 /**
  * Gives rows the version that another node gave them, if the row is equal on both nodes. $1 the result of stampNextSql
  * on the other node. These versions count as replicated, so they are not sent. Returns the keys that got the version.
  */
 export const agreeSql = (table: CollectionTable, columns: readonly string[]): string =>
-  `insert into ${versionTable(table)} (${keys(table, '')}, ${versionColumns})
-   select ${keys(table, 't.')}, 0, ${epochOf(table)}, (u.version ->> 'hlc')::bigint,
+  `insert into ${versionTable(table)} (${versionKeys(table)}, ${versionColumns})
+   select ${keyColumnsSql(table, 't.')}, 0, ${epochOf(table)}, (u.version ->> 'hlc')::bigint,
    (u.version ->> 'origin')::smallint,
    (u.version ->> 'counter')::bigint,
    jsonb_build_object(u.version ->> 'origin', (u.version ->> 'counter')::bigint), null, false, true,
@@ -122,8 +117,9 @@ export const agreeSql = (table: CollectionTable, columns: readonly string[]): st
    from jsonb_array_elements($1::jsonb) u(version)
    join ${targetOf(table)} t on
    ${hasVersionKey(table)}
-   where ${rowHashSql(columns, 't')} = u.version ->> 'row' order by ${keys(table, 't.')} on conflict do nothing
-   returning ${keyTextsSql(table, '')} as key`;
+   where ${rowHashSql(columns, 't')} = u.version ->> 'row'
+   order by ${keyColumnsSql(table, 't.')} on conflict do nothing
+   returning ${keyTextsSql(inVersions(table), '')} as key`;
 
 /**
  * Marks versions of this transaction as replicated, because all other nodes have them. Parameters: an array for each
@@ -133,7 +129,7 @@ export const keepHereSql = (table: CollectionTable): string =>
   `update ${versionTable(table)} v set applied = true
     from unnest(${table.key.map((_, at) => `$${at + 1}::text[]`).join(', ')})
     u(${table.key.map((_, at) => `k${at}`).join(', ')})
-   where ${table.key.map(({ name, type }, at) => `v.${quoteName(name)} = u.k${at}::${type}`).join(' and ')}`;
+   where ${hasGivenKeySql(inVersions(table), 'v')}`;
 
 /**
  * Versions in key order with the hashes of their rows, as input for `adoptSql` on another node. The first parameter is
@@ -149,18 +145,18 @@ export function versionsToAdoptSql(
   after: boolean,
 ): string {
   const place = table.key.map(({ type }, at) => `$${at + 2}::text::${type}`).join(', ');
-  return `select ${keyTextsSql(table, 'v.')} as key,
-    jsonb_build_object('key', ${keyTextsSql(table, 'v.')}, 'rank', v.rank, 'epoch', v.epoch::text, 'hlc', v.hlc::text,
-    'origin', v.origin,
+  return `select ${keyTextsSql(inVersions(table), 'v.')} as key,
+    jsonb_build_object('key', ${keyTextsSql(inVersions(table), 'v.')}, 'rank', v.rank,
+      'epoch', v.epoch::text, 'hlc', v.hlc::text, 'origin', v.origin,
       'counter', v.counter::text, 'clock', v.clock, 'seen', v.seen, 'deleted', v.deleted, 'crdt', v.crdt, 'row',
       ${rowHashSql(columns, 't')},
       'dot', case when v.origin = $1::smallint
       and not v.deleted then jsonb_build_object('origin', n.number, 'counter', nextval('pgquorum.dot')::text) end) as
       version
-    from (select * from ${versionTable(table)} v ${after ? `where (${keys(table, 'v.')}) > (${place})` : ''}
-    order by ${keys(table, 'v.')} limit $${after ? table.key.length + 2 : 2}) v
-    cross join pgquorum.identity n left join ${targetOf(table)} t on ${sameKey(table, 't.', 'v.')}
-    order by ${keys(table, 'v.')}`;
+    from (select * from ${versionTable(table)} v ${after ? `where (${versionKeys(table, 'v.')}) > (${place})` : ''}
+    order by ${versionKeys(table, 'v.')} limit $${after ? table.key.length + 2 : 2}) v
+    cross join pgquorum.identity n left join ${targetOf(table)} t on ${isVersionOfSql(table, 'v', 't')}
+    order by ${versionKeys(table, 'v.')}`;
 }
 
 /**
@@ -173,7 +169,8 @@ export function versionsToAdoptSql(
  */
 export const adoptSql = (table: StampedTable, columns: readonly string[]): string =>
   `with given as materialized (
-     select ${keys(table, 't.')}, u.version, ${rowHashSql(columns, 't')} = u.version ->> 'row' as pgquorum_same,
+     select ${keyColumnsSql(table, 't.')}, u.version as __version,
+     ${rowHashSql(columns, 't')} = u.version ->> 'row' as pgquorum_same,
      ${shardSql(table, 't.')} as pgquorum_shard,
        (u.version ->> 'deleted')::boolean as pgquorum_deleted, (u.version ->> 'hlc')::bigint as pgquorum_hlc,
        n.number as pgquorum_me,
@@ -184,22 +181,22 @@ export const adoptSql = (table: StampedTable, columns: readonly string[]): strin
      ${hasVersionKey(table)}
      cross join (select * from pgquorum.identity limit 1) n
    ), drawn as materialized (
-     select g.*, coalesce((g.version -> 'dot' ->> 'origin')::smallint, g.pgquorum_me) as pgquorum_origin,
-       coalesce((g.version -> 'dot' ->> 'counter')::bigint, nextval('pgquorum.dot')) as pgquorum_counter,
-       case when not g.pgquorum_deleted then '{}' when jsonb_typeof(g.version -> 'seen') = 'object' then g.version ->
-       'seen' else g.version -> 'clock' end as pgquorum_seen
+     select g.*, coalesce((g.__version -> 'dot' ->> 'origin')::smallint, g.pgquorum_me) as pgquorum_origin,
+       coalesce((g.__version -> 'dot' ->> 'counter')::bigint, nextval('pgquorum.dot')) as pgquorum_counter,
+       case when not g.pgquorum_deleted then '{}' when jsonb_typeof(g.__version -> 'seen') = 'object'
+       then g.__version -> 'seen' else g.__version -> 'clock' end as pgquorum_seen
      from given g where g.pgquorum_deleted or not g.pgquorum_same
    )
-   insert into ${versionTable(table)} (${keys(table, '')}, ${versionColumns})
+   insert into ${versionTable(table)} (${versionKeys(table)}, ${versionColumns})
    select * from (
-     select ${keys(table, 'g.')}, (g.version ->> 'rank')::smallint, (g.version ->> 'epoch')::bigint, g.pgquorum_hlc,
-     (g.version ->> 'origin')::smallint, (g.version ->> 'counter')::bigint,
-       g.version -> 'clock', nullif(g.version -> 'seen', 'null'), false, true, g.pgquorum_shard, null::uuid,
-       nullif(g.version -> 'crdt', 'null')
+     select ${keyColumnsSql(table, 'g.')}, (g.__version ->> 'rank')::smallint, (g.__version ->> 'epoch')::bigint,
+     g.pgquorum_hlc, (g.__version ->> 'origin')::smallint, (g.__version ->> 'counter')::bigint,
+       g.__version -> 'clock', nullif(g.__version -> 'seen', 'null'), false, true, g.pgquorum_shard, null::uuid,
+       nullif(g.__version -> 'crdt', 'null')
      from given g where g.pgquorum_same and not g.pgquorum_deleted
      union all
-     select ${keys(table, 'd.')}, case when d.pgquorum_deleted then (d.version ->> 'rank')::smallint else 0 end,
-     ${epochOf(table)},
+     select ${keyColumnsSql(table, 'd.')},
+     case when d.pgquorum_deleted then (d.__version ->> 'rank')::smallint else 0 end, ${epochOf(table)},
      case when d.pgquorum_deleted then d.pgquorum_hlc + 1 else d.pgquorum_own_hlc end,
        d.pgquorum_origin, d.pgquorum_counter,
        d.pgquorum_seen || jsonb_build_object(d.pgquorum_origin, d.pgquorum_counter), null, false, false,

@@ -9,7 +9,8 @@ import {
   type CollectionTable,
   type VectorType,
 } from './definition.ts';
-import { hasAnyIdSql, hasIdSql, idSql, keyColumnsSql, keyPartsSql } from './row-address.ts';
+import { inVersions, keyColumnsSql } from './key-sql.ts';
+import { hasAnyIdSql, hasIdSql, idSql, keyPartsSql } from './row-address.ts';
 import { versionTable } from './trigger.ts';
 import { textArray } from '../postgres/binary-array.ts';
 import { quoteName, quoteTable } from '../postgres/identifier.ts';
@@ -125,8 +126,9 @@ export const deleteStatement = (table: CollectionTable): NamedStatement =>
 export const versionsStatement = (table: CollectionTable): NamedStatement => statement(versionsSql(table));
 
 const versionsSql = (table: CollectionTable): string =>
-  `select ${idSql(table, 'v')} as id, v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock, v.deleted,
-    v.xmin = pg_current_xact_id()::xid as own from ${versionTable(table)} v where ${hasAnyIdSql(table, 'v')}`;
+  `select ${idSql(inVersions(table), 'v')} as id, v.hlc::text as hlc, v.origin, v.counter::text as counter,
+    v.clock, v.deleted, v.xmin = pg_current_xact_id()::xid as own
+    from ${versionTable(table)} v where ${hasAnyIdSql(inVersions(table), 'v')}`;
 
 /**
  * Like versionsStatement, but refuses the commit if this transaction wrote fewer versions than rows, or
@@ -169,7 +171,8 @@ export const newRequestsStatement = (): NamedStatement =>
 /** The ranks of keys, tombstones included. */
 export const ranksStatement = (table: CollectionTable): NamedStatement =>
   statement(
-    `select ${idSql(table, 'v')} as id, v.rank from ${versionTable(table)} v where ${hasAnyIdSql(table, 'v')}`,
+    `select ${idSql(inVersions(table), 'v')} as id, v.rank
+      from ${versionTable(table)} v where ${hasAnyIdSql(inVersions(table), 'v')}`,
   );
 
 /**
@@ -190,7 +193,7 @@ export const requestStatement = (
        (select jsonb_build_object('origin', o.origin, 'counter', o.counter::text) from pgquorum.request o
        where o.collection = r.collection and o.request = r.request and o.key = r.key and o.origin = r.origin
        and o.hlc = 0 limit 1), false, r.hlc
-     from pgquorum.request r left join ${versionTable(table)} v on ${hasIdSql(table, 'v', 'r.key')}
+     from pgquorum.request r left join ${versionTable(table)} v on ${hasIdSql(inVersions(table), 'v', 'r.key')}
      and v.origin = r.origin and v.counter = r.counter
      where r.collection = $1 and r.request = $2 and r.key = ${keys.length === 1 ? '$3' : 'any($3::text[])'}
      and r.hlc > 0 order by place`, // see chosenByIds

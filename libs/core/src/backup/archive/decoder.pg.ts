@@ -1,5 +1,6 @@
 /** Turns the rows that a slot sends into entries of an archive. It reads no table, and holds no row. */
 import type pg from 'pg';
+import { versionKeyName } from '../../collections/key-sql.ts';
 import { Tuple, type Relation } from '../../changelog/wal/pgoutput.ts';
 import { readKeyText } from '../../changelog/wal/values.ts';
 import type { TableImage } from '../../model/changes/change.ts';
@@ -53,7 +54,8 @@ export class RowDecoder {
     if (table === undefined) return;
     const names = ({ columns }: Relation | ArchivedTable) => JSON.stringify(columns.map(({ name }) => name));
     if (names(relation) !== names(table)) throw cannot(`the columns of ${labelOf(table)} were changed`);
-    const keyAt = table.keyColumns.map((key) => table.columns.findIndex(({ name }) => name === key));
+    const keyColumns = table.kind === 'versions' ? table.keyColumns.map(versionKeyName) : table.keyColumns;
+    const keyAt = keyColumns.map((key) => table.columns.findIndex(({ name }) => name === key));
     const columns = table.columns.map(({ name, type }, at) => ({ name, type, isKey: keyAt.includes(at) }));
     this.#followed.set(relation.id, {
       table,

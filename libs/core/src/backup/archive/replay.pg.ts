@@ -4,6 +4,7 @@
  */
 import type pg from 'pg';
 import { readKeyText } from '../../changelog/wal/values.ts';
+import { versionKeyName } from '../../collections/key-sql.ts';
 import { describeTable, type Column } from '../../postgres/columns.pg.ts';
 import { keyText, type KeyTexts, type RowDelta, type TableImage } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -69,7 +70,7 @@ export async function replayArchive(
   const byLabel = new Map<string, TableReplay>();
   for (const { collection, keyColumns, rows, versions, conflicts } of collections) {
     byLabel.set(collection, new TableReplay(client, rows, keyColumns));
-    byLabel.set(versionsLabel(collection), new TableReplay(client, versions, keyColumns));
+    byLabel.set(versionsLabel(collection), new TableReplay(client, versions, keyColumns.map(versionKeyName)));
     byLabel.set(`${conflictsLabel} ${collection}`, new TableReplay(client, conflicts, ['id']));
   }
   let heldBytes = 0;
@@ -87,7 +88,7 @@ export async function replayArchive(
   // The WAL of a slot has no deletes. Their tombstones stand for them.
   for (const { collection, keyColumns, rows, versions } of collections) {
     if (!byLabel.get(versionsLabel(collection))!.wasWritten) continue;
-    const same = keyColumns.map(quoteName).map((name) => `r.${name} = v.${name}`);
+    const same = keyColumns.map((name) => `r.${quoteName(name)} = v.${quoteName(versionKeyName(name))}`);
     await client.query(`delete from ${rows} r using ${versions} v where v.deleted and ${same.join(' and ')}`);
   }
 }

@@ -12,7 +12,7 @@ import { definedInTable, ownTable, tableNameOf, type CollectionTable } from '../
 import { versionEpoch } from '../../collections/epoch.ts';
 import { isBuiltSeparately } from '../../collections/indexes.ts';
 import { createVersionsSql, versionIndexStatements } from '../../collections/install.ts';
-import { keyColumnsSql } from '../../collections/row-address.ts';
+import { inVersions, keyColumnsSql, versionKeyName } from '../../collections/key-sql.ts';
 import { isKeyedSql, keyTextSql, versionTable } from '../../collections/trigger.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { conflictColumns } from '../../model/changes/conflict-record.ts';
@@ -177,7 +177,8 @@ async function takeEpoch(client: pg.Client, { table, epoch }: Creation, stage: S
     await runAll(client, [
       `update ${stage.versions} v set hlc = l.hlc + 1 from (select c.key, max(c.loser_hlc) as hlc
          from ${stage.conflicts} c where c.state = 'open' group by c.key) l
-       where l.key = ${keyTextSql(table, 'v.')} and l.hlc >= v.hlc and exists (select from ${stage.conflicts} c
+       where l.key = ${keyTextSql(inVersions(table), 'v.')} and l.hlc >= v.hlc
+       and exists (select from ${stage.conflicts} c
          where c.key = l.key and c.state = 'open' and c.loser_epoch < v.epoch and c.loser_hlc >= v.hlc)`,
       // An update of all rows would leave the table twice as large.
       `alter table ${stage.versions} alter column epoch type bigint using ${wanted}`,
@@ -214,8 +215,8 @@ async function keepRecords(
     const hasFields = definition.conflicts.strategy === 'crdt';
     const sinceMs = Date.parse(from.manifest.startedAt) - 3_600_000;
     statements.push(`insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock)
-      select $1, ${keyTextSql(table, 'v.')}, v.request, v.origin, v.counter, v.hlc, ${hasFields ? 'v.clock' : 'null'}
-      from ${stage.versions} v where v.hlc >> 16 > ${sinceMs}
+      select $1, ${keyTextSql(inVersions(table), 'v.')}, v.request, v.origin, v.counter, v.hlc,
+      ${hasFields ? 'v.clock' : 'null'} from ${stage.versions} v where v.hlc >> 16 > ${sinceMs}
       and ${hasFields ? 'v.request is not null' : isKeyedSql('v.request')}`);
   }
   for (const statement of statements) await client.query(`${statement} on conflict do nothing`, [name]);
@@ -231,7 +232,7 @@ async function completeTable(client: pg.Client, creation: Creation): Promise<voi
   // Tombstones count too: the key of a deleted row is not given out again.
   const used = await usedNumbers(client, name, [
     { name: tableSql(table), columns: source.dumps[0]!.rows.columns },
-    { name: versionTable(table), columns: table.key.map((column) => column.name) },
+    { name: versionTable(table), columns: table.key.map((column) => column.name), nameOf: versionKeyName },
   ]);
   await advanceSequences(client, used, 0);
 }

@@ -5,7 +5,7 @@
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { keyColumnsSql } from '../../collections/row-address.ts';
+import { inVersions, isVersionOfSql, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
 import { keyPartTextsSql, keyTextSql } from '../../collections/trigger.ts';
 import { keyText, type ConflictRecord } from '../../model/changes/change.ts';
 import {
@@ -54,9 +54,6 @@ const keysAtOnce = 20;
 const merged = 'pg_temp.restore_merged';
 const taken = 'pg_temp.restore_taken';
 
-export const sameKeySql = (table: CollectionTable, a: string, b: string): string =>
-  `(${keyColumnsSql(table, `${a}.`)}) = (${keyColumnsSql(table, `${b}.`)})`;
-
 const seenSql = (alias: string): string => `coalesce(${alias}.seen, ${alias}.clock)`;
 const includesSql = (a: string, b: string): string =>
   `(${seenSql(a)} = ${seenSql(b)} or pgquorum.clock_includes(${seenSql(a)}, ${seenSql(b)}))`;
@@ -70,7 +67,8 @@ export async function mergeStage(
 ): Promise<void> {
   const { table, definition, dumps } = collection;
   const { from, into } = sides;
-  const keys = keyColumnsSql(table);
+  const versions = inVersions(table);
+  const isTaken = (of: CollectionTable): string => `(${keyColumnsSql(of)}) in (select * from ${taken})`;
   const columns = dumps[0]!.rows.columns.map(quoteName).join(', ');
   const conflicts = conflictColumns.join(', ');
   await client.query(`insert into ${into.conflicts} as c (${conflicts}, applied, found_at)
@@ -80,17 +78,16 @@ export async function mergeStage(
   await mergeConcurrent(client, collection, sides);
   await runAll(client, [
     // The winner of a merge is the greater winner. Operations on CRDT fields add to `seen` and keep the winner.
-    `create table ${taken} as select ${keyColumnsSql(table, 'f.')} from ${from.versions} f
-      left join ${into.versions} v on ${sameKeySql(table, 'v', 'f')} where v.hlc is null
+    `create table ${taken} as select ${keyColumnsSql(versions, 'f.')} from ${from.versions} f
+      left join ${into.versions} v on ${sameKeySql(versions, 'v', 'f')} where v.hlc is null
       or ${orderSql('f')} > ${orderSql('v')} or ${includesSql('f', 'v')} and not ${includesSql('v', 'f')}`,
-    ...[into.rows, into.versions].map(
-      (name) => `delete from ${name} where (${keys}) in (select * from ${taken})`,
-    ),
+    `delete from ${into.rows} where ${isTaken(table)}`,
+    `delete from ${into.versions} where ${isTaken(versions)}`,
     `insert into ${into.rows} (${columns}) overriding system value select ${columns} from ${from.rows}
-      where (${keys}) in (select * from ${taken})`,
-    `insert into ${into.versions} select * from ${from.versions} where (${keys}) in (select * from ${taken})`,
+      where ${isTaken(table)}`,
+    `insert into ${into.versions} select * from ${from.versions} where ${isTaken(versions)}`,
     `update ${into.versions} v set seen = nullif(m.seen, v.clock), crdt = m.crdt from ${merged} m
-      where m.key = ${keyTextSql(table, 'v.')}`,
+      where m.key = ${keyTextSql(versions, 'v.')}`,
     ...(['requests', 'unfolded'] as const).map(
       (part) => `insert into ${into[part]} select * from ${from[part]}`,
     ),
@@ -98,7 +95,7 @@ export async function mergeStage(
   ]);
   if (definition.conflicts.strategy !== 'vector-clock')
     await client.query(`update ${into.conflicts} c set state = 'superseded', state_hlc = v.hlc, state_origin = v.origin
-      from ${into.versions} v where c.state = 'open' and c.kind <> 'clash' and c.key = ${keyTextSql(table, 'v.')}
+      from ${into.versions} v where c.state = 'open' and c.kind <> 'clash' and c.key = ${keyTextSql(versions, 'v.')}
       and (v.clock ->> c.loser_origin::text)::bigint >= c.loser_counter`);
 }
 
@@ -111,11 +108,11 @@ function concurrentSql({ table, dumps }: BackupCollection, { from, into }: Sides
   const { columns } = dumps[0]!.rows;
   const row = (rows: string): string => `(select jsonb_object(array[${columns.map(quoteText).join(', ')}],
     array[${columns.map((name) => `r.${quoteName(name)}::text collate "C"`).join(', ')}])::text
-    from ${rows} r where ${sameKeySql(table, 'r', 'v')})`;
-  const key = keyPartTextsSql(table, 'v.');
+    from ${rows} r where ${isVersionOfSql(table, 'v', 'r')})`;
+  const key = keyPartTextsSql(inVersions(table), 'v.');
   return `select jsonb_build_array(${key}) as key, v.shard, ${side('v')} as ours, ${side('f')} as theirs,
       ${row(into.rows)} as "ourRow", ${row(from.rows)} as "theirRow"
-    from ${into.versions} v join ${from.versions} f on ${sameKeySql(table, 'v', 'f')}
+    from ${into.versions} v join ${from.versions} f on ${sameKeySql(inVersions(table), 'v', 'f')}
     where not ${includesSql('v', 'f')} and not ${includesSql('f', 'v')}`;
 }
 

@@ -9,7 +9,7 @@ import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
-import { keyColumnsSql } from '../../collections/row-address.ts';
+import { inVersions, isVersionOfSql, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
 import { keyTextSql, shardSql, versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { columnNameSql, describeTable } from '../../postgres/columns.pg.ts';
@@ -20,7 +20,7 @@ import type { ExistingColumn, ExistingTable } from '../../schema/tables/existing
 import { inspectTable } from '../../schema/tables/inspect-table.pg.ts';
 import { runAll } from '../../schema/tables/own-tables.pg.ts';
 import type { BackupCollection } from '../format/manifest.ts';
-import { sameKeySql, type Stage } from './merge-stages.pg.ts';
+import type { Stage } from './merge-stages.pg.ts';
 import type { RowCounts } from './restore-job.ts';
 import { usedNumbers, type UsedNumber } from './sequences.pg.ts';
 import { tableSql } from './stage.pg.ts';
@@ -204,8 +204,8 @@ function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>
   const versions =
     crdt === undefined && models === undefined
       ? ''
-      : `left join ${stage.versions} s on ${sameKeySql(table, 's', 'r')}
-        left join ${versionTable(table)} v on ${sameKeySql(table, 'v', 'r')}`;
+      : `left join ${stage.versions} s on ${isVersionOfSql(table, 's', 'r')}
+        left join ${versionTable(table)} v on ${isVersionOfSql(table, 'v', 'r')}`;
   const keys = table.key
     .map(({ name }) => quoteName(name))
     .map((name) => `coalesce(t.${name}, r.${name}) as ${name}`);
@@ -318,8 +318,8 @@ async function restoreVersionParts(client: pg.Client, difference: Difference): P
   const { name, table, definition } = live;
   const { crdt, models } = definition.conflicts;
   const versions = `${versionTable(table)} v`;
-  const staged = `${keys} k join ${stage.versions} s on ${sameKeySql(table, 's', 'k')}`;
-  const isWritten = `${sameKeySql(table, 'v', 'k')} and not v.deleted and v.xmin = pg_current_xact_id()::xid`;
+  const staged = `${keys} k join ${stage.versions} s on ${isVersionOfSql(table, 's', 'k')}`;
+  const isWritten = `${isVersionOfSql(table, 'v', 'k')} and not v.deleted and v.xmin = pg_current_xact_id()::xid`;
   if (models !== undefined)
     await client.query(`update ${versions} set rank = s.rank from ${staged}
       where ${isWritten} and s.rank > v.rank and s.rank <= ${models.length}`);
@@ -328,7 +328,7 @@ async function restoreVersionParts(client: pg.Client, difference: Difference): P
     from ${keys} k where ${isWritten} and k.__fields`);
   await client.query(
     `with wanted as materialized (
-       select ${keyTextSql(table, 'v.')} as key, ${fieldsSql(difference, 's.crdt')} as fields
+       select ${keyTextSql(inVersions(table), 'v.')} as key, ${fieldsSql(difference, 's.crdt')} as fields
        from ${staged}, ${versions} where ${isWritten} and k.__fields)
      select count(a.counter) from wanted w, pgquorum.crdt_assign($1, w.key, w.fields) a`,
     [name],

@@ -24,13 +24,18 @@ export interface UsedNumber {
 export async function usedNumbers(
   client: pg.Client,
   table: TableName,
-  from: readonly { readonly name: string; readonly columns: readonly string[] }[],
+  from: readonly {
+    readonly name: string;
+    readonly columns: readonly string[];
+    /** For a table that has other names for these columns. */
+    readonly nameOf?: (column: string) => string;
+  }[],
 ): Promise<UsedNumber[]> {
   const used: UsedNumber[] = [];
   for (const { name, baseType, sequence } of (await inspectTable(client, '', table)).table!.columns) {
     if (sequence === null || !/^int[248]$/.test(baseType)) continue;
-    const column = quoteName(name);
     for (const one of from.filter(({ columns }) => columns.includes(name))) {
+      const column = quoteName(one.nameOf?.(name) ?? name);
       const { rows } = await client.query<{ highest: string | null }>(
         `select max(${column})::text as highest from ${one.name} where ${column} <= $1::bigint`,
         [sequence.max],

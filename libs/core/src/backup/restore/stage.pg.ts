@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
 import { createVersionsSql } from '../../collections/install.ts';
-import { keyColumnsSql } from '../../collections/row-address.ts';
+import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import { shardSql } from '../../collections/trigger.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
@@ -190,9 +190,10 @@ async function loadDump(client: pg.Client, source: StageSource, wanted: Wanted, 
     const text = `copy ${name} (${copied.columns.map(quoteName).join(', ')}) from stdin (freeze ${freeze})`;
     await copyIn(client, text, part in sharedTables ? chunks : counted(chunks, onLoaded));
   }
-  const keys = [stage.rows, stage.versions].map(
-    (name) => `alter table ${name} add primary key (${keyColumnsSql(table)})`,
-  );
+  const keys = [
+    `alter table ${stage.rows} add primary key (${keyColumnsSql(table)})`,
+    `alter table ${stage.versions} add primary key (${keyColumnsSql(inVersions(table))})`,
+  ];
   await runAll(client, [...(into?.keys ?? keys), `alter table ${stage.conflicts} add primary key (id)`]);
   // Nothing else gives a temporary table statistics.
   if (into === undefined)
@@ -265,7 +266,7 @@ async function dropStale(
     `with stale as (
        delete from ${stage.versions} v using ${stage.horizons} h where v.shard <> all($1::integer[])
          and h.shard = v.shard and pgquorum.clock_includes(h.clock, coalesce(v.seen, v.clock))
-       returning ${keyColumnsSql(table, 'v.')})
+       returning ${keyColumnsSql(inVersions(table), 'v.')})
      delete from ${stage.rows} r where (${keyColumnsSql(table, 'r.')}) in (select * from stale)`,
     [shards],
   );

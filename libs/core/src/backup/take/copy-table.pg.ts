@@ -6,6 +6,7 @@ import type { Readable } from 'node:stream';
 import { crc32 } from 'node:zlib';
 import type pg from 'pg';
 import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
+import { versionKeyName } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { describeTable } from '../../postgres/columns.pg.ts';
 import { copyOut } from '../../postgres/driver/copy-out.pg.ts';
@@ -26,7 +27,7 @@ export async function shapeOf(client: pg.Client, table: CollectionTable, part: D
   const writable = await describeTable(client, relationOf(table, part), ['name'], { writableOnly: true });
   const columns = writable.map(({ name }) => name);
   if (part !== 'versions') return { columns, digestColumns: columns.length };
-  const first = [...table.key.map(({ name }) => name), ...lastingColumns];
+  const first = [...table.key.map(({ name }) => versionKeyName(name)), ...lastingColumns];
   return { columns: [...new Set([...first, ...columns])], digestColumns: first.length };
 }
 

@@ -5,6 +5,7 @@
 import { finished } from 'node:stream/promises';
 import type pg from 'pg';
 import { tableNameOf } from '../../collections/definition.ts';
+import { inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
 import { keyPartTextsSql, versionTable } from '../../collections/trigger.ts';
 import { foundCluster } from '../../membership/founding/found.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -132,8 +133,7 @@ async function compareWithParts(
   const [rows, versions] = [quoteTable(tableNameOf(table)), versionTable(table)];
   const listOf = (columns: readonly string[], prefix = ''): string =>
     columns.map((column) => prefix + quoteName(column)).join(', ');
-  const keyNames = table.key.map(({ name }) => name);
-  const key = listOf(keyNames);
+  const key = keyColumnsSql(inVersions(table));
   const load = async (name: string, like: string, copied: CopiedTable): Promise<void> => {
     await client.query(
       `create temporary table ${name} as select ${listOf(copied.columns)} from ${like} limit 0`,
@@ -155,15 +155,16 @@ async function compareWithParts(
     if (isBehind) differing.add('versions');
     const textOf = (alias: string): string => `row(${listOf(dump.rows.columns, `${alias}.`)})::text`;
     await client.query(
-      `insert into pg_temp.found select ${key} from ${versions} v
+      `insert into pg_temp.found select ${keyColumnsSql(inVersions(table), 'v.')} from ${versions} v
        join pg_temp.dumped_versions d using (${key}, origin, counter)
-       left join ${rows} t using (${key}) left join pg_temp.dumped_rows r using (${key})
+       left join ${rows} t on ${isVersionOfSql(table, 'v', 't')}
+       left join pg_temp.dumped_rows r on ${isVersionOfSql(table, 'v', 'r')}
        where ${textOf('t')} = ${textOf('r')};
        drop table pg_temp.dumped_rows, pg_temp.dumped_versions`,
     );
   }
   const others = await client.query<{ key: string[] }>(
-    `select array[${keyPartTextsSql(table, '')}] as key
+    `select array[${keyPartTextsSql(inVersions(table), '')}] as key
      from (select ${key} from ${versions} except select ${key} from pg_temp.found) k limit ${completedKeys.size + 1}`,
   );
   if (others.rows.some((one) => !completedKeys.has(keyOf(table.collection, one.key)))) differing.add('rows');

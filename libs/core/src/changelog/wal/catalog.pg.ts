@@ -5,6 +5,7 @@
 import type pg from 'pg';
 import type { TableImage } from '../../model/changes/change.ts';
 import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { versionKeyName } from '../../collections/key-sql.ts';
 import { widestType } from '../../collections/key-types.ts';
 import { describeTableSql, namesObjectsSql, type Column } from '../../postgres/columns.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -288,7 +289,8 @@ export class OriginCatalog {
     type Keyed = Pick<FormerTable, 'keyColumns'>;
     const names = relation.columns.map(({ name }) => name);
     const identity = relation.columns.flatMap(({ name, isKey }) => (isKey ? name : []));
-    const fits = ({ keyColumns }: Keyed): boolean => keyColumns.every((name) => names.includes(name));
+    const fits = ({ keyColumns }: Keyed): boolean =>
+      keyColumns.every((name) => names.includes(isVersions ? versionKeyName(name) : name));
     const isIdentity = ({ keyColumns }: Keyed): boolean =>
       keyColumns.length === identity.length && keyColumns.every((name) => identity.includes(name));
     const present = this.presentOf(relation, isVersions);
@@ -322,7 +324,7 @@ export class OriginCatalog {
     const versions = relation.schema === 'pgquorum' && relation.name.startsWith('version_');
     const found = await this.ownerOf(relation, versions);
     if (found === undefined) return { kind: 'other' };
-    const keyAt = found.keyColumns.map((name) => at[name]!);
+    const keyAt = found.keyColumns.map((name) => at[versions ? versionKeyName(name) : name]!);
     const table: TableImage = { collection: found.collection, columns };
     if (versions) return { kind: 'versions', collection: found.collection, table, keyAt, at };
     // The WAL has the oids of objects, not their names. So these rows are read from the table, like all rows for which

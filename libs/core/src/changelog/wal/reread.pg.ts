@@ -12,6 +12,7 @@
  */
 import type pg from 'pg';
 import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { hasGivenKeySql, inVersions, keyedBy } from '../../collections/key-sql.ts';
 import { isKeyedSql } from '../../collections/trigger.ts';
 import {
   keyText,
@@ -356,10 +357,9 @@ function statesSql(
     own = 'null',
   }: Pick<ReadOptions, 'requests'> & { collection: string; own?: string },
 ): { readonly fields: string; readonly from: string } {
-  const { keyColumns, keyTypes } = source;
+  const { keyColumns } = source;
+  const keyed = keyedBy(source);
   const names = keyColumns.map((_, at) => `k.k${at}`).join(', ');
-  const match = (alias: string) =>
-    keyColumns.map((name, at) => `${alias}.${quoteName(name)} = k.k${at}::${keyTypes[at]}`).join(' and ');
   const keyExpression = keyColumns.length === 1 ? names : `pgquorum.key_text(${names})`;
   const table = quoteTable({ schema: source.schema, name: source.table });
   return {
@@ -369,8 +369,8 @@ function statesSql(
       and c.key = ${keyExpression} and c.state = 'open'),
       ${requestsSql(requests, { collection, key: keyExpression, own })}`,
     from: `${wanted.sql}
-      join pgquorum.${quoteName(`version_${source.collection}`)} v on ${match('v')}
-      left join ${table} t on ${match('t')}`,
+      join pgquorum.${quoteName(`version_${source.collection}`)} v on ${hasGivenKeySql(inVersions(keyed), 'v', 'k')}
+      left join ${table} t on ${hasGivenKeySql(keyed, 't', 'k')}`,
   };
 }
 

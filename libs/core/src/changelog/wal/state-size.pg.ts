@@ -1,6 +1,7 @@
 /** Calculates how many bytes states need, so that no statement reads more than fits into memory. */
 import type pg from 'pg';
-import { keyPartTextSql } from '../../collections/key-types.ts';
+import { hasGivenKeySql, inVersions, isVersionOfSql, keyedBy } from '../../collections/key-sql.ts';
+import { keyTextSql } from '../../collections/trigger.ts';
 import type { KeyTexts } from '../../model/changes/change.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { binarySql, type PublishedCollection } from './catalog.pg.ts';
@@ -13,7 +14,7 @@ const measured = new Set(['text', 'varchar', 'bpchar', 'bytea']);
  * decompressed for it.
  */
 export function stateSizeSql(source: PublishedCollection): string {
-  const { collection, columns, keyColumns } = source;
+  const { collection, columns } = source;
   const values = columns.map((column) => {
     const { name, type } = column;
     const value = `t.${quoteName(name)}`;
@@ -21,10 +22,7 @@ export function stateSizeSql(source: PublishedCollection): string {
     return `coalesce(case when pg_column_compression(${value}) is null then pg_column_size(${value}) else
       octet_length(${binarySql(source, column, 't')}) end, 0)`;
   });
-  const texts = keyColumns
-    .map((name, at) => `${keyPartTextSql(source.keyTypes[at]!, `v.${quoteName(name)}`)} collate "C"`)
-    .join(', ');
-  const key = keyColumns.length === 1 ? `(${texts})` : `pgquorum.key_text(${texts})`;
+  const key = keyTextSql(inVersions(keyedBy(source)), 'v.');
   const losers = `coalesce((select sum(octet_length(c.loser_row::text)) from pgquorum.conflict c
     where c.collection = ${quoteText(collection)} and c.key = ${key} and c.state = 'open'), 0)`;
   const requests = `coalesce((select sum(80 + octet_length(coalesce(r.clock::text, ''))) from pgquorum.request r
@@ -37,14 +35,13 @@ export function stateSizeSql(source: PublishedCollection): string {
  * returns the texts k0, k1 and so on, its `place` in the arrays, and the `bytes` of its state.
  */
 export function keySizesSql(source: PublishedCollection): string {
-  const { keyColumns, keyTypes } = source;
+  const { keyColumns } = source;
+  const keyed = keyedBy(source);
   const names = keyColumns.map((_, at) => `k${at}`).join(', ');
-  const match = keyColumns.map((name, at) => `v.${quoteName(name)} = k.k${at}::${keyTypes[at]}`);
-  const same = keyColumns.map((name) => `t.${quoteName(name)} = v.${quoteName(name)}`);
   return `select k.*, ${stateSizeSql(source)} as bytes
     from unnest(${keyColumns.map((_, at) => `$${at + 1}::text[]`).join(', ')}) with ordinality k(${names}, place)
-      join pgquorum.${quoteName(`version_${source.collection}`)} v on ${match.join(' and ')}
-      left join ${quoteTable({ schema: source.schema, name: source.table })} t on ${same.join(' and ')}`;
+      join pgquorum.${quoteName(`version_${source.collection}`)} v on ${hasGivenKeySql(inVersions(keyed), 'v', 'k')}
+      left join ${quoteTable({ schema: source.schema, name: source.table })} t on ${isVersionOfSql(keyed, 'v', 't')}`;
 }
 
 /**

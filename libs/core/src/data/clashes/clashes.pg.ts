@@ -9,6 +9,7 @@ import type pg from 'pg';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
 import { ownLeases } from '../../cluster/leases/own.pg.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
+import { inVersions } from '../../collections/key-sql.ts';
 import { hasKey, rowTextsSql, type RowTexts } from '../../collections/row-statements.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { keyText, type DataChange, type KeyTexts } from '../../model/changes/change.ts';
@@ -219,7 +220,7 @@ async function readSide({ node, client }: Reached, collection: string, key: KeyT
   const { rows } = await client.query<{ fields: VersionFields; deleted: boolean; row: RowTexts | null }>(
     `select json_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text) as fields, v.deleted,
       (select ${rowTextsSql(columns, 't')} from ${target} t where ${hasKey(table, 't')}) as row
-     from ${versionTable(table)} v where ${hasKey(table, 'v')}`,
+     from ${versionTable(table)} v where ${hasKey(inVersions(table), 'v')}`,
     [JSON.stringify(key)],
   );
   return rows.map(({ fields, deleted, row }) => {

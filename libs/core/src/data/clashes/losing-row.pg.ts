@@ -16,6 +16,7 @@ import {
   refersSql,
   type ForeignKey,
 } from '../../collections/foreign-keys.ts';
+import { hasJsonKeySql, inVersions, isVersionOfSql } from '../../collections/key-sql.ts';
 import {
   columnsSql,
   rowTextsSql,
@@ -302,14 +303,12 @@ export class LosingRow {
       state_hlc: 'v.hlc',
       state_origin: 'v.origin',
     };
-    const match = table.key.map(
-      ({ name, type }, at) => `v.${quoteName(name)} = (r.key_texts ->> ${at})::${type}`,
-    );
+    const match = hasJsonKeySql(inVersions(table), 'v', 'r.key_texts');
     const { rowCount } = await this.#session.client.query(
       `insert into pgquorum.conflict (${conflictColumns.join(', ')}, applied)
        select ${conflictColumns.map((name) => ofVersion[name] ?? `r.${name}`).join(', ')}, false
        from jsonb_populate_recordset(null::pgquorum.conflict, $1::jsonb) r
-       join ${versionTable(table)} v on ${match.join(' and ')}
+       join ${versionTable(table)} v on ${match}
        where (v.origin, v.counter) <> (r.loser_origin, r.loser_counter)
        on conflict (id) do update set applied = false`,
       [JSON.stringify(records)],
@@ -328,6 +327,5 @@ const loserSql = (table: CollectionTable, columns: readonly TableColumn[]): stri
   `select ${keyTextsSql(table, 't')} as key_texts, v.shard, v.rank as loser_rank, v.epoch::text as loser_epoch,
     v.hlc::text as loser_hlc, v.origin as loser_origin, v.counter::text as loser_counter, v.clock as loser_clock,
     false as loser_deleted, v.request as loser_request, v.crdt as loser_crdt, ${rowTextsSql(columns, 't')} as loser_row
-   from ${tableOf(table)} t join ${versionTable(table)} v
-   on ${table.key.map(({ name }) => `v.${quoteName(name)} = t.${quoteName(name)}`).join(' and ')}
+   from ${tableOf(table)} t join ${versionTable(table)} v on ${isVersionOfSql(table, 'v', 't')}
    where ${amongSql(table, 't')}`;

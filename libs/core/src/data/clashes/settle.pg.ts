@@ -4,6 +4,7 @@
  * means. It also resolves the clashes of collections that ask for that.
  */
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { inVersions } from '../../collections/key-sql.ts';
 import { hasKey } from '../../collections/row-statements.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
@@ -149,7 +150,7 @@ class Round {
     const table = await this.#session.catalog.table(collection);
     const { rows } = await this.#session.client.query<{ fields: VersionFields }>(
       `select json_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text) as fields
-       from ${versionTable(table)} v where ${hasKey(table, 'v')}`,
+       from ${versionTable(table)} v where ${hasKey(inVersions(table), 'v')}`,
       [JSON.stringify(key)],
     );
     return rows.some(({ fields }) => compareVersions(versionFrom(fields, version), version) >= 0);

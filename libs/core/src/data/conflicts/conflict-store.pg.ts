@@ -4,6 +4,7 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { listCollections, readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { hasJsonKeySql, inVersions } from '../../collections/key-sql.ts';
 import { columnsSql, rowTextsSql, type TableColumn } from '../../collections/row-statements.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { conflictJsonSql } from '../../model/changes/conflict-record.ts';
@@ -372,13 +373,10 @@ export interface NoiseOptions {
 
 /** Joins the records `c` with the current row `t` and version `v` of their keys. */
 function currentJoinSql({ table }: NoiseOptions): string {
-  const on = (alias: string) =>
-    table.key
-      .map(({ name, type }, at) => `${alias}.${quoteName(name)} = (c.key_texts ->> ${at})::${type}`)
-      .join(' and ');
+  const on = (of: CollectionTable, alias: string) => hasJsonKeySql(of, alias, 'c.key_texts');
   return (
-    `pgquorum.conflict c left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${on('t')} ` +
-    `left join ${versionTable(table)} v on ${on('v')}`
+    `pgquorum.conflict c left join ${quoteTable({ schema: table.schema, name: table.table })} t ` +
+    `on ${on(table, 't')} left join ${versionTable(table)} v on ${on(inVersions(table), 'v')}`
   );
 }
 

@@ -10,9 +10,9 @@
  */
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { isVersionOfSql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { ofTenantSql } from '../../collections/tenants.ts';
-import { sameKey } from '../../collections/unversioned-rows.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -159,7 +159,7 @@ async function hasUnversioned(
     client,
     `select exists (select from ${quoteTable({ schema: table.schema, name: table.table })} t
       where ${exported}
-      and not exists (select from ${versionTable(table)} v where ${sameKey(table, 'v.', 't.')})) as some`,
+      and not exists (select from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 't')})) as some`,
     values,
   );
   return rows[0]!.some;

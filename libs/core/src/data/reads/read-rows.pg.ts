@@ -2,9 +2,9 @@
 import { wallClockMs } from '../../platform/runtime.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { embeddingColumn, metadataColumn, type CollectionTable } from '../../collections/definition.ts';
-import { chosenByIds, columnTextSql, idSql } from '../../collections/row-address.ts';
+import { inVersions, isVersionOfSql } from '../../collections/key-sql.ts';
+import { chosenByIds, columnTextSql, idSql, type IsChosen } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import { sameKey } from '../../collections/unversioned-rows.ts';
 import { siblingsSql } from '../conflicts/siblings.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
@@ -23,7 +23,7 @@ export interface RowsWanted {
 const isThere = (table: CollectionTable, alias: string): string =>
   `${alias}.${quoteName(table.key[0]!.name)} is not null`;
 const eitherId = (table: CollectionTable): string =>
-  `case when ${isThere(table, 't')} then ${idSql(table, 't')} else ${idSql(table, 'v')} end`;
+  `case when ${isThere(table, 't')} then ${idSql(table, 't')} else ${idSql(inVersions(table), 'v')} end`;
 
 /** The statements of a collection. The gateway reads the collection again each second, and then gets a new object. */
 const statements = new WeakMap<CollectionRow, Map<string, NamedStatement>>();
@@ -31,7 +31,7 @@ const statements = new WeakMap<CollectionRow, Map<string, NamedStatement>>();
 function rowsStatement(
   collection: CollectionRow,
   wanted: RowsWanted,
-  { isOne, isChosen }: { readonly isOne: boolean; readonly isChosen: (alias: string) => string },
+  { isOne, isChosen }: { readonly isOne: boolean; readonly isChosen: IsChosen },
 ): NamedStatement {
   let known = statements.get(collection);
   if (known === undefined) statements.set(collection, (known = new Map()));
@@ -45,7 +45,7 @@ function rowsStatement(
 function makeStatement(
   { table, definition: { conflicts } }: CollectionRow,
   wanted: RowsWanted,
-  isChosen: (alias: string) => string,
+  isChosen: IsChosen,
 ): NamedStatement {
   const crdt =
     conflicts.crdt === undefined
@@ -60,8 +60,9 @@ function makeStatement(
       ${columnTextSql('t', embeddingColumn(table))} as embedding,
       ${columnTextSql('t', metadataColumn(table))} as metadata, v.hlc::text as hlc, v.origin,
       v.counter::text as counter, v.clock, v.rank${crdt}${siblings}${seen}
-     from (select * from ${quoteTable({ schema: table.schema, name: table.table })} r where ${isChosen('r')}) t
-     full join (select * from ${versionTable(table)} r where ${isChosen('r')}) v on ${sameKey(table, 'v.', 't.')}`,
+     from (select * from ${quoteTable({ schema: table.schema, name: table.table })} r where ${isChosen(table, 'r')}) t
+     full join (select * from ${versionTable(table)} r where ${isChosen(inVersions(table), 'r')}) v
+     on ${isVersionOfSql(table, 'v', 't')}`,
   );
 }
 
@@ -72,7 +73,7 @@ export async function readRows(
   ids: readonly string[],
   wanted: RowsWanted,
 ): Promise<Map<string, StoredRow>> {
-  const { isChosen, value } = chosenByIds(collection.table, ids);
+  const { isChosen, value } = chosenByIds(ids);
   const result = await runPrepared<StoredRow>(client, {
     ...rowsStatement(collection, wanted, { isOne: ids.length === 1, isChosen }),
     values: [value],
@@ -86,11 +87,11 @@ export async function readDigests(
   { table }: CollectionRow,
   ids: readonly string[],
 ): Promise<Map<string, Digest>> {
-  const { isChosen, value } = chosenByIds(table, ids);
+  const { isChosen, value } = chosenByIds(ids);
   const result = await runPrepared<Digest>(client, {
     ...statement(
-      `select ${idSql(table, 'v')} as id, v.hlc::text as hlc, v.origin, v.counter::text as counter,
-        coalesce(v.seen, v.clock) as seen from ${versionTable(table)} v where ${isChosen('v')}`,
+      `select ${idSql(inVersions(table), 'v')} as id, v.hlc::text as hlc, v.origin, v.counter::text as counter,
+        coalesce(v.seen, v.clock) as seen from ${versionTable(table)} v where ${isChosen(inVersions(table), 'v')}`,
     ),
     values: [value],
   });
@@ -106,11 +107,12 @@ export async function flushVersions(
   { table }: CollectionRow,
   ids: readonly string[],
 ): Promise<void> {
-  const { isChosen, value } = chosenByIds(table, ids);
+  const { isChosen, value } = chosenByIds(ids);
   await runPrepared(client, {
     ...statement(
       `select set_config('synchronous_commit', 'local', true) from (${flushIfBehindSql}
-        and exists (select from ${versionTable(table)} v where ${isChosen('v')} and v.hlc > $2::bigint)) flushed`,
+        and exists (select from ${versionTable(table)} v
+          where ${isChosen(inVersions(table), 'v')} and v.hlc > $2::bigint)) flushed`,
     ),
     values: [value, String(flushedUpTo(wallClockMs()))],
   });

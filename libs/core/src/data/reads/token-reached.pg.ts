@@ -8,6 +8,7 @@
 import { hasReachedSql } from '../../replication/apply/reached.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { inVersions } from '../../collections/key-sql.ts';
 import { shardOfKeySql } from '../../collections/partition-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { hasIdSql } from '../../collections/row-address.ts';
@@ -34,7 +35,7 @@ const reachedStatement = ({ table }: CollectionRow): NamedStatement =>
       bool_and(coalesce((coalesce(v.seen, v.clock) ->> w.origin::text)::bigint >= w.counter, false)
       or ${purgedSql(table)})
         from unnest($1::text[], $2::bigint[], $3::bigint[]) w(id, origin, counter)
-        left join ${versionTable(table)} v on ${hasIdSql(table, 'v', 'w.id')}), true)
+        left join ${versionTable(table)} v on ${hasIdSql(inVersions(table), 'v', 'w.id')}), true)
       and ${positionsSql} as reached`,
   );
 

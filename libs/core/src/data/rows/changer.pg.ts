@@ -10,8 +10,8 @@
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { metadataColumn, tableNameOf } from '../../collections/definition.ts';
+import { sameKeySql } from '../../collections/key-sql.ts';
 import { hasAnyIdSql, idSql } from '../../collections/row-address.ts';
-import { sameKey } from '../../collections/unversioned-rows.ts';
 import { lockRowsStatement, versionsStatement } from '../../collections/write-statements.ts';
 import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
@@ -172,5 +172,5 @@ function changeSql(collection: CollectionRow, { filter, metadata }: RowChange, b
   return `update ${rows} t set ${column} = pgquorum.merge_patch(t.${column}, ${bind(metadata)}::jsonb) where ${chosen}
     returning ${id}, case when octet_length(t.${column}::text) > ${metadataBytesMax} then
       octet_length(t.${column}::text) > (select coalesce(octet_length(o.${column}::text), 0) from ${rows} o
-        where ${sameKey(table, 'o.', 't.')}) else false end as "isTooLarge"`;
+        where ${sameKeySql(table, 'o', 't')}) else false end as "isTooLarge"`;
 }

@@ -4,10 +4,10 @@
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { embeddingColumn, metadataColumn, tableNameOf, typeSql } from '../../collections/definition.ts';
-import { idSql, keyColumnsSql, keyPartsSql } from '../../collections/row-address.ts';
+import { inVersions, isVersionOfSql, keyColumnsSql, keyEqualsSql } from '../../collections/key-sql.ts';
+import { idSql, keyPartsSql } from '../../collections/row-address.ts';
 import { shardSql, versionTable } from '../../collections/trigger.ts';
 import { ofTenantSql } from '../../collections/tenants.ts';
-import { sameKey } from '../../collections/unversioned-rows.ts';
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
@@ -112,24 +112,26 @@ function keysSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
   const { table } = collection;
   const { filter, shards, after, limit, byVersions } = wanted;
   const alias = byVersions ? 'v' : 't';
-  const keys = keyColumnsSql(table, `${alias}.`);
+  const walked = byVersions ? inVersions(table) : table;
+  const keys = keyColumnsSql(walked, `${alias}.`);
   const conditions = [
     after === null ? 'true' : `(${keys}) > (${keyPartsSql(table, `${bind(after)}::text`)})`,
   ];
   // The window must not pass over keys of other tenants: its last key becomes a cursor.
   const { tenant } = splitTenant(filter);
-  if (tenant !== null) conditions.push(ofTenantSql(collection, tenant, { alias, bind }));
+  if (tenant !== null)
+    conditions.push(ofTenantSql({ ...collection, table: walked }, tenant, { alias, bind }));
   let [passes, window] = ['true', windowKeys];
   if (byVersions) {
     const test = rowFilterSql(collection, filter, { bind });
     conditions.push(`v.shard = ${bind(shards[0])}`);
-    passes = `select ${test} from ${rowsOf(collection)} t where ${sameKey(table, 'v.', 't.')}`;
+    passes = `select ${test} from ${rowsOf(collection)} t where ${isVersionOfSql(table, 'v', 't')}`;
   } else if (wanted.indexes !== null) {
     conditions.push(selectedSql(collection, wanted, bind));
     window = limit;
   } else passes = selectedSql(collection, wanted, bind);
   return `select w.* from (
-      select ${table.key.map(({ name }, at) => `${alias}.${quoteName(name)} as key${at}`).join(', ')},
+      select ${walked.key.map(({ name }, at) => `${alias}.${quoteName(name)} as key${at}`).join(', ')},
         (${passes}) is true as passes, row_number() over (order by ${keys}) = ${window} as ends_window
       from ${byVersions ? versionTable(table) : rowsOf(collection)} ${alias} where ${conditions.join(' and ')}
       order by ${keys} limit ${window}) w
@@ -148,8 +150,7 @@ function pageSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
   const { columns, limit } = wanted;
   const key = table.key.map((part, at) => ({ ...part, name: `key${at}` }));
   const order = (alias: string): string => keyColumnsSql({ ...table, key }, alias);
-  const isOfKey = (alias: string): string =>
-    table.key.map(({ name }, at) => `${alias}.${quoteName(name)} = p.key${at}`).join(' and ');
+  const pageKey = (at: number): string => `p.key${at}`;
   const vector = columns.embedding === null ? null : embeddingColumn(table);
   const metadata = columns.metadata ? metadataColumn(table) : null;
   const bytes = `${sizeSql(vector)} + ${sizeSql(metadata)}`;
@@ -173,8 +174,8 @@ function pageSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
         sum(${bytes}) over before - (${bytes}) as bytes_before, row_number() over before as place,
         count(*) over () as found
       from (${keysSql(collection, wanted, bind)}) p
-      left join ${rowsOf(collection)} t on p.passes and ${isOfKey('t')}
-      left join ${versionTable(table)} v on p.passes and ${isOfKey('v')}
+      left join ${rowsOf(collection)} t on p.passes and ${keyEqualsSql(table, 't', pageKey)}
+      left join ${versionTable(table)} v on p.passes and ${keyEqualsSql(inVersions(table), 'v', pageKey)}
       window before as (order by ${order('p.')} rows unbounded preceding)
     ) r where r.bytes_before < ${pageBytes} order by ${order('r.')}`;
 }

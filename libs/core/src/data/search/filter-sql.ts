@@ -11,10 +11,10 @@
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { metadataColumn, tableNameOf } from '../../collections/definition.ts';
+import { isVersionOfSql } from '../../collections/key-sql.ts';
 import { rangeLookupSql } from '../../collections/range-index.ts';
 import { ofTenantSql } from '../../collections/tenants.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import { sameKey } from '../../collections/unversioned-rows.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid, isObject, notSupported } from '../../platform/requests/fields.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
@@ -233,7 +233,8 @@ function conditionSql(condition: Condition, target: Target): string {
 /** Rows that have named no model count as rows of the first (writes/model.ts). */
 function modelSql(model: unknown, { table, definition }: Filtered): string {
   const { rank } = namedModel(model ?? null, definition.conflicts.models)!;
-  return `(greatest(1, (select f.rank from ${versionTable(table)} f where ${sameKey(table, 'f.', 't.')})) = ${rank})`;
+  return `(greatest(1, (select f.rank from ${versionTable(table)} f
+    where ${isVersionOfSql(table, 'f', 't')})) = ${rank})`;
 }
 
 function metadataSql({ table }: Filtered): string {
@@ -249,7 +250,7 @@ function crdtSql({ names, path }: Comparison, { collection: { table, definition 
   if (!Object.hasOwn(fields, field))
     throw new PgquorumError('crdt_unknown_field', `${path}: the collection declares no such CRDT field`);
   // A subquery instead of a join, so that the index can still return the rows in order.
-  const state = `(select f.crdt from ${versionTable(table)} f where ${sameKey(table, 'f.', 't.')})`;
+  const state = `(select f.crdt from ${versionTable(table)} f where ${isVersionOfSql(table, 'f', 't')})`;
   return `pgquorum.crdt_value(${state}, ${bind(field)}::text, ${bind(fields[field])}::text)`;
 }
 

@@ -11,10 +11,10 @@ import {
   type Quantization,
 } from '../../collections/definition.ts';
 import { indexedAs, indexName, quantizedSql } from '../../collections/indexes.ts';
+import { inVersions, isVersionOfSql, keyEqualsSql } from '../../collections/key-sql.ts';
 import { rangeIndexName } from '../../collections/range-index.ts';
 import { idSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import { sameKey } from '../../collections/unversioned-rows.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -183,7 +183,7 @@ function conditionsOf(
     conditions.push(rowFilterSql(collection, filter, { bind, ...(way?.kind === 'all' ? way : {}) }));
   if (shards !== null)
     conditions.push(
-      `(select f.shard from ${versionTable(table)} f where ${sameKey(table, 'f.', 't.')})
+      `(select f.shard from ${versionTable(table)} f where ${isVersionOfSql(table, 'f', 't')})
         = any(${bind(shards)}::int[])`,
     );
   return conditions;
@@ -266,7 +266,7 @@ function takenSql(table: CollectionTable, embedding: string): string {
 /** Joins the versions `v` to the nearest rows `n`, if the answer needs them. */
 function versionsSql(table: CollectionTable, { include }: SearchRequest): string {
   if (!include.some((one) => one === 'version' || one === 'crdt')) return '';
-  const isVersion = table.key.map(({ name }, at) => `v.${quoteName(name)} = n.key${at}`).join(' and ');
+  const isVersion = keyEqualsSql(inVersions(table), 'v', (at) => `n.key${at}`);
   return ` left join ${versionTable(table)} v on ${isVersion}`;
 }
 

@@ -6,7 +6,7 @@
  * large. A large tenant is planned like any filter, unless it has a vector index of its own.
  */
 import { tableNameOf, type Quantization } from '../../collections/definition.ts';
-import { keyColumnsSql } from '../../collections/row-address.ts';
+import { keyColumnsSql } from '../../collections/key-sql.ts';
 import { ofTenantSql } from '../../collections/tenants.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { rowFilterSql, type Filtered } from './filter-sql.ts';

@@ -10,6 +10,7 @@
  */
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { languageSql, wordsOfTable } from '../../collections/indexes.ts';
+import { keyEqualsSql } from '../../collections/key-sql.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import type { Bind } from './filter.ts';
 import type { SearchRequest } from './request.ts';
@@ -77,5 +78,5 @@ export function rankedSql(
 }
 
 /** SQL: the row `t` has the key that `alias` has in `key0`, `key1`, …. */
-export const isRow = ({ key }: CollectionTable, alias: string): string =>
-  key.map(({ name }, at) => `t.${quoteName(name)} = ${alias}.key${at}`).join(' and ');
+export const isRow = (table: CollectionTable, alias: string): string =>
+  keyEqualsSql(table, 't', (at) => `${alias}.key${at}`);

@@ -7,6 +7,7 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { sentAs, tableNameOf, type CollectionTable } from '../../collections/definition.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
+import { inVersions } from '../../collections/key-sql.ts';
 import { hasAnyIdSql, hasIdSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { lockRowsStatement, statement } from '../../collections/write-statements.ts';
@@ -89,7 +90,7 @@ const idleSlackMs = 1000;
 /** The trigger of a collection that has become leased meanwhile has set the epoch itself. */
 const epochStatement = (table: CollectionTable) =>
   statement(
-    `update ${versionTable(table)} v set epoch = $2 where ${hasAnyIdSql(table, 'v')} and v.epoch < $2
+    `update ${versionTable(table)} v set epoch = $2 where ${hasAnyIdSql(inVersions(table), 'v')} and v.epoch < $2
       and v.xmin = pg_current_xact_id()::xid
       and not exists (select from pgquorum.collection c where c.name = $3 and c.definition ->> 'writes' = 'leased')`,
   );

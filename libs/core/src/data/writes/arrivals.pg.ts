@@ -12,6 +12,7 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { inVersions } from '../../collections/key-sql.ts';
 import { hasIdSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
@@ -289,7 +290,8 @@ const foundStatement = (table: CollectionTable): NamedStatement =>
         filter (where not w.has or (v.origin, v.counter) <> (u.origin, u.counter)) as others
     from unnest($1::text[], $2::smallint[], $3::bigint[], $4::uuid[]) with ordinality
       u(id, origin, counter, request, place)
-    left join lateral (select * from ${versionTable(table)} v where ${hasIdSql(table, 'v', 'u.id')} offset 0) v on true
+    left join lateral (select * from ${versionTable(table)} v
+      where ${hasIdSql(inVersions(table), 'v', 'u.id')} offset 0) v on true
     cross join lateral (select coalesce((coalesce(v.seen, v.clock) ->> u.origin::text)::bigint >= u.counter, false)
       and (u.request is null or (v.origin, v.counter) = (u.origin, u.counter) or exists (select from pgquorum.request r
         where r.collection = ${quoteText(table.collection)} and r.key = u.id collate "C" and r.request = u.request

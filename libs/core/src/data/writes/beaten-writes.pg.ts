@@ -13,6 +13,7 @@ import type pg from 'pg';
 import { askEach, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { inVersions } from '../../collections/key-sql.ts';
 import { hasAnyIdSql, idSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { statement } from '../../collections/write-statements.ts';
@@ -149,8 +150,8 @@ type Current = Pick<VersionColumns, 'origin' | 'counter' | 'clock'> &
 
 const currentStatement = (table: CollectionTable) =>
   statement(
-    `select ${idSql(table, 'v')} as id, v.origin, v.counter::text as counter, v.clock, v.request::text, v.deleted
-      from ${versionTable(table)} v where ${hasAnyIdSql(table, 'v')}`,
+    `select ${idSql(inVersions(table), 'v')} as id, v.origin, v.counter::text as counter, v.clock, v.request::text,
+      v.deleted from ${versionTable(table)} v where ${hasAnyIdSql(inVersions(table), 'v')}`,
   );
 
 export interface SecondWrite {

@@ -12,6 +12,7 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
+import { inVersions } from '../../collections/key-sql.ts';
 import { hasIdSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
@@ -89,7 +90,7 @@ const evidenceStatement = (table: CollectionTable): NamedStatement =>
          where l.resource = u.lease collate "C") as line
      from unnest($2::text[], $3::smallint[], $4::bigint[], $5::text[])
        with ordinality u(id, origin, counter, lease, place)
-     left join ${versionTable(table)} v on ${hasIdSql(table, 'v', 'u.id')} order by u.place`,
+     left join ${versionTable(table)} v on ${hasIdSql(inVersions(table), 'v', 'u.id')} order by u.place`,
   );
 
 /**

@@ -10,6 +10,7 @@ import { hasAcknowledgedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { inVersions } from '../../collections/key-sql.ts';
 import { hasIdSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
@@ -45,7 +46,7 @@ export function baseReplicas(
 const seenStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `select (select coalesce(v.seen, v.clock) from ${versionTable(table)} v
-        where ${hasIdSql(table, 'v', '$1::text')}) as seen
+        where ${hasIdSql(inVersions(table), 'v', '$1::text')}) as seen
       from pgquorum.node n where ${hasAcknowledgedSql}`,
   );
 

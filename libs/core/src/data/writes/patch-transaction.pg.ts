@@ -18,6 +18,7 @@ import {
   type CollectionTable,
   type VectorType,
 } from '../../collections/definition.ts';
+import { inVersions } from '../../collections/key-sql.ts';
 import { columnTextSql, hasIdSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { versionMismatch } from './if-match.ts';
@@ -121,8 +122,8 @@ export async function patchRecords(
          select r.origin, r.counter, r.hlc from pgquorum.request r
          where r.collection = $1 and r.request = $2 and r.key = $3
          union select w.origin, w.counter, w.hlc from ${versionTable(table)} w
-         where ${hasIdSql(table, 'w', '$3::text')} and w.request = $2
-       ) r left join ${versionTable(table)} v on ${hasIdSql(table, 'v', '$3::text')}`,
+         where ${hasIdSql(inVersions(table), 'w', '$3::text')} and w.request = $2
+       ) r left join ${versionTable(table)} v on ${hasIdSql(inVersions(table), 'v', '$3::text')}`,
     ),
     [table.collection, request, key],
   );
@@ -309,7 +310,7 @@ const verdictStatement = (table: CollectionTable): NamedStatement =>
          when $3::text <> coalesce(v.origin || '.' || v.counter, '') then 'mismatch'
          when v.rank > $4::int then 'outdated'
          else 'allowed' end, true) as verdict
-     from (select) one left join ${versionTable(table)} v on ${isPatchedSql(table, 'v')}`,
+     from (select) one left join ${versionTable(table)} v on ${isPatchedSql(inVersions(table), 'v')}`,
   );
 
 const operationsStatement = statement(
@@ -328,7 +329,7 @@ const proofStatement = (table: CollectionTable): NamedStatement =>
        when 'allowed' then not $3::boolean
        when 'too large' then false
        when 'written' then exists (select from ${versionTable(table)} v
-         where ${isPatchedSql(table, 'v')} and v.xmin = pg_current_xact_id()::xid)
+         where ${isPatchedSql(inVersions(table), 'v')} and v.xmin = pg_current_xact_id()::xid)
        else true end)`,
   );
 

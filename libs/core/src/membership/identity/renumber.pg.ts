@@ -18,9 +18,9 @@
 import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { quoteName } from '../../postgres/identifier.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { waitForRunningTransactions, withWaitSql } from '../../replication/resync/recreate-slot.pg.ts';
@@ -192,8 +192,8 @@ async function waitForTransactions(client: pg.Client, signal: AbortSignal): Prom
  */
 function restampSql(table: CollectionTable): string {
   const version = versionTable(table);
-  const keys = table.key.map((column) => `v.${quoteName(column.name)}`).join(', ');
-  const same = table.key.map(({ name }) => `v.${quoteName(name)} = d.${quoteName(name)}`).join(' and ');
+  const keys = keyColumnsSql(inVersions(table), 'v.');
+  const same = sameKeySql(inVersions(table), 'v', 'd');
   const known = (clock: string): string =>
     `(v.${clock} - array(select e.key from jsonb_each_text(v.${clock}) e where e.key = any($1::smallint[]::text[])
       and e.value::bigint > $3::bigint))`;
@@ -201,11 +201,11 @@ function restampSql(table: CollectionTable): string {
   return `with locked as materialized (
       select ${keys} from ${version} v where v.origin = any($1::smallint[]) and v.counter > $3::bigint
       and (v.hlc >> 16) >= $2::bigint order by ${keys} for update
-    ), d as materialized (select l.*, nextval('pgquorum.dot') as drawn from locked l)
-    update ${version} v set origin = n.number, counter = d.drawn, applied = false,
-      clock = ${known('clock')} || jsonb_build_object(n.number, d.drawn),
-      seen = ${known('seen')} || jsonb_build_object(n.number, d.drawn),
+    ), d as materialized (select l.*, nextval('pgquorum.dot') as __drawn from locked l)
+    update ${version} v set origin = n.number, counter = d.__drawn, applied = false,
+      clock = ${known('clock')} || jsonb_build_object(n.number, d.__drawn),
+      seen = ${known('seen')} || jsonb_build_object(n.number, d.__drawn),
       crdt = case when v.crdt ? (${life}) then (v.crdt - (${life})) ||
-      jsonb_build_object(n.number || '.' || d.drawn, v.crdt -> (${life})) else v.crdt end
+      jsonb_build_object(n.number || '.' || d.__drawn, v.crdt -> (${life})) else v.crdt end
     from d, pgquorum.node n where ${same}`;
 }

@@ -8,13 +8,14 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import { every, until } from '../../platform/loops.ts';
 import { originPrefix, slotPrefix } from '../../model/names.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
+import { quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { setUninstallMark } from '../../postgres/uninstalled.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableComment } from '../../collections/install.ts';
+import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { dropSlots } from '../../cluster/control/retire.pg.ts';
 import { countOpen, keepLosers } from '../../schema/tables/losers-table.pg.ts';
@@ -40,10 +41,11 @@ export async function keepValues(client: pg.Client): Promise<KeptTable[]> {
     const { crdt = {}, models = [] } = definition.conflicts;
     if (Object.keys(crdt).length === 0 && models.length === 0) continue;
     const target = quoteTable(await freeName(client, collection, 'fields'));
-    const key = table.key.map((column) => quoteName(column.name)).join(', ');
+    const key = keyColumnsSql(table);
     await client.query(
-      `create table ${target} as select ${key}, pgquorum.crdt_values(v.crdt, $1) as crdt,
-        ($2::text[])[v.rank] as model from ${versionTable(table)} v where not v.deleted`,
+      `create table ${target} (${key}, ${freeColumn(table, 'crdt')}, ${freeColumn(table, 'model')}) as
+        select ${keyColumnsSql(inVersions(table), 'v.')}, pgquorum.crdt_values(v.crdt, $1), ($2::text[])[v.rank]
+        from ${versionTable(table)} v where not v.deleted`,
       [JSON.stringify(crdt), models],
     );
     const comment = `The CRDT fields and the embedding model of each row of ${table.schema}.${table.table}.`;
@@ -54,6 +56,10 @@ export async function keepValues(client: pg.Client): Promise<KeptTable[]> {
   }
   return kept;
 }
+
+/** A key column may have the name that is wanted. */
+const freeColumn = ({ key }: CollectionRow['table'], wanted: string): string =>
+  key.some(({ name }) => name === wanted) ? `__${wanted}` : wanted;
 
 /** `<table>_<suffix>`, with a number if that name is taken. The name of the table is cut to leave room for both. */
 async function freeName(client: pg.Client, { table }: CollectionRow, suffix: string): Promise<TableName> {

@@ -3,7 +3,14 @@
  * the states. So one round trip serves many batches, and the target can leave out the states that it has already.
  */
 import type pg from 'pg';
-import { keyPartTextSql } from '../../collections/key-types.ts';
+import {
+  hasGivenKeySql,
+  inVersions,
+  isVersionOfSql,
+  keyColumnsSql,
+  keyedBy,
+} from '../../collections/key-sql.ts';
+import { keyPartTextsSql, keyTextSql } from '../../collections/trigger.ts';
 import type { PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
 import { stateSizeSql } from '../../changelog/wal/state-size.pg.ts';
 import type { KeyTexts, StatePlace } from '../../model/changes/change.ts';
@@ -29,20 +36,12 @@ export interface ListRequest {
 const versionsOf = ({ collection }: PublishedCollection): string =>
   `pgquorum.${quoteName(`version_${collection}`)}`;
 
-const columnsOf = ({ keyColumns }: PublishedCollection): string =>
-  keyColumns.map((name) => `v.${quoteName(name)}`).join(', ');
-const textsOf = ({ keyColumns, keyTypes }: PublishedCollection): string =>
-  keyColumns
-    .map((name, at) => `${keyPartTextSql(keyTypes[at]!, `v.${quoteName(name)}`)} collate "C"`)
-    .join(', ');
-
 /**
  * SQL: 120 bits of a hash over all that a copy sends of the version `v`, but for the rows, which follow from their
  * versions. If two nodes have the same digest, merging the state of one into the other changes nothing.
  */
 function digestSql(source: PublishedCollection): string {
-  const texts = textsOf(source);
-  const key = source.keyColumns.length === 1 ? `(${texts})` : `pgquorum.key_text(${texts})`;
+  const key = keyTextSql(inVersions(keyedBy(source)), 'v.');
   const ofKey = `o.collection = ${quoteText(source.collection)} and o.key = ${key}`;
   return `left(encode(sha256(convert_to(row(v.rank, v.epoch, v.hlc, v.origin, v.counter, v.deleted, v.clock,
     coalesce(v.seen, v.clock), v.request, v.crdt,
@@ -59,14 +58,16 @@ export async function listKeys(
   { place: { shard, after }, lastShard, keysMax, withSizes, withDigests }: ListRequest,
 ): Promise<ListedKey[]> {
   const values: unknown[] = [shard, keysMax];
-  const order = `v.shard, ${columnsOf(source)}`;
+  const keyed = keyedBy(source);
+  const order = `v.shard, ${keyColumnsSql(inVersions(keyed), 'v.')}`;
+  const texts = keyPartTextsSql(inVersions(keyed), 'v.', ' collate "C"');
   const bound = after?.map((text, at) => `$${values.push(text)}::text::${source.keyTypes[at]}`);
   const beyond = bound === undefined ? 'v.shard >= $1' : `(${order}) > ($1, ${bound.join(', ')})`;
   const upTo = lastShard === undefined ? '' : ` and v.shard <= $${values.push(lastShard)}`;
-  const same = source.keyColumns.map((name) => `t.${quoteName(name)} = v.${quoteName(name)}`).join(' and ');
+  const same = isVersionOfSql(keyed, 'v', 't');
   const size = withSizes ? stateSizeSql(source) : `'Infinity'`;
   const { rows } = await client.query<string[]>({
-    text: `select v.shard, ${size}, ${withDigests ? digestSql(source) : `''`}, ${textsOf(source)}
+    text: `select v.shard, ${size}, ${withDigests ? digestSql(source) : `''`}, ${texts}
       from (select v.* from ${versionsOf(source)} v where ${beyond}${upTo} order by ${order} limit $2) v
       left join ${quoteTable({ schema: source.schema, name: source.table })} t on ${same} order by ${order}`,
     values,
@@ -89,8 +90,8 @@ export async function findNeedless(
   source: PublishedCollection,
   listed: readonly ListedKey[],
 ): Promise<ReadonlySet<ListedKey>> {
-  const { keyColumns, keyTypes } = source;
-  const same = keyColumns.map((name, at) => `v.${quoteName(name)} = k.k${at}::${keyTypes[at]}`).join(' and ');
+  const { keyColumns } = source;
+  const same = hasGivenKeySql(inVersions(keyedBy(source)), 'v', 'k');
   const { rows } = await target.query<[number]>({
     text: `select k.place::int
       from unnest($2::int[], $3::text[], ${keyColumns.map((_, at) => `$${at + 4}::text[]`).join(', ')})

@@ -10,6 +10,7 @@
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { hasGivenKeySql, inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
@@ -22,7 +23,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -43,29 +44,25 @@ function keyArrays(table: CollectionTable, keys: readonly string[]): string[][] 
 const wantedKeys = (table: CollectionTable): string =>
   `unnest(${table.key.map((_, at) => `$${at + 1}::text[]`).join(', ')}) with ordinality ` +
   `k(${table.key.map((_, at) => `k${at}`).join(', ')}, place)`;
-const match = (table: CollectionTable, alias: string): string =>
-  table.key
-    .map((column, at) => `${alias}.${quoteName(column.name)} = k.k${at}::${column.type}`)
-    .join(' and ');
-const order = (table: CollectionTable, alias: string): string =>
-  table.key.map((column) => `${alias}.${quoteName(column.name)}`).join(', ');
+const isWanted = (table: CollectionTable): string => hasGivenKeySql(inVersions(table), 'v', 'k');
 
 /** Returns what this node has seen of the keys, and the node's number. */
 const seenSql = (table: CollectionTable): string =>
   `select k.place::int as place, n.number, coalesce(v.seen, v.clock) as seen from ${wantedKeys(table)}
-    join ${versionTable(table)} v on ${match(table, 'v')} cross join pgquorum.node n`;
+    join ${versionTable(table)} v on ${isWanted(table)} cross join pgquorum.node n`;
 
 const statesSql = (table: CollectionTable): string =>
   `select k.place::int as place, n.number, coalesce(v.seen, v.clock) as seen, v.crdt, v.deleted
-    from ${wantedKeys(table)} join ${versionTable(table)} v on ${match(table, 'v')} cross join pgquorum.node n`;
+    from ${wantedKeys(table)} join ${versionTable(table)} v on ${isWanted(table)} cross join pgquorum.node n`;
 
 /** `skip` skips rows that others have locked. */
 const lockRowsSql = (table: CollectionTable, skip: boolean): string =>
   `select k.place::int as place from ${wantedKeys(table)}
-    join ${quoteTable({ schema: table.schema, name: table.table })} t on ${match(table, 't')}
-    order by ${order(table, 't')} for no key update of t${skip ? ' skip locked' : ''}`;
+    join ${quoteTable({ schema: table.schema, name: table.table })} t on ${hasGivenKeySql(table, 't', 'k')}
+    order by ${keyColumnsSql(table, 't.')} for no key update of t${skip ? ' skip locked' : ''}`;
 const lockStatesSql = (table: CollectionTable, skip: boolean): string =>
-  `${statesSql(table)} order by ${order(table, 'v')} for no key update of v${skip ? ' skip locked' : ''}`;
+  `${statesSql(table)} order by ${keyColumnsSql(inVersions(table), 'v.')}
+    for no key update of v${skip ? ' skip locked' : ''}`;
 
 /** After the keys, the parameters are the states and the clocks, as JSON. */
 function writeStatesSql(table: CollectionTable): string {
@@ -74,7 +71,7 @@ function writeStatesSql(table: CollectionTable): string {
     from ${wantedKeys(table)}
     join unnest($${width + 1}::jsonb[], $${width + 2}::jsonb[]) with ordinality s(crdt, seen, place) on s.place =
     k.place
-    where ${match(table, 'v')}`;
+    where ${isWanted(table)}`;
 }
 
 /** Stores requests with hlc 0, as operations do. */

@@ -24,10 +24,11 @@ import { RowsStillReferenced } from '../apply/target/outcomes.ts';
 import { touchedSql, watchSql } from '../apply/transaction/statements.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { hasGivenKeySql, inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import { keyPartTextsSql, versionTable } from '../../collections/trigger.ts';
 import { hasCode } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
 import { becomeReplica } from '../../postgres/replica-role.pg.ts';
 import { classifySqlState, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
@@ -96,8 +97,6 @@ export async function cleanShard(options: CleanOptions): Promise<CleanResult> {
   return { keys, kept, empty: await finish(options, kept.rows) };
 }
 
-const keyList = (table: CollectionTable, of: (name: string, at: number) => string): string =>
-  table.key.map(({ name }, at) => of(quoteName(name), at)).join(', ');
 export const keyArrays = (
   table: CollectionTable,
   keys: readonly { readonly key: readonly string[] }[],
@@ -107,8 +106,6 @@ export const wantedKeys = (table: CollectionTable): string =>
   `${wanted(table)}) with ordinality u(${table.key.map((_, at) => `k${at}`).join(', ')}, place)`;
 const wanted = (table: CollectionTable): string =>
   `unnest(${table.key.map((_, at) => `$${at + 1}::text[]`).join(', ')}`;
-export const match = (table: CollectionTable, alias: string): string =>
-  table.key.map(({ name, type }, at) => `${alias}.${quoteName(name)} = u.k${at}::${type}`).join(' and ');
 
 /** Reads states of a shard in key order, after the key `after`. */
 export async function readPage(
@@ -123,13 +120,13 @@ export async function readPage(
   },
 ): Promise<LocalState[]> {
   const { table, shard, after, limit, condition } = page;
-  const keys = keyList(table, (name) => `v.${name}`);
+  const keys = keyColumnsSql(inVersions(table), 'v.');
   const behind =
     after === null
       ? ''
       : ` and (${keys}) > (${table.key.map(({ type }, at) => `$${at + 3}::text::${type}`).join(', ')})`;
   const { rows } = await client.query<unknown[]>({
-    text: `select ${keyPartTextsSql(table, 'v.')}, v.origin, v.counter::text,
+    text: `select ${keyPartTextsSql(inVersions(table), 'v.')}, v.origin, v.counter::text,
       coalesce(v.seen, v.clock)::text from ${versionTable(table)} v where v.shard = $1 and ${condition}${behind}
       order by ${keys} limit $2`,
     values: [shard, limit, ...(after ?? [])],
@@ -162,7 +159,7 @@ async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Pr
     if (Number(rows[0]?.epoch) !== entry.epoch || (role !== 'replica' && role !== 'joining')) return null;
     const seen = await holder.query<{ place: number; seen: Clock }>(
       `select u.place::int as place, coalesce(v.seen, v.clock) as seen from ${wantedKeys(table)}
-        join ${versionTable(table)} v on ${match(table, 'v')}`,
+        join ${versionTable(table)} v on ${hasGivenKeySql(inVersions(table), 'v')}`,
       keyArrays(table, covered),
     );
     await waitFlushed(holder);
@@ -244,15 +241,15 @@ async function remove({ client, table, mayDelete }: Removal, keys: readonly Loca
     if (!(await mayDelete())) return 0;
     await becomeReplica(client, 'local');
     await client.query(
-      `select from ${rows} t join ${wanted(table)}) u(${names}) on ${match(table, 't')}
-        order by ${keyList(table, (name) => `t.${name}`)} for update of t`,
+      `select from ${rows} t join ${wanted(table)}) u(${names}) on ${hasGivenKeySql(table, 't')}
+        order by ${keyColumnsSql(table, 't.')} for update of t`,
       arrays,
     );
     const width = table.key.length;
     const locked = await client.query<unknown[]>({
-      text: `select ${keyPartTextsSql(table, 'v.')}, v.origin, v.counter::text,
+      text: `select ${keyPartTextsSql(inVersions(table), 'v.')}, v.origin, v.counter::text,
         coalesce(v.seen, v.clock)::text from ${versionTable(table)} v join ${wanted(table)}) u(${names}) on
-        ${match(table, 'v')} order by ${keyList(table, (name) => `v.${name}`)} for update of v`,
+        ${hasGivenKeySql(inVersions(table), 'v')} order by ${keyColumnsSql(inVersions(table), 'v.')} for update of v`,
       values: arrays,
       rowMode: 'array',
     });
@@ -265,10 +262,10 @@ async function remove({ client, table, mayDelete }: Removal, keys: readonly Loca
     const values = keyArrays(table, still);
     const from = `using ${wanted(table)}) u(${names}) where`;
     await client.query(watchSql);
-    await client.query(`delete from ${rows} t ${from} ${match(table, 't')}`, values);
+    await client.query(`delete from ${rows} t ${from} ${hasGivenKeySql(table, 't')}`, values);
     await checkTouched(client, table.collection, still);
     const gone = await client.query(
-      `delete from ${versionTable(table)} v ${from} ${match(table, 'v')}`,
+      `delete from ${versionTable(table)} v ${from} ${hasGivenKeySql(inVersions(table), 'v')}`,
       values,
     );
     await client.query(

@@ -13,6 +13,7 @@
 import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { hasGivenKeySql, inVersions } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { until } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -20,7 +21,6 @@ import { quoteText } from '../../postgres/identifier.ts';
 import { epochSql } from '../../collections/epoch.ts';
 import {
   keyArrays,
-  match,
   readPage,
   removeStates,
   wantedKeys,
@@ -122,7 +122,8 @@ async function absentAmong(
   const purged = purgedSql(table, 'v', `$${table.key.length + 1}::jsonb`);
   const { rows } = await peer.query<{ place: number }>(
     `select u.place::int as place from ${wantedKeys(table)}
-      where exists (select from ${versionTable(table)} v where ${match(table, 'v')} and not (${purged}))`,
+      where exists (select from ${versionTable(table)} v
+        where ${hasGivenKeySql(inVersions(table), 'v')} and not (${purged}))`,
     [...keyArrays(table, page), JSON.stringify(clock)],
   );
   const present = new Set(rows.map(({ place }) => place - 1));

@@ -23,10 +23,11 @@
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { inVersions, isVersionOfSql, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
 import { keyTextSql, versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
 import type { PurgeHorizon } from '../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -45,7 +46,7 @@ export interface ShardOf {
 export const purgedSql = (table: CollectionTable, alias: string, clock: string): string =>
   `${alias}.deleted and pgquorum.clock_includes(${clock}, coalesce(${alias}.seen, ${alias}.clock))
    and not exists (select from pgquorum.conflict c where c.collection = '${table.collection.replaceAll("'", "''")}'
-   and c.key = ${keyTextSql(table, `${alias}.`)} and c.state = 'open')`;
+   and c.key = ${keyTextSql(inVersions(table), `${alias}.`)} and c.state = 'open')`;
 
 export async function readHorizon(
   client: pg.ClientBase,
@@ -98,18 +99,17 @@ export async function deleteTombstones(
       'invariant_broken',
       `refused to delete tombstones of ${table.collection}, shard ${shard}, that are above the purge horizon`,
     );
-  const keys = table.key.map(({ name }) => quoteName(name));
-  const match = (a: string, b: string) => keys.map((key) => `${a}.${key} = ${b}.${key}`).join(' and ');
+  const versions = inVersions(table);
   const rowed = `exists (select from ${quoteTable({ schema: table.schema, name: table.table })} t
-    where ${match('t', 'v')})`;
+    where ${isVersionOfSql(table, 'v', 't')})`;
   // The lock may return a newer version of the row than the subquery's snapshot had. The outer conditions check the
   // locked row again.
   const deleted = await client.query(
     `delete from ${versionTable(table)} d using (
-       select ${keys.map((key) => `v.${key}`).join(', ')}, v.origin, v.counter from ${versionTable(table)} v
+       select ${keyColumnsSql(versions, 'v.')}, v.origin, v.counter from ${versionTable(table)} v
        where v.shard = $1 and ${purgedSql(table, 'v', '$2::jsonb')} and not ${rowed}
        limit $3 for update of v skip locked) v
-     where ${match('d', 'v')} and d.deleted and d.origin = v.origin and d.counter = v.counter`,
+     where ${sameKeySql(versions, 'd', 'v')} and d.deleted and d.origin = v.origin and d.counter = v.counter`,
     [shard, JSON.stringify(clock), limit],
   );
   return deleted.rowCount ?? 0;

@@ -32,6 +32,7 @@ import {
   type SourceState,
 } from '../../changelog/resync-state.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
+import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -41,7 +42,6 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import { quoteName } from '../../postgres/identifier.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
@@ -376,8 +376,8 @@ async function republishFormer(client: pg.Client, signal: AbortSignal): Promise<
   let keysOut = 0;
   for (const { table } of await listCollections(client)) {
     const version = versionTable(table);
-    const keys = table.key.map((column) => `v.${quoteName(column.name)}`).join(', ');
-    const same = table.key.map(({ name }) => `v.${quoteName(name)} = l.${quoteName(name)}`).join(' and ');
+    const keys = keyColumnsSql(inVersions(table), 'v.');
+    const same = sameKeySql(inVersions(table), 'v', 'l');
     for (let shard = 0; shard < table.shards; shard += 1) {
       signal.throwIfAborted();
       // Operations on CRDT fields do not change a version's origin, so all versions with such fields are published.

@@ -8,6 +8,7 @@
  * same horizon, which the caller passes ($1: shard -> clock). Hashes only show where to look: reported differences are
  * checked key by key (compare.ts). Pure.
  */
+import { hasGivenKeySql, hasJsonKeySql, inVersions, isVersionOfSql } from '../../collections/key-sql.ts';
 import { keyPartTextSql } from '../../collections/key-types.ts';
 import type { TargetTable } from '../apply/target/target-table.ts';
 import { keyPartTextsSql, keyTextSql, shardSql, versionTable } from '../../collections/trigger.ts';
@@ -54,25 +55,25 @@ const seenBeyond = (clock: string): string => `case when ${clock} is null then $
 /** Counts as absent: the SQL form of `isPurged` in model/versioning/purge.ts. */
 const purged = (table: TargetTable): string =>
   `(v.deleted and coalesce(pgquorum.clock_includes(${horizon}, ${seen}), false)
-    and not exists (select from ${openRecords(table)} and c.key = ${keyTextSql(table, 'v.')}))`;
+    and not exists (select from ${openRecords(table)} and c.key = ${keyTextSql(inVersions(table), 'v.')}))`;
 const versionText = (clock: string): string =>
   `concat_ws('|', v.rank, v.epoch, v.hlc, v.origin, v.counter, v.deleted, v.clock, ${seenBeyond(clock)},
   coalesce(v.crdt::text, '-'), coalesce(v.request::text, '-'))`;
 const versionHash = (table: TargetTable): string =>
   `case when ${purged(table)} then null else ${hash(versionText(horizon))} end`;
 
-const sameKey = (table: TargetTable, other: string): string =>
-  table.key.map(({ name }) => `t.${quoteName(name)} = ${other}.${quoteName(name)}`).join(' and ');
 const rowsOf = (table: TargetTable): string => quoteTable({ schema: table.schema, name: table.table });
 
 /** One line per version: its key (as one text and by column), its shard and its hashes. */
 function linesSql(table: TargetTable, deep: boolean): string {
   const columns =
-    `${keyTextSql(table, 'v.')} as key, v.shard, ${versionHash(table)} as version_hash, ` +
-    `${table.key.map(({ name }, at) => `v.${quoteName(name)} as k${at}`).join(', ')}`;
+    `${keyTextSql(inVersions(table), 'v.')} as key, v.shard, ${versionHash(table)} as version_hash, ` +
+    inVersions(table)
+      .key.map(({ name }, at) => `v.${quoteName(name)} as k${at}`)
+      .join(', ');
   return deep
     ? `select ${columns}, ${rowHash(table)} as row_hash from ${versionTable(table)} v
-      left join ${rowsOf(table)} t on ${sameKey(table, 'v')}`
+      left join ${rowsOf(table)} t on ${isVersionOfSql(table, 'v', 't')}`
     : `select ${columns}, null::bigint as row_hash from ${versionTable(table)} v`;
 }
 
@@ -102,7 +103,9 @@ export function summarySql(
 ): string {
   const name = quoteText(table.collection);
   const mine = (alias: string): string => `${alias}.shard % ${share.of} = ${share.place}`;
-  const line = hash(`concat_ws('|', v.shard, ${keyTextSql(table, 'v.')}, ${versionText('h.clock')})`);
+  const line = hash(
+    `concat_ws('|', v.shard, ${keyTextSql(inVersions(table), 'v.')}, ${versionText('h.clock')})`,
+  );
   return `select ${name} as collection, count(*) filter (where ${mine('v')})::int as keys,
     case when count(*) <= ${smallMax} and count(*) filter (where v.deleted and ${mine('v')}) = 0
       and (select n.joining_since is null from pgquorum.node n)
@@ -166,8 +169,6 @@ export const firstKeySql = (table: TargetTable): string =>
  * From $2 on: arrays of key texts. Returns everything that is compared and reported about these keys, in one snapshot.
  */
 export function viewsSql(table: TargetTable, deep: boolean): string {
-  const on = (alias: string) =>
-    table.key.map((key, at) => `${alias}.${quoteName(key.name)} = u.k${at}::${key.type}`).join(' and ');
   const text = table.key.length === 1 ? 'u.k0' : `pgquorum.key_text(${list(table, (at) => `u.k${at}`)})`;
   return `select u.place::int as place, v.origin, v.counter::text as counter, v.hlc::text as hlc, v.deleted,
     ${seen} as seen,
@@ -177,20 +178,20 @@ export function viewsSql(table: TargetTable, deep: boolean): string {
       (select string_agg(c.loser_origin || '.' || c.loser_counter, ' ' order by c.loser_origin, c.loser_counter)
       from ${openRecords(table)} and c.key = ${text}) as losers
     from unnest(${keyArrays(table, 2)}) with ordinality u(${names(table)}, place)
-    left join ${versionTable(table)} v on ${on('v')} left join ${rowsOf(table)} t on ${on('t')}`;
+    left join ${versionTable(table)} v on ${hasGivenKeySql(inVersions(table), 'v')}
+    left join ${rowsOf(table)} t on ${hasGivenKeySql(table, 't')}`;
 }
 
 /** Rows without a version, at most $1. */
 export const unversionedSql = (table: TargetTable): string =>
   `select ${keyPartTextsSql(table, 't.')}, (${shardSql(table, 't.')})::int
-   from ${rowsOf(table)} t where not exists (select from ${versionTable(table)} v where ${sameKey(table, 'v')})
+   from ${rowsOf(table)} t
+   where not exists (select from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 't')})
    limit $1`;
 
 /** $1: shard, $2: buckets, $3: maximum number. Returns keys that have open conflict records but no version. */
 export const looseRecordsSql = (table: TargetTable): string =>
   `select distinct on (c.key) c.key_texts as key from ${openRecords(table)} and c.shard = $1
     and ${bucketSql('c.key')} = any($2::int[])
-    and not exists (select from ${versionTable(table)} v where ${table.key
-      .map((key, at) => `v.${quoteName(key.name)} = (c.key_texts ->> ${at})::${key.type}`)
-      .join(' and ')})
+    and not exists (select from ${versionTable(table)} v where ${hasJsonKeySql(inVersions(table), 'v', 'c.key_texts')})
     order by c.key limit $3`;

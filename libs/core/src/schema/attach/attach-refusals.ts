@@ -22,23 +22,6 @@ export interface AttachCheck {
   readonly warnings: readonly string[];
 }
 
-/** The columns of the version table besides the key. A key column cannot have one of these names. */
-const versionColumns = new Set([
-  'rank',
-  'epoch',
-  'hlc',
-  'origin',
-  'counter',
-  'clock',
-  'seen',
-  'deleted',
-  'applied',
-  'shard',
-  'request',
-  'crdt',
-  'unopposed',
-]);
-
 /** The tables in which common tools record the migrations that a database has run. */
 const migrationTables = new Set([
   'alembic_version',
@@ -240,14 +223,11 @@ function keyNotes(table: ExistingTable): Note[] {
         reason: `key column ${quoteName(name)} has a nondeterministic collation: it treats different strings as equal`,
         wayOut: `alter table ${target} alter column ${quoteName(name)} type ${column.type} collate "C"`,
       });
-    if (versionColumns.has(name))
-      notes.push({
-        reason: `key column ${quoteName(name)} has a reserved name: the version table has a column of this name`,
-        wayOut: `alter table ${target} rename column ${quoteName(name)} to …`,
-      });
     if (name.startsWith('__'))
       notes.push({
-        reason: `key column ${quoteName(name)} begins with "__", like the variables of pgquorum's triggers`,
+        reason:
+          `key column ${quoteName(name)} begins with "__": pgquorum keeps such names for the columns and ` +
+          'variables that it uses next to the key',
         wayOut: `alter table ${target} rename column ${quoteName(name)} to …`,
       });
     if (column.generated !== '')

@@ -9,8 +9,9 @@ import { Sessions } from '../../postgres/sessions.pg.ts';
 import { begin } from '../../postgres/transaction.pg.ts';
 import type { ExistingColumn } from '../tables/existing-table.ts';
 import { reportRows, type ComparedRow, type RowReport, type RowSource } from './row-report.ts';
+import { isVersionOfSql } from '../../collections/key-sql.ts';
 import { keyTextSql, versionTable } from '../../collections/trigger.ts';
-import { sameKey, unversionedHlcSql, type StampedTable } from '../../collections/unversioned-rows.ts';
+import { unversionedHlcSql, type StampedTable } from '../../collections/unversioned-rows.ts';
 
 export interface ComparedNode {
   readonly node: NodeAddress;
@@ -57,7 +58,7 @@ function rowsSql(
   // Must be the same rule as in adoptSql.
   const unversioned =
     isAgain && !versioned && table.updatedAt === null ? '-1' : unversionedHlcSql(table, 't');
-  const version = versioned ? `left join ${versionTable(table)} v on ${sameKey(table, 'v.', 't.')}` : '';
+  const version = versioned ? `left join ${versionTable(table)} v on ${isVersionOfSql(table, 'v', 't')}` : '';
   return `select ${key} as key, ${rowHashSql(columns)}::text as hash,
     (${versioned ? `coalesce(v.hlc, ${unversioned})` : unversioned})::text as hlc,
       ${versioned ? 'coalesce(v.origin, n.number)' : 'n.number'} as origin

@@ -7,21 +7,22 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
 import type { Filling } from './backfill.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
+import { hasJsonKeySql, inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import { keyTextsSql, rowHashSql, sameKey } from '../../collections/unversioned-rows.ts';
+import { keyTextsSql, rowHashSql } from '../../collections/unversioned-rows.ts';
 
 const pollMs = 100;
 
 const nextVersionsSql = (table: CollectionTable, columns: readonly string[], after: boolean): string => {
-  const keys = table.key.map(({ name }) => `v.${quoteName(name)}`).join(', ');
+  const keys = keyColumnsSql(inVersions(table), 'v.');
   const place = table.key.map(({ type }, at) => `$${at + 1}::text::${type}`).join(', ');
-  return `select ${keyTextsSql(table, 'v.')} as key, v.origin, v.counter::text as counter,
+  return `select ${keyTextsSql(inVersions(table), 'v.')} as key, v.origin, v.counter::text as counter,
     ${rowHashSql(columns, 't')} as row
     from ${versionTable(table)} v
-      left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${sameKey(table, 't.', 'v.')}
+      left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${isVersionOfSql(table, 'v', 't')}
     ${after ? `where (${keys}) > (${place})` : ''} order by ${keys} limit $${after ? table.key.length + 1 : 1}`;
 };
 
@@ -30,15 +31,13 @@ const nextVersionsSql = (table: CollectionTable, columns: readonly string[], aft
  * with a different row.
  */
 const unlikeSql = (table: CollectionTable, columns: readonly string[]): string => {
-  const match = (alias: string) =>
-    table.key
-      .map(({ name, type }, at) => `${alias}.${quoteName(name)} = (u.version -> 'key' ->> ${at})::${type}`)
-      .join(' and ');
+  const match = (of: CollectionTable, alias: string) => hasJsonKeySql(of, alias, `u.version -> 'key'`);
   return `select u.version, v.origin is not null
     and coalesce((coalesce(v.seen, v.clock) ->> (u.version ->> 'origin'))::bigint, 0) >=
     (u.version ->> 'counter')::bigint as arrived
-    from jsonb_array_elements($1::jsonb) u(version) left join ${versionTable(table)} v on ${match('v')}
-    left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${match('t')}
+    from jsonb_array_elements($1::jsonb) u(version)
+    left join ${versionTable(table)} v on ${match(inVersions(table), 'v')}
+    left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${match(table, 't')}
     where v.origin is null
     or coalesce((coalesce(v.seen, v.clock) ->> (u.version ->> 'origin'))::bigint, 0) < (u.version ->> 'counter')::bigint
       or (v.origin = (u.version ->> 'origin')::smallint and v.counter = (u.version ->> 'counter')::bigint

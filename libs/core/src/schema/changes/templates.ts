@@ -53,6 +53,7 @@ const tableWith = (types: readonly string[]): CollectionTable => ({
   table: 'pgquorum_table_',
   key: types.map((type, at) => ({
     name: `pgquorum_key_${at}_`,
+    versionName: `pgquorum_version_key_${at}_`,
     type: type === 'any' ? anyType(at) : type,
     collation: `pgquorum_collation_${at}_`,
   })),

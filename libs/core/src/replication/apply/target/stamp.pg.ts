@@ -8,11 +8,18 @@ import type { NodeAddress } from '../../../platform/config/settings.ts';
 import type pg from 'pg';
 import { supersedeOpenSql } from '../../../model/changes/conflict-record.ts';
 import { transaction } from '../../../postgres/transaction.pg.ts';
+import {
+  hasGivenKeySql,
+  inVersions,
+  isVersionOfSql,
+  keyColumnsSql,
+  sameKeySql,
+} from '../../../collections/key-sql.ts';
 import { keyTextSql, versionTable } from '../../../collections/trigger.ts';
 import { stampCtes } from '../../../collections/unversioned-rows.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { withConnection } from '../../../postgres/connect.pg.ts';
-import { quoteName, quoteTable } from '../../../postgres/identifier.ts';
+import { quoteTable } from '../../../postgres/identifier.ts';
 import { TargetCatalog } from './target.pg.ts';
 import type { TargetTable } from './target-table.ts';
 import type { UnversionedRows } from './outcomes.ts';
@@ -20,9 +27,7 @@ import type { UnversionedRows } from './outcomes.ts';
 export async function stampRows(node: NodeAddress, rows: UnversionedRows, logger: Logger): Promise<void> {
   await withConnection(node, { application: 'pgquorum stamp' }, async (client) => {
     const table = await new TargetCatalog(client).table(rows.collection);
-    const match = table.key
-      .map((key, at) => `t.${quoteName(key.name)} = u.k${at}::${key.type}`)
-      .join(' and ');
+    const match = hasGivenKeySql(table, 't');
     const fields = table.key.map((_, at) => `k${at}`).join(', ');
     const rowsOfKeys =
       `unnest(${table.key.map((_, at) => `$${at + 1}::text[]`).join(', ')}) u(${fields}) join ` +
@@ -54,16 +59,17 @@ async function stampPresence(
   const from =
     `unnest(${table.key.map((_, at) => `$${at + 1}::text[]`).join(', ')}) ` +
     `u(${table.key.map((_, at) => `k${at}`).join(', ')})`;
-  const match = table.key.map((key, at) => `v.${quoteName(key.name)} = u.k${at}::${key.type}`).join(' and ');
+  const versions = inVersions(table);
+  const match = hasGivenKeySql(versions, 'v');
   const row = `select from ${quoteTable({ schema: table.schema, name: table.table })} t
-    where ${table.key.map((key) => `t.${quoteName(key.name)} = v.${quoteName(key.name)}`).join(' and ')}`;
+    where ${isVersionOfSql(table, 'v', 't')}`;
   const values = table.key.map((_, at) => keys.map((key) => key[at]));
   const corrected = await transaction(client, async () => {
     // Lock first. The following statements then see every committed write of these keys, and later writers wait until
     // they can see these changes.
     await client.query(
       `select from ${versionTable(table)} v join ${from} on ${match}
-      order by ${table.key.map((key) => `v.${quoteName(key.name)}`).join(', ')} for update of v`,
+      order by ${keyColumnsSql(versions, 'v.')} for update of v`,
       values,
     );
     await client.query(
@@ -72,14 +78,14 @@ async function stampPresence(
       values,
     );
     const stamped = await client.query<{ key: string }>(
-      `with drawn as (select v.*, nextval('pgquorum.dot') as drawn from ${versionTable(table)} v
+      `with drawn as (select v.*, nextval('pgquorum.dot') as __drawn from ${versionTable(table)} v
       join ${from} on ${match} where v.deleted = exists (${row}))
-     update ${versionTable(table)} v set hlc = v.hlc + 1, origin = n.number, counter = d.drawn,
-     clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.drawn), seen = null, deleted = not d.deleted,
+     update ${versionTable(table)} v set hlc = v.hlc + 1, origin = n.number, counter = d.__drawn,
+     clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.__drawn), seen = null, deleted = not d.deleted,
        applied = false, request = null
      from drawn d, pgquorum.identity n
-     where ${table.key.map((key) => `v.${quoteName(key.name)} = d.${quoteName(key.name)}`).join(' and ')}
-     returning ${keyTextSql(table, 'v.')} as key`,
+     where ${sameKeySql(versions, 'v', 'd')}
+     returning ${keyTextSql(versions, 'v.')} as key`,
       values,
     );
     await client.query(supersedeOpenSql(`c.key = any($2::text[]) and c.kind <> 'clash'`), [

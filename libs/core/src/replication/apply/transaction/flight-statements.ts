@@ -12,6 +12,7 @@
  * only the parts that its batch needs. Its `shape` says which these are.
  */
 import { epochSql } from '../../../collections/epoch.ts';
+import { hasGivenKeySql, inVersions, keyColumnsSql, keyEqualsSql } from '../../../collections/key-sql.ts';
 import { versionTable } from '../../../collections/trigger.ts';
 import { keyText } from '../../../model/changes/change.ts';
 import type { ColumnArray } from '../../../postgres/binary-array.ts';
@@ -196,9 +197,9 @@ const keyFieldsOf = (table: TargetTable): Field<Chain>[] =>
 
 /** A branch of `case`. `source` has the keys, as `u`. */
 function refuseKnown(table: TargetTable, source: string): string {
-  const match = table.key.map(({ name, type }, at) => `v.${quoteName(name)} = u.k${at}::${type}`);
+  const match = hasGivenKeySql(inVersions(table), 'v');
   return `when exists (select from ${source},
-      lateral (select from ${versionTable(table)} v where ${match.join(' and ')} offset 0) v)
+      lateral (select from ${versionTable(table)} v where ${match} offset 0) v)
     then ${refuse(table, 'a new key has a version here')}`;
 }
 
@@ -400,14 +401,14 @@ class WriteParts {
     if (updates && assignments !== '')
       this
         .#write(`update ${relationOf(table)} t set ${assignments} from ${source} where ${this.#step} = ${Step.replace}
-        and ${table.key.map(({ name }) => `t.${quoteName(name)} = r.c${placeOf(name)}`).join(' and ')}`);
+        and ${keyEqualsSql(table, 't', (_, { name }) => `r.c${placeOf(name)}`)}`);
     if (write === 'update') return;
     const keeps = write === 'insert' || assignments === '';
     const name = this.#write(`insert into ${relationOf(table)}
       (${columns.map((column) => quoteName(column.name)).join(', ')}) overriding system value
       select ${columns.map((_, at) => `r.c${at}`).join(', ')} from ${source}
       where ${this.#step} >= ${updates ? Step.add : Step.replace}
-      ${this.#order((_, key) => `r.c${placeOf(key)}`)} on conflict (${this.#keys})
+      ${this.#order((_, key) => `r.c${placeOf(key)}`)} on conflict (${keyColumnsSql(table)})
       ${keeps ? 'do nothing' : `do update set ${set((column) => `excluded.${quoteName(column)}`)}`}`);
     if (write === 'insert') this.#inserted.push(count(name));
   }
@@ -427,12 +428,13 @@ class WriteParts {
   /** If a gateway has delivered a write meanwhile, then neither its row nor its version is inserted. */
   addVersions(): void {
     const table = this.#table;
+    const keys = keyColumnsSql(inVersions(table));
     this.#parts.push(`added as (insert into ${versionTable(table)} as v
-      (${this.#keys}, ${versionColumns.join(', ')}, shard, applied)
+      (${keys}, ${versionColumns.join(', ')}, shard, applied)
       select ${table.key.map((_, at) => `u.k${at}`).join(', ')},
         ${versionColumns.map((name) => `u.${name}`).join(', ')}, u.shard, true
       from u where u.step = ${Step.add} and u.read_origin is null ${this.#order((at) => `u.k${at}`)}
-      on conflict (${this.#keys}) do update set applied = v.applied
+      on conflict (${keys}) do update set applied = v.applied
       where case when v.origin = excluded.origin and v.counter = excluded.counter then false
         else ${refuse(table, raced)} = 0 end
       returning v.deleted)`);
@@ -471,12 +473,9 @@ class WriteParts {
     return this.#lone ? '(select u.step from u)' : '(select steps from steps)[r.place]';
   }
 
-  get #keys(): string {
-    return this.#table.key.map(({ name }) => quoteName(name)).join(', ');
-  }
-
-  #match(alias: string): string {
-    return this.#table.key.map(({ name }, at) => `${alias}.${quoteName(name)} = u.k${at}`).join(' and ');
+  /** The row `t`, or the version `v`, has the key of `u`. */
+  #match(alias: 't' | 'v'): string {
+    return keyEqualsSql(alias === 'v' ? inVersions(this.#table) : this.#table, alias, (at) => `u.k${at}`);
   }
 
   #order(valueOf: (at: number, name: string) => string): string {

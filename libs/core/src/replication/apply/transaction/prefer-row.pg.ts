@@ -8,8 +8,15 @@ import type pg from 'pg';
 import { outlastsWritesSql, supersedeOpenSql } from '../../../model/changes/conflict-record.ts';
 import type { TargetTable } from '../target/target-table.ts';
 import type { KeyTexts } from '../../../model/changes/change.ts';
+import {
+  hasGivenKeySql,
+  inVersions,
+  isVersionOfSql,
+  keyColumnsSql,
+  sameKeySql,
+} from '../../../collections/key-sql.ts';
 import { keyTextSql, versionTable } from '../../../collections/trigger.ts';
-import { quoteName, quoteTable } from '../../../postgres/identifier.ts';
+import { quoteTable } from '../../../postgres/identifier.ts';
 import { transactionWith } from '../../../postgres/transaction.pg.ts';
 
 export interface PreferredKey {
@@ -43,42 +50,40 @@ export async function versionRows(
   keys: readonly KeyTexts[],
   dots: readonly string[] | null = null,
 ): Promise<string[]> {
-  const match = (alias: string) =>
-    table.key.map((key, at) => `${alias}.${quoteName(key.name)} = u.k${at}::${key.type}`).join(' and ');
+  const versions = inVersions(table);
+  const match = hasGivenKeySql(versions, 'v');
   const from =
     `unnest(${table.key.map((_, at) => `$${at + 1}::text[]`).join(', ')}, ` +
     `$${table.key.length + 1}::text[]) u(${table.key.map((_, at) => `k${at}`).join(', ')}, dot)`;
-  const order = (alias: string) => table.key.map((key) => `${alias}.${quoteName(key.name)}`).join(', ');
   const rows = quoteTable({ schema: table.schema, name: table.table });
   const values = [...table.key.map((_, at) => keys.map((key) => key[at])), dots ?? keys.map(() => null)];
   const changed = versionTable(table);
   // Lock like users' statements: rows, then versions, in key order.
   await client.query(
-    `select from ${rows} t join ${from} on ${match('t')} order by ${order('t')} for no key update of t`,
+    `select from ${rows} t join ${from} on ${hasGivenKeySql(table, 't')}
+      order by ${keyColumnsSql(table, 't.')} for no key update of t`,
     values,
   );
   await client.query(
-    `select from ${changed} v join ${from} on ${match('v')} order by ${order('v')} for update of v`,
+    `select from ${changed} v join ${from} on ${match} order by ${keyColumnsSql(versions, 'v.')} for update of v`,
     values,
   );
   await client.query(
     `select pgquorum.advance_dot(max((coalesce(v.seen, v.clock) ->> n.number::text)::bigint)) from ${changed} v
-      join ${from} on ${match('v')} cross join pgquorum.identity n`,
+      join ${from} on ${match} cross join pgquorum.identity n`,
     values,
   );
   const written = await client.query<{ key: string }>(
-    `with drawn as (select v.*, nextval('pgquorum.dot') as drawn from ${changed} v join ${from} on ${match('v')}
+    `with drawn as (select v.*, nextval('pgquorum.dot') as __drawn from ${changed} v join ${from} on ${match}
       where u.dot is null or v.origin || '.' || v.counter = u.dot)
      update ${changed} v set hlc =
      greatest(pgquorum.now_hlc(), v.hlc + 1, (n.floors ->> $${table.key.length + 2})::bigint), origin = n.number,
-     counter = d.drawn,
-       clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.drawn), seen = null,
-       deleted = not exists (select from ${rows} t where ${table.key
-         .map((key) => `t.${quoteName(key.name)} = ` + `v.${quoteName(key.name)}`)
-         .join(' and ')}), applied = false, request = null
-     from drawn d, pgquorum.identity n where ${table.key
-       .map((key) => `v.${quoteName(key.name)} = ` + `d.${quoteName(key.name)}`)
-       .join(' and ')} returning ${keyTextSql(table, 'v.')} as key`,
+     counter = d.__drawn,
+       clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.__drawn), seen = null,
+       deleted = not exists (select from ${rows} t where ${isVersionOfSql(table, 'v', 't')}),
+       applied = false, request = null
+     from drawn d, pgquorum.identity n where ${sameKeySql(versions, 'v', 'd')}
+     returning ${keyTextSql(versions, 'v.')} as key`,
     [...values, table.collection],
   );
   // As after any write, siblings stay open until a call resolves them.

@@ -2,6 +2,14 @@
  * SQL texts of the apply transaction, built once per table. All rows of a batch are passed as arrays, so one statement
  * serves any batch size. Pure.
  */
+import {
+  hasGivenKeySql,
+  hasJsonKeySql,
+  inVersions,
+  isVersionOfSql,
+  keyColumnsSql,
+  keyEqualsSql,
+} from '../../../collections/key-sql.ts';
 import { keyPartTextSql } from '../../../collections/key-types.ts';
 import { columnsMarkSql } from '../../../collections/columns-mark.ts';
 import { isUsersTriggerSql } from '../../../collections/guard-trigger.ts';
@@ -44,8 +52,8 @@ function keySource(table: TargetTable): {
   return {
     from: `(select distinct ${table.key.map((key, at) => `u.k${at}::${key.type} as k${at}`).join(', ')}
       from unnest(${parameters(table.key.map(() => 'text'))}) u(${columns.join(', ')})) u`,
-    match: (alias) => table.key.map((key, at) => `${alias}.${quoteName(key.name)} = u.k${at}`).join(' and '),
-    order: (alias) => table.key.map((key) => `${alias}.${quoteName(key.name)}`).join(', '),
+    match: (alias) => keyEqualsSql(table, alias, (at) => `u.k${at}`),
+    order: (alias) => keyColumnsSql(table, `${alias}.`),
     columns: (alias) => keyPartTextsSql(table, `${alias}.`),
   };
 }
@@ -148,29 +156,25 @@ export const lockRowsToDeleteSql = lockSql('update');
  * user's insert.
  */
 export const lockVersionsSql = perTable((table) => {
-  const key = keySource(table);
-  const same = table.key
-    .map((column) => `t.${quoteName(column.name)} = v.${quoteName(column.name)}`)
-    .join(' and ');
-  const { from, where } = keyed(table, versionTable(table), 'v');
+  const key = keySource(inVersions(table));
+  const same = isVersionOfSql(table, 'v', 't');
+  const { from, where } = keyed(inVersions(table), versionTable(table), 'v');
   return `select from ${from} where ${where}
     and exists (select from ${quoteTable({ schema: table.schema, name: table.table })} t where ${same})
     order by ${key.order('v')} for update of v`;
 });
 
 export const readVersionsSql = perTable((table) => {
-  const key = keySource(table);
-  const { from, where } = keyed(table, versionTable(table), 'v');
+  const key = keySource(inVersions(table));
+  const { from, where } = keyed(inVersions(table), versionTable(table), 'v');
   return `select ${key.columns('v')}, v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text, v.clock::text,
     v.seen::text, v.deleted, v.request, v.crdt::text from ${from} where ${where}`;
 });
 
 /** Returns keys whose row and version disagree within one snapshot. */
 export function disagreeingSql(table: TargetTable): string {
-  const key = keySource(table);
-  const same = table.key
-    .map((column) => `t.${quoteName(column.name)} = v.${quoteName(column.name)}`)
-    .join(' and ');
+  const key = keySource(inVersions(table));
+  const same = isVersionOfSql(table, 'v', 't');
   return `select ${key.columns('v')} from ${versionTable(table)} v join ${key.from} on ${key.match('v')}
     where v.deleted = exists (select from ${quoteTable({ schema: table.schema, name: table.table })} t where ${same})`;
 }
@@ -217,10 +221,14 @@ function assignments(
   return [...given, ...missingColumns(table, columns).map((column) => `${quoteName(column.name)} = default`)];
 }
 
+/** Condition: the row `t` has the key of the row `u`, which has these columns as c0, c1, …. */
+const hasSentKeySql = (table: TargetTable, columns: readonly TargetColumn[]): string =>
+  keyEqualsSql(table, 't', (_, key) => `u.c${columns.findIndex(({ name }) => name === key.name)}`);
+
 function onConflict(table: TargetTable, columns: readonly TargetColumn[]): string {
   const set = assignments(table, columns, (column) => `excluded.${quoteName(column.name)}`);
   return (
-    `on conflict (${table.key.map((key) => quoteName(key.name)).join(', ')}) ` +
+    `on conflict (${keyColumnsSql(table)}) ` +
     `${set.length === 0 ? 'do nothing' : `do update set ${set.join(', ')}`}`
   );
 }
@@ -246,9 +254,7 @@ function writeRowsSql(
     `insert into ${target} (${targetList(columns)}) overriding system value
       select ${fields.map((field) => `u.${field}`).join(', ')} from ${from}${order} ${onConflict(table, columns)}`;
   const set = assignments(table, columns, (_, at) => `u.c${at}`);
-  const match = table.key
-    .map((key) => `t.${quoteName(key.name)} = u.c${columns.findIndex((column) => column.name === key.name)}`)
-    .join(' and ');
+  const match = hasSentKeySql(table, columns);
   if (replacing)
     return `with u(${fields.join(', ')}) as materialized (select * from ${source} u),
       gone as (delete from ${target} t using u where ${match} returning 1)
@@ -369,9 +375,7 @@ export function compareRowsSql(table: TargetTable, columns: readonly TargetColum
 /** Like compareRowsSql, for rows that were sent as one parameter per value. */
 export function compareValuesSql(table: TargetTable, columns: readonly TargetColumn[], rows: number): string {
   const fields = names(columns.length, 'c');
-  const match = table.key
-    .map((key) => `t.${quoteName(key.name)} = u.c${columns.findIndex((column) => column.name === key.name)}`)
-    .join(' and ');
+  const match = hasSentKeySql(table, columns);
   return `select from (values ${valuesList(columns, rows)}) u(${fields.join(', ')})
     left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${match}
     where (${columns.map((column) => `t.${quoteName(column.name)}::text`).join(', ')}) is distinct from
@@ -439,7 +443,7 @@ export const updateVersionsSql = perTable((table) => {
     'read_counter',
     'read_seen',
   ];
-  const match = table.key.map((key, at) => `v.${quoteName(key.name)} = u.k${at}::${key.type}`).join(' and ');
+  const match = hasGivenKeySql(inVersions(table), 'v');
   return allWritten(`update ${versionTable(table)} v
     set ${versionFields.map(([name]) => `${name} = u.${name}`).join(', ')}, applied = true
     from unnest(${parameters(types)}) u(${fields.join(', ')})
@@ -452,7 +456,7 @@ export const insertVersionsSql = perTable((table) => {
   const types = [...keys, ...versionFields.map(([, type]) => type), 'integer'];
   const fields = [...names(keys.length, 'k'), ...versionFields.map(([name]) => name), 'shard'];
   return allWritten(`insert into ${versionTable(table)}
-    (${table.key.map((key) => quoteName(key.name)).join(', ')}, ${versionFields.map(([name]) => name).join(', ')},
+    (${keyColumnsSql(inVersions(table))}, ${versionFields.map(([name]) => name).join(', ')},
     shard, applied)
     select ${table.key.map((key, at) => `u.k${at}::${key.type}`).join(', ')},
     ${versionFields.map(([name]) => `u.${name}`).join(', ')}, u.shard, true
@@ -462,7 +466,7 @@ export const insertVersionsSql = perTable((table) => {
 
 /** New versions, in the text format of `copy`. */
 export const copyVersionsSql = (table: TargetTable): string =>
-  `copy ${versionTable(table)} (${table.key.map((key) => quoteName(key.name)).join(', ')}, ` +
+  `copy ${versionTable(table)} (${keyColumnsSql(inVersions(table))}, ` +
   `${versionFields.map(([name]) => name).join(', ')}, shard, applied) from stdin`;
 
 const conflictList = conflictColumns.join(', ');
@@ -480,12 +484,10 @@ const mayDependOnRowSql = `r.kind = 'update-update' and r.loser_request is null`
 
 /** Whether the table has the losing row of the record `r`, so that nothing of it is lost. */
 function hasLoserRowSql(table: TargetTable): string {
-  const key = table.key.map(
-    ({ name, type }, at) => `t.${quoteName(name)} = (r.key_texts ->> ${at})::${type}`,
-  );
+  const key = hasJsonKeySql(table, 't', 'r.key_texts');
   const columns = table.columns.filter((column) => !column.generated);
   return `coalesce((select (${rowJsonSql(columns, ({ name }) => `t.${quoteName(name)}`)}) @> r.loser_row
-    from ${quoteTable({ schema: table.schema, name: table.table })} t where ${key.join(' and ')} limit 1), false)`;
+    from ${quoteTable({ schema: table.schema, name: table.table })} t where ${key} limit 1), false)`;
 }
 
 /**

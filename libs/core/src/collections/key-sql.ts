@@ -1,0 +1,65 @@
+/**
+ * How SQL names the key columns of a collection, in its table and in its version table. Pure.
+ *
+ * The version table has the key columns, and columns of its own such as `origin`. A key column with one of these names
+ * gets another name there. So whoever names the key of a version must pass `inVersions(table)` to the functions here
+ * and to those built on them, and must join versions with rows by `isVersionOfSql`.
+ *
+ * A column that we select next to key columns needs a name that begins with `__`. No key column has such a name.
+ */
+import { quoteName } from '../postgres/identifier.ts';
+import type { CollectionTable, KeyColumn } from './definition.ts';
+
+type Keyed = Pick<CollectionTable, 'key'>;
+
+/** The columns of the version table besides the key (install.ts). */
+const ownColumns: ReadonlySet<string> = new Set(
+  'rank epoch hlc origin counter clock seen deleted applied shard request crdt unopposed'.split(' '),
+);
+
+/**
+ * The name of a key column in the version table. pgquorum.version_key_name has the same rule. `__` alone would not do
+ * as a prefix: the triggers have the variables `__rank` and `__request`, and a column would hide them.
+ */
+export const versionKeyName = (name: string): string => (ownColumns.has(name) ? `__key_${name}` : name);
+
+const nameInVersions = ({ name, versionName }: KeyColumn): string => versionName ?? versionKeyName(name);
+
+/** Describes the table as if its key columns had the names that they have in the version table. */
+export const inVersions = <T extends Keyed>(table: T): T =>
+  table.key.every((column) => nameInVersions(column) === column.name)
+    ? table
+    : { ...table, key: table.key.map((column) => ({ ...column, name: nameInVersions(column) })) };
+
+/** For a collection as capture describes it. */
+export const keyedBy = (source: {
+  readonly keyColumns: readonly string[];
+  readonly keyTypes: readonly string[];
+}): Keyed => ({ key: source.keyColumns.map((name, at) => ({ name, type: source.keyTypes[at]! })) });
+
+export const keyColumnsSql = ({ key }: Keyed, prefix = ''): string =>
+  key.map(({ name }) => `${prefix}${quoteName(name)}`).join(', ');
+
+/** Condition: each key column of `alias` has the value that `valueOf` returns for it. */
+export const keyEqualsSql = (
+  { key }: Keyed,
+  alias: string,
+  valueOf: (at: number, column: KeyColumn) => string,
+): string =>
+  key.map((column, at) => `${alias}.${quoteName(column.name)} = ${valueOf(at, column)}`).join(' and ');
+
+/** Condition: `alias` has the key whose texts are in the columns k0, k1, … of `given`. */
+export const hasGivenKeySql = (table: Keyed, alias: string, given = 'u'): string =>
+  keyEqualsSql(table, alias, (at, { type }) => `${given}.k${at}::${type}`);
+
+/** Condition: `alias` has the key whose texts are in this JSON array. */
+export const hasJsonKeySql = (table: Keyed, alias: string, texts: string): string =>
+  keyEqualsSql(table, alias, (at, { type }) => `(${texts} ->> ${at})::${type}`);
+
+/** Condition: two rows have the same key. For two versions, pass `inVersions(table)`. */
+export const sameKeySql = (table: Keyed, a: string, b: string): string =>
+  keyEqualsSql(table, a, (_, { name }) => `${b}.${quoteName(name)}`);
+
+/** Condition: a version and a row have the same key. */
+export const isVersionOfSql = (table: Keyed, version: string, row: string): string =>
+  keyEqualsSql(inVersions(table), version, (at) => `${row}.${quoteName(table.key[at]!.name)}`);
