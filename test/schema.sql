@@ -3071,24 +3071,18 @@ declare
   members integer[] := array(select n.member from pgquorum.topology_node n, pgquorum.topology t
     where n.state <> 'removed' and n.role <> 'witness' order by n.member <> t.member, n.member);
   places integer := greatest(20, cardinality(members));
+  changed record;
   one record;
   first numeric;
   range numeric;
   made jsonb := '[]';
 begin
-  for one in select s.*, pgquorum.type_max(s),
-      bool_or(o ->> 'tag' = 'CREATE SEQUENCE') over (partition by s.seqrelid) as is_new,
-      row_number() over (partition by s.seqrelid) as nth
+  for changed in select s as state, bool_or(o ->> 'tag' = 'CREATE SEQUENCE') as is_new
     from jsonb_array_elements(event -> 'objects') o join pg_sequence s on s.seqrelid = (o ->> 'id')::oid
-    where o ->> 'type' = 'sequence' and o ->> 'tag' in ('CREATE SEQUENCE', 'ALTER SEQUENCE')
+    where o ->> 'type' = 'sequence' and o ->> 'tag' in ('CREATE SEQUENCE', 'ALTER SEQUENCE') group by s
   loop
-    if not one.is_new and concat(event ->> 'query', event ->> 'context')
-      ~* 'alter[[:space:]][^;]*[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]' then
-      perform pgquorum.refuse_schema_change(
-        format('all nodes would draw the same numbers from %s', one.seqrelid::regclass),
-        'Each node has its own numbers. To skip numbers, call setval under pgquorum migrate.');
-    end if;
-    continue when not one.is_new or one.nth > 1;
+    if not changed.is_new then continue when not pgquorum.renew_sequence(changed.state, event, places); end if;
+    select s.*, pgquorum.type_max(s) into one from pg_sequence s where s.seqrelid = (changed.state).seqrelid;
     execute format('select last_value::numeric + case when is_called then $1 else 0 end from %s',
       one.seqrelid::regclass) into first using one.seqincrement;
     if event ->> 'tag' = 'CREATE SEQUENCE' and one.seqincrement > 0 and not one.seqcycle then
@@ -3099,7 +3093,8 @@ begin
       and first < pgquorum.range_end(range) and pgquorum.range_end(range + places - 1) <= one.seqmax
     then
       -- A migration may set its new sequence to any number. So the range ends only when that is known.
-      made := made || jsonb_build_object('name', one.seqrelid::regclass, 'range', range::text, 'last_range',
+      made := made || jsonb_build_object('name', one.seqrelid::regclass, 'range', range::text,
+        'increment', one.seqincrement::text, 'last_range',
         case event ->> 'tag' when 'CREATE SEQUENCE' then one.seqmax / 100000000 - 1 else range end::text);
       continue;
     end if;
@@ -3108,6 +3103,8 @@ begin
       first := first + one.seqincrement * mod(places - mod(floor((first - 1) / one.seqincrement), places), places);
     end if;
     if one.seqcycle or first + one.seqincrement::numeric * places not between one.seqmin and one.seqmax then
+      perform pgquorum.refuse_schema_change(format('%s has too few numbers left for all nodes', one.seqrelid::regclass),
+        'Give it a larger type first.') where not changed.is_new;
       raise warning 'several nodes can draw the same numbers from sequence %, because it cycles or is short',
         one.seqrelid::regclass;
     else
@@ -3199,6 +3196,27 @@ CREATE FUNCTION pgquorum.number_cache_value(number smallint, started timestamp w
 --
 
 COMMENT ON FUNCTION pgquorum.number_cache_value(number smallint, started timestamp with time zone) IS 'What pgquorum.number_cache holds for this number and this start of the server.';
+
+--
+-- Name: open_range(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.open_range(of_sequence regclass) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  perform from pg_sequence s where s.seqrelid = of_sequence and s.seqmax = pgquorum.range_end(s.seqmax / 100000000);
+  if found then execute format('alter sequence %s no minvalue no maxvalue', of_sequence); end if;
+  return found;
+end
+$$;
+
+--
+-- Name: FUNCTION open_range(of_sequence regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.open_range(of_sequence regclass) IS 'Removes the limits of this node''s range. False if it has none.';
 
 --
 -- Name: lease_request; Type: TABLE; Schema: pgquorum; Owner: -
@@ -4143,6 +4161,54 @@ $$;
 COMMENT ON PROCEDURE pgquorum.release_lease(IN resource text) IS 'Ends the lease that this session has on the resource. Does nothing if it has none.';
 
 --
+-- Name: renew_sequence(pg_sequence, jsonb, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.renew_sequence(s pg_sequence, event jsonb, places integer) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+declare
+  options text[] := array(select m[1]
+    from regexp_split_to_table(lower(concat(event ->> 'query', ';', event ->> 'context')), ';') part,
+      regexp_matches(part, '[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]', 'g') m
+    where part ~ 'alter[[:space:]]' and (part !~ 'alter[[:space:]]+sequence'
+      or strpos(part, (select lower(replace(r.relname, '"', '""')) from pg_class r where r.oid = s.seqrelid)) > 0));
+  permit pgquorum.quiet;
+  first numeric;
+begin
+  if options = '{}' then return false; end if;
+  if options && '{cycle,minvalue,maxvalue}' or s.seqcycle or s.seqincrement < 0 then
+    perform pgquorum.refuse_schema_change(format('all nodes would draw the same numbers from %s', s.seqrelid::regclass),
+      'Each node has its own numbers. Leave the limits as they are, or create another sequence.');
+  end if;
+  perform pgquorum.require_quiet(format('it gives each node other numbers of %s', s.seqrelid::regclass));
+  select * into permit from pgquorum.quiet q where q.state = 'quiet';
+  if permit.absent is not null then
+    perform pgquorum.refuse_schema_change(
+      format('node %s is down, and may have drawn any numbers from %s', permit.absent, s.seqrelid::regclass),
+      'Start the node or remove it, and repeat the command.');
+  end if;
+  execute format('select last_value::numeric + is_called::integer * $1 from %s', s.seqrelid::regclass)
+    into first using s.seqincrement;
+  -- A writer on a closed node may still draw a number before it waits.
+  first := greatest(first, (permit.highest ->> s.seqrelid::text)::numeric + 1000 * greatest(s.seqincrement, places));
+  if not pgquorum.open_range(s.seqrelid) and 'increment' <> all (options) and s.seqincrement % places = 0 then
+    s.seqincrement := s.seqincrement / places;
+  end if;
+  execute format('alter sequence %s increment by %s start with %s restart',
+    s.seqrelid::regclass, s.seqincrement, first);
+  return true;
+end
+$_$;
+
+--
+-- Name: FUNCTION renew_sequence(s pg_sequence, event jsonb, places integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.renew_sequence(s pg_sequence, event jsonb, places integer) IS 'If the statement has restarted the sequence or changed its increment, makes it like a new one that starts above the numbers of all nodes, and returns true. Postgres does not list the options, so this reads the text.';
+
+--
 -- Name: repartition(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4396,6 +4462,9 @@ begin
   if change.tag = 'CREATE SCHEMA' and exists (select from pg_namespace n where change.schemas ? n.nspname::text) then
     statement := null;
   end if;
+  -- The statement may restart a sequence outside the range of this node.
+  perform pgquorum.open_range(to_regclass(s ->> 'name')) from jsonb_array_elements(change.sequences -> 'all') s
+    where change.tag like 'ALTER %';
   perform pgquorum.delete_copies(change, true);
   if statement is not null and jsonb_path_exists(change.copies, '$.* ? (@ == false)') then
     -- The migration may have corrected the rows while the table had no key, which no other node has seen.
@@ -4892,7 +4961,8 @@ begin
       when place = 0 and one.range = 0 then format('maxvalue %s', pgquorum.range_end(one.last_range))
       else format('minvalue %s maxvalue %s %s', (one.range + place) * 100000000 - one.range % 20,
         pgquorum.range_end(case place when 0 then one.last_range else one.range + place end),
-        case when place > 0 then format('start with %s restart', (one.range + place) * 100000000 + 1) end) end;
+        case when place > 0 then
+          format('increment by %s start with %s restart', one.increment, (one.range + place) * 100000000 + 1) end) end;
   end loop;
 end
 $$;
@@ -7096,6 +7166,7 @@ CREATE TABLE pgquorum.quiet (
     absent text COLLATE pg_catalog."C",
     merge text COLLATE pg_catalog."C",
     positions jsonb,
+    highest jsonb,
     CONSTRAINT quiet_state CHECK ((state = ANY (ARRAY['closing'::text, 'quiet'::text, 'closed'::text])))
 );
 
@@ -7128,6 +7199,12 @@ COMMENT ON COLUMN pgquorum.quiet.merge IS 'On the schema node: the option --merg
 --
 
 COMMENT ON COLUMN pgquorum.quiet.positions IS 'On the schema node: where each sequence stood when the command began.';
+
+--
+-- Name: COLUMN quiet.highest; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.quiet.highest IS 'Like positions, with the highest position that any node had.';
 
 --
 -- Name: raft; Type: TABLE; Schema: pgquorum; Owner: -
