@@ -50,6 +50,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - if: matrix.script == 'soak:applications'
+        run: sudo DEBIAN_FRONTEND=noninteractive apt-get install -y redmine redmine-pgsql
       - run: sudo env "PATH=$PATH" bash .ci/run "npm ci && npm run $SCRIPT"
         env:
           SCRIPT: ${{ matrix.script }}
