@@ -183,7 +183,7 @@ test.each([
   ['create table odd (id point, at interval primary key)', 'its key has other types'],
   ['create table odd (id int primary key deferrable)', 'deferrable'],
   ['alter table bill alter id set cycle', 'the same numbers'],
-  ['create table odd (clock int primary key)', 'a name that pgquorum uses'],
+  ['create table odd (__clock int primary key)', 'begins with "__"'],
   ['create table "odd$body$" (id int primary key)', 'unusual name'],
   ['alter table item disable trigger pgquorum_update', 'the triggers of pgquorum'],
   ['drop trigger pgquorum_insert on item', 'the triggers of pgquorum'],
