@@ -3098,6 +3098,10 @@ begin
         case event ->> 'tag' when 'CREATE SEQUENCE' then one.seqmax / 100000000 - 1 else range end::text);
       continue;
     end if;
+    perform pgquorum.refuse_schema_change(
+      format('the type of %s is too small for a new range on each node', one.seqrelid::regclass),
+      'First run: ALTER SEQUENCE ... AS bigint')
+      where not changed.is_new and one.seqincrement between 2 and 500000 and one.seqmax = one.type_max;
     if one.seqincrement > 0 then
       -- The next number of place 0, as in schema/tables/sequence-steps.ts.
       first := first + one.seqincrement * mod(places - mod(floor((first - 1) / one.seqincrement), places), places);
@@ -4169,35 +4173,45 @@ CREATE FUNCTION pgquorum.renew_sequence(s pg_sequence, event jsonb, places integ
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $_$
 declare
-  options text[] := array(select m[1]
-    from regexp_split_to_table(lower(concat(event ->> 'query', ';', event ->> 'context')), ';') part,
-      regexp_matches(part, '[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]', 'g') m
-    where part ~ 'alter[[:space:]]' and (part !~ 'alter[[:space:]]+sequence'
-      or strpos(part, (select lower(replace(r.relname, '"', '""')) from pg_class r where r.oid = s.seqrelid)) > 0));
+  -- This may have other statements too. A sequence that is renewed without need only skips numbers.
+  sent text := lower(concat(event ->> 'query', ';', event ->> 'context'));
+  before jsonb := coalesce(event -> 'sequences' -> s.seqrelid::text, to_jsonb(s));
+  changed regclass := s.seqrelid;
   permit pgquorum.quiet;
   first numeric;
 begin
-  if options = '{}' then return false; end if;
-  if options && '{cycle,minvalue,maxvalue}' or s.seqcycle or s.seqincrement < 0 then
-    perform pgquorum.refuse_schema_change(format('all nodes would draw the same numbers from %s', s.seqrelid::regclass),
-      'Each node has its own numbers. Leave the limits as they are, or create another sequence.');
+  if sent !~ 'alter[[:space:]][^;]*[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]' then
+    return false;
   end if;
-  perform pgquorum.require_quiet(format('it gives each node other numbers of %s', s.seqrelid::regclass));
+  if s.seqcycle or s.seqincrement < 0 or sent ~ 'alter[[:space:]][^;]*[[:<:]](min|max)value[[:space:]]*[-+0-9]' then
+    perform pgquorum.refuse_schema_change(format('all nodes would draw the same numbers from %s', changed),
+      'Each node has its own numbers. Leave the limits as they are, or create another sequence.');
+  elsif exists (select from pgquorum.topology_node n where n.state = 'removed' and n.role <> 'witness') then
+    perform pgquorum.refuse_schema_change(
+      format('a node that was removed may have drawn any numbers from %s', changed),
+      'Create another sequence that starts above the numbers in use, or call setval under pgquorum migrate.');
+  end if;
+  perform pgquorum.require_quiet(format('it gives each node other numbers of %s', changed));
   select * into permit from pgquorum.quiet q where q.state = 'quiet';
   if permit.absent is not null then
     perform pgquorum.refuse_schema_change(
-      format('node %s is down, and may have drawn any numbers from %s', permit.absent, s.seqrelid::regclass),
+      format('node %s is down, and may have drawn any numbers from %s', permit.absent, changed),
       'Start the node or remove it, and repeat the command.');
   end if;
-  execute format('select last_value::numeric + is_called::integer * $1 from %s', s.seqrelid::regclass)
+  execute format('select last_value::numeric + is_called::integer * $1 from %s', changed)
     into first using s.seqincrement;
-  -- A writer on a closed node may still draw a number before it waits.
-  first := greatest(first, (permit.highest ->> s.seqrelid::text)::numeric + 1000 * greatest(s.seqincrement, places));
-  if not pgquorum.open_range(s.seqrelid) and 'increment' <> all (options) and s.seqincrement % places = 0 then
+  -- Writers may draw some more numbers: here before the statement has its lock, and elsewhere before they wait.
+  first := greatest(first, s.seqstart, 1000 * greatest(s.seqincrement, (before ->> 'seqincrement')::numeric, places)
+    + greatest((permit.highest ->> s.seqrelid::text)::numeric, (before ->> 'last')::numeric));
+  perform pgquorum.open_range(changed);
+  -- Unless the statement has set it, the increment is the step that pgquorum has given to the sequence.
+  if s.seqincrement = (before ->> 'seqincrement')::bigint and s.seqincrement % places = 0
+    and pgquorum.range_of(jsonb_populate_record(s, before)) is null
+    and sent !~ format('increment([[:space:]]+by)?[[:space:]]+%s[[:>:]]', s.seqincrement)
+  then
     s.seqincrement := s.seqincrement / places;
   end if;
-  execute format('alter sequence %s increment by %s start with %s restart',
-    s.seqrelid::regclass, s.seqincrement, first);
+  execute format('alter sequence %s increment by %s start with %s restart', changed, s.seqincrement, first);
   return true;
 end
 $_$;

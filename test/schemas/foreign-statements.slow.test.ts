@@ -248,6 +248,27 @@ test('a sequence may be restarted or get another increment, and no number is dra
   await schemasConverged(cluster);
 });
 
+test('a restart never returns to numbers that any node has drawn, also during the migration', async () => {
+  await run(`create table "Überweisung" (id bigserial primary key); create sequence reserved;
+    create sequence small as int increment 50 start 110000000`);
+  await expect(run('alter sequence "Überweisung_id_seq" restart with 7')).rejects.toMatchObject({
+    code: 'PQ064',
+  });
+  await quietly(cluster, async () => {
+    await run('insert into "Überweisung" select from generate_series(1, 3000)');
+    await run('alter sequence "Überweisung_id_seq" restart; alter sequence "Überweisung_id_seq" no maxvalue');
+    await run('alter table "Überweisung" add code uuid default gen_random_uuid()');
+    await run('alter sequence reserved start with 500000');
+    await run('alter sequence reserved restart');
+    await expect(run('alter sequence small increment by 100')).rejects.toThrow('too small');
+  });
+  const drawn = await drawAll('"Überweisung_id_seq"');
+  expect(Math.min(...drawn)).toBeGreaterThan(60_000);
+  expect(drawn.map((number) => number % 20)).toEqual([1, 2]);
+  expect(Math.min(...(await drawAll('reserved')))).toBeGreaterThanOrEqual(500_000);
+  await schemasConverged(cluster);
+});
+
 test('a statement that is sent to the API takes its place in the log of schema changes', async () => {
   await run(
     `create table price (id int primary key, cents int, note text); insert into price values (1, 5, 'a')`,

@@ -177,10 +177,12 @@ async function noteLocalRows(
   );
 }
 
-/** Returns where each sequence stands on each of these nodes. */
+/** Returns where each sequence stands on each of these nodes, also those of tables that are no collections. */
 async function readPositions(sessions: readonly NodeSession[]): Promise<unknown[]> {
-  const sql = `select p.key::oid::regclass::text as name, p.value as used
-    from jsonb_each_text(pgquorum.sequence_positions()) p`;
+  const sql = `select format('%I.%I', n.nspname, r.relname) as name, pgquorum.used_number(s)::text as used
+    from pgquorum_ddl.replicated_schema p join pg_namespace n on n.nspname = p.name
+    join pg_class r on r.relnamespace = n.oid and pg_has_role(r.relowner, 'usage')
+    join pg_sequence s on s.seqrelid = r.oid`;
   return (await settled(sessions.map(({ client }) => client.query(sql)))).flatMap(
     ({ rows }) => rows as unknown[],
   );

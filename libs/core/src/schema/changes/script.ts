@@ -222,6 +222,9 @@ declare
   context text;
   part text[];
   named text[];
+  one pg_sequence;
+  last bigint;
+  sequences jsonb := '{}';
 begin
   if not pgquorum_ddl.is_watching() then return; end if;
   get diagnostics context = pg_context;
@@ -235,9 +238,20 @@ begin
       select jsonb_object_agg(r.oid, pgquorum_ddl.outline(r.oid))
       from pgquorum_ddl.replicated_schema s join pg_namespace n on n.nspname = s.name::name
       join pg_class r on r.relnamespace = n.oid and r.relkind in ('r', 'p', 'v', 'm', 'S')
-      where strpos(context, lower(r.relname)) > 0 or r.relispartition
-        and strpos(context, (select lower(t.relname) from pg_class t where t.oid = pg_partition_root(r.oid))) > 0)
+      where strpos(context, lower(r.relname::text collate "default")) > 0 or r.relispartition and strpos(context,
+        (select lower(t.relname::text collate "default") from pg_class t where t.oid = pg_partition_root(r.oid))) > 0)
     end::text, true);
+  -- RESTART erases where a sequence stood, and the statement need not name the sequence.
+  if tg_tag in ('ALTER SEQUENCE', 'ALTER TABLE') and context ~ '\m(restart|increment|start|cycle|m..value)\M' then
+    for one in select q.* from pgquorum_ddl.replicated_schema s join pg_namespace n on n.nspname = s.name::name
+      join pg_class r on r.relnamespace = n.oid and pg_has_role(r.relowner, 'usage')
+      join pg_sequence q on q.seqrelid = r.oid
+    loop
+      execute format('select last_value from %s', one.seqrelid::regclass) into last;
+      sequences := sequences || jsonb_build_object(one.seqrelid, to_jsonb(one) || jsonb_build_object('last', last));
+    end loop;
+  end if;
+  perform set_config('pgquorum_ddl.sequences', sequences::text, true);
   if tg_tag = 'ALTER TABLE' and context ~ 'detach\s+partition\s[^;]*\sconcurrently' and exists (
     select from pg_partitioned_table p where pgquorum_ddl.noted('before') ? p.partrelid::text
   ) then
@@ -352,6 +366,7 @@ begin
   perform pgquorum_ddl.tell_pgquorum(format('select pgquorum.record_schema_change(%L)', jsonb_build_object(
     'tag', tg_tag, 'query', current_query(), 'context', context, 'ordinal', ordinal, 'objects', objects,
     'before', pgquorum_ddl.noted('before'), 'rewritten', pgquorum_ddl.noted('rewritten'),
+    'sequences', pgquorum_ddl.noted('sequences'),
     'settings', (select jsonb_object_agg(s, current_setting(s)) from unnest(array['TimeZone', 'DateStyle',
       'IntervalStyle', 'check_function_bodies', 'array_nulls', 'transform_null_equals', 'extra_float_digits',
       'bytea_output']) s) || jsonb_build_object('standard_conforming_strings', caller -> 'strings', 'search_path', (
