@@ -8,7 +8,7 @@ import type pg from 'pg';
 import { lockCollections, readCollection } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { jobWaits, type JobHandle, type JobNode } from '../../jobs/job.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { isStatementError, isTemporary } from '../../postgres/classify.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -53,29 +53,38 @@ export function runAsMigration(options: LoggedOptions): Promise<void> {
 
 /** Returns the number of the last schema change. Closes the other nodes meanwhile, if the statement needs that. */
 async function writeToLog({ name, client }: OpenNode, options: LoggedOptions): Promise<number> {
-  const { job, nodes } = options;
+  const { job, nodes, statement } = options;
   const run = () => whenTableIsFree(() => runOnce(client, options), job.signal);
+  const addresses = nodes.map(({ address }) => address);
+  const runQuietly = async () => (await whileQuiet(addresses, { without: [], waitMs }, run)).result;
+  // The event triggers ask for that only at the end of a statement, which may have read all rows by then.
+  const mayReadRows = statement.kind === 'alter' && (!statement.additive || statement.onlyValidates);
   try {
-    return await run().catch(async (cause: unknown) => {
+    if (mayReadRows && !(await isLogged(client, job))) return await runQuietly();
+    return await run().catch((cause: unknown) => {
       if (!hasCondition(cause, 'schema_change_needs_quiet')) throw cause;
-      const addresses = nodes.map(({ address }) => address);
-      return (await whileQuiet(addresses, { without: [], waitMs }, run)).result;
+      return runQuietly();
     });
   } catch (cause) {
+    if (hasCode(cause, 'schema_change_refused'))
+      throw jobWaits(`the job cannot do what pgquorum migrate does yet: ${cause.detail}`);
     if (!isStatementError(cause) || isTemporary(cause)) throw cause;
     throw new PgquorumError('ddl_failed', failedOn(name, cause), { cause });
   }
+}
+
+const commentOf = ({ id }: JobHandle<DdlJob>): string => `/* job ${id} */`;
+
+async function isLogged(client: pg.Client, job: JobHandle<DdlJob>): Promise<boolean> {
+  const sql = 'select from pgquorum.schema_change s where strpos(s.query, $1) > 0';
+  return (await client.query(sql, [commentOf(job)])).rows.length > 0;
 }
 
 const runOnce = (client: pg.Client, { job, statement }: LoggedOptions): Promise<number> =>
   transaction(client, async () => {
     // This waits for the transaction of an earlier run.
     await lockCollections(client);
-    const comment = `/* job ${job.id} */`;
-    const earlier = await client.query('select from pgquorum.schema_change s where strpos(s.query, $1) > 0', [
-      comment,
-    ]);
-    if (earlier.rowCount === 0) {
+    if (!(await isLogged(client, job))) {
       const name = job.arguments.collection;
       const collection = await readCollection(client, name);
       if (collection === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
@@ -83,7 +92,7 @@ const runOnce = (client: pg.Client, { job, statement }: LoggedOptions): Promise<
       // The event triggers ignore our sessions, which they know by the name of the application.
       await client.query(`set local application_name = 'a job of pgquorum'; set local lock_timeout = ${lockTimeoutMs};
         select set_config('role', pgquorum_ddl.role_of('as_migration_role'), true)`);
-      await client.query(`${sql} ${comment}`);
+      await client.query(`${sql} ${commentOf(job)}`);
       await client.query('set local role none');
     }
     return readSchemaNumber(client);
