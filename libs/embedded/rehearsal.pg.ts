@@ -5,7 +5,6 @@
  */
 import { mkdtempSync } from 'node:fs';
 import { rm, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { listCollections } from '#core/collections/catalog.pg.ts';
 import { tableNameOf } from '#core/collections/definition.ts';
@@ -87,18 +86,16 @@ export async function startRehearsal(options: RehearsalOptions): Promise<Rehears
   if (owner === null)
     throw new PgquorumError('invalid_request', `the database has no table in schema ${schemas.join(', ')}`);
   await using stack = new AsyncDisposableStack();
-  const folder = stack.adopt(mkdtempSync(join(tmpdir(), 'pgquorum-rehearsal-')), (made) =>
-    rm(made, { recursive: true }),
-  );
   const password = randomId();
   const servers = [];
   for (const name of ['copy', 'second']) {
-    const { address, superUrl, pgBin } = stack.use(await throwAwayNodes(settings)(signal));
+    const { address, superUrl, pgBin, folder } = stack.use(await throwAwayNodes(settings)(signal));
     const url = withDatabase(superUrl, runtimeDatabase);
     await withClient(url, (client) => client.query(setupSql(original, password)));
-    servers.push({ address: { ...address, name, zone: name }, url, pgBin });
+    servers.push({ address: { ...address, name, zone: name }, url, pgBin, folder });
   }
   const { address, url, pgBin } = servers[0]!;
+  const folder = mkdtempSync(join(servers[0]!.folder, 'rehearsal-'));
   const problem = await copy({ ...options, original, real, to: { name: address.name, url }, folder, pgBin });
   const app = owner.name === runtimeRole ? {} : { username: encodeURIComponent(owner.name), password };
   const superUrls = new Map(servers.map((one) => [one.address.name, one.url]));
@@ -158,6 +155,7 @@ async function copy({
     ...usersDumpOptions(hidden, 10_000),
     `--file=${file}`,
     '--no-tablespaces',
+    ...(withRows ? [] : ['--no-blobs']),
     ...empty.map((table) => `--exclude-table-data=${quoteTable(table)}`),
   ];
   await runProgram(await findProgram('pg_dump', { pgBin, major }), { server: real, args, signal });

@@ -5,7 +5,7 @@
 import { chmodSync, mkdtempSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import type { ThrowAwayNode } from '#core/backup/verify/trial.pg.ts';
 import { serverAccount } from './account.ts';
 import { findPostgres, machineCacheDir, usualMajor, type PostgresSettings } from './find-postgres.ts';
@@ -15,7 +15,9 @@ import { testServerSettings } from './server-settings.ts';
 
 export const throwAwayNodes =
   ({ pgSource, pgBin, pgMajor, pgImage }: PostgresSettings) =>
-  async (signal: AbortSignal): Promise<ThrowAwayNode & { readonly pgBin: string | undefined }> => {
+  async (
+    signal: AbortSignal,
+  ): Promise<ThrowAwayNode & { readonly pgBin: string | undefined; readonly folder: string }> => {
     const account = serverAccount();
     const installation = await findPostgres({
       pgSource,
@@ -56,6 +58,8 @@ export const throwAwayNodes =
       address: { ...place, url: node.url, weight: 1 },
       superUrl: node.superUrl,
       pgBin: installation.folder,
+      // What is put here is removed with the node.
+      folder: dirname(node.server.dataDir),
       [Symbol.asyncDispose]: remove,
     };
   };

@@ -10,7 +10,7 @@ import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
 import { readRisks, startRehearsal, type Rehearsal, type Risk } from '#embedded/rehearsal.pg.ts';
 import type { Health, SchemaPlan } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
-import { CommandError, exitCodes } from '../exit.ts';
+import { CommandError, exitCodes, usageError } from '../exit.ts';
 import { runGuarded } from '../guarded-command.ts';
 import { environmentWith } from '../settings.ts';
 
@@ -44,6 +44,8 @@ const inherited = (): NodeJS.ProcessEnv =>
   Object.fromEntries(Object.entries(environmentWith({})).filter(([name]) => !name.startsWith('PG')));
 
 export async function rehearse(given: Given, cli: Cli, texts: PlanTexts): Promise<number> {
+  if (!/^postgres(ql)?:\/\//.test(given.from))
+    throw usageError('--from must be a URL, such as postgres://app@db1/shop');
   if (given.command.length > 0)
     await cli.confirm(
       'The command gets the address of the copy in DATABASE_URL and in the variables of libpq. If it takes its ' +
@@ -76,7 +78,7 @@ export async function rehearse(given: Given, cli: Cli, texts: PlanTexts): Promis
     ),
     ...section('Attach refuses:', texts.refusals(plan.refusals)),
     ...section('This has failed:', failures.join('\n')),
-    `The rehearsal has ${ok ? 'succeeded' : 'found obstacles'}. Your database was only read.`,
+    `The rehearsal has ${ok ? 'succeeded' : 'found obstacles'}. pgquorum has only read your database.`,
   ];
   cli.print({ ok, ...outcome }, parts.join('\n\n'));
   return ok ? exitCodes.done : exitCodes.failed;
@@ -117,6 +119,10 @@ async function play(given: Given, rehearsal: Rehearsal, cli: Cli): Promise<Outco
   return { plan, failures, local, risks: await readRisks(rehearsal.nodes[0]!) };
 }
 
+const unchanged =
+  'The migration has not changed the schema of the copy. Either it had nothing to do, or it does not take its ' +
+  'address from DATABASE_URL, and has run on another database.';
+
 async function migrate(
   command: readonly string[],
   { nodes, appUrl }: Rehearsal,
@@ -130,9 +136,9 @@ async function migrate(
     { without: [], waitMs: migrationWaitMs },
     (permit) => runGuarded(command, { env, permit }),
   );
-  if (result === 0 && (await changes()) === before)
-    cli.warn('the command has not changed the schema of the copy: check that it uses DATABASE_URL');
+  const isUnchanged = result === 0 && (await changes()) === before;
   return [
+    ...(isUnchanged ? [unchanged] : []),
     ...(result === 0 ? [] : [`The migration has ended with exit code ${result ?? 1}.`]),
     ...(stillClosed.length === 0 ? [] : ['The second node has not repeated the migration.']),
   ];
