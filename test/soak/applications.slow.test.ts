@@ -62,10 +62,9 @@ async function succeeded(what: string, running: Promise<Ended>): Promise<Ended> 
   const beganMs = performance.now();
   const ended = await running;
   process.stderr.write(`${what}: ${Math.round((performance.now() - beganMs) / 1000)} s\n`);
-  if (ended.code !== 0)
-    throw new Error(
-      `${what} has failed:\n${ended.stdout.slice(-3000)}\n${ended.stderr.replaceAll(/^\s+from .*\n/gm, '').slice(-3000)}`,
-    );
+  // The stack of a Ruby program would hide its error.
+  const errors = ended.stderr.replaceAll(/^\s+from .*\n/gm, '').slice(-3000);
+  if (ended.code !== 0) throw new Error(`${what} has failed:\n${ended.stdout.slice(-3000)}\n${errors}`);
   return ended;
 }
 

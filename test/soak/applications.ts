@@ -78,8 +78,8 @@ flow()`;
 async function airflow(): Promise<Application> {
   const version = async (number: string, day: string, more: string): Promise<Version> => {
     const bin = await pythonPrograms(`airflow-${number}`, day, `apache-airflow==${number} ${more}`);
-    const command = `AIRFLOW_HOME=$PWD/${number} AIRFLOW__CORE__DAGS_FOLDER=$PWD/dags AIRFLOW__CORE__LOAD_EXAMPLES=false \\
-      AIRFLOW__DATABASE__SQL_ALCHEMY_CONN=$DATABASE_URL ${bin}/airflow`;
+    const command = `AIRFLOW_HOME=$PWD/${number} AIRFLOW__CORE__DAGS_FOLDER=$PWD/dags \\
+      AIRFLOW__CORE__LOAD_EXAMPLES=false AIRFLOW__DATABASE__SQL_ALCHEMY_CONN=$DATABASE_URL ${bin}/airflow`;
     return {
       migrate: `${command} db migrate`,
       write: `mkdir -p dags; echo '${dag}' > dags/flow.py; ${command} dags reserialize; ${command} dags test $LABEL`,

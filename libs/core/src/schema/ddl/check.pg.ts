@@ -49,10 +49,9 @@ async function tryOnCopy(
   collection: CollectionRow,
   statement: DdlStatement & { kind: 'alter' | 'create-index' },
 ): Promise<void> {
+  const table = quoteTable(tableNameOf(collection.table));
   await dryRun(client, async () => {
-    await client.query(
-      `create temporary table pgquorum_ddl (like ${quoteTable(tableNameOf(collection.table))} including all) on commit drop`,
-    );
+    await client.query(`create temporary table pgquorum_ddl (like ${table} including all) on commit drop`);
     const before = await readShape(client);
     await run(client, sqlOf(statement, { schema: 'pg_temp', name: 'pgquorum_ddl' }));
     checkShapes(
