@@ -7,6 +7,7 @@ import { getCACertificates } from 'node:tls';
 import { promisify } from 'node:util';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { libpqVariables, type Server } from './connect.pg.ts';
+import { quoteTable, type TableName } from './identifier.ts';
 
 export interface Program {
   readonly file: string;
@@ -120,3 +121,14 @@ async function defaultTrust(env: NodeJS.ProcessEnv): Promise<AsyncDisposable & {
     [Symbol.asyncDispose]: () => rm(folder, { recursive: true, force: true }),
   };
 }
+
+/** The options of pg_dump for the objects of users, without those of replication and without these tables. */
+export const usersDumpOptions = (without: readonly TableName[], lockWaitMs: number): string[] => [
+  '--format=custom',
+  '--no-publications',
+  '--no-subscriptions',
+  '--exclude-schema=pgquorum',
+  '--exclude-schema=pgquorum_ddl',
+  `--lock-wait-timeout=${lockWaitMs}`,
+  ...without.map((table) => `--exclude-table=${quoteTable(table)}`),
+];

@@ -11,7 +11,7 @@ import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { readToc } from '../../postgres/dump-toc.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
-import { findProgram, runProgram } from '../../postgres/programs.ts';
+import { findProgram, runProgram, usersDumpOptions } from '../../postgres/programs.ts';
 import { mayRunEach } from '../../postgres/rights.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { reachesSuperuserSql } from '../../postgres/superuser.ts';
@@ -63,17 +63,6 @@ const databaseSql = `select current_database() as name, current_user::text as ro
     and not (has_table_privilege(c.oid, 'select') and has_schema_privilege(n.oid, 'usage'))`)} as hidden,
   ${rowsSql(`${tablesSql} and c.relkind = 'f'`)} as "foreign"`;
 
-/** The options of pg_dump for the objects of users, without those of replication and without these tables. */
-export const usersDumpOptions = (without: readonly TableName[], lockWaitMs = lockWithinMs): string[] => [
-  '--format=custom',
-  '--no-publications',
-  '--no-subscriptions',
-  '--exclude-schema=pgquorum',
-  '--exclude-schema=pgquorum_ddl',
-  `--lock-wait-timeout=${lockWaitMs}`,
-  ...without.map((table) => `--exclude-table=${quoteTable(table)}`),
-];
-
 const tocOptions = ['--schema-only', '--compress=0', '--encoding=UTF8', '--no-security-labels'];
 
 /** One version of pg_dump reads all databases, so that equal objects have equal texts. */
@@ -87,7 +76,10 @@ export async function readDatabases(places: readonly Place[], options: DumpOptio
   return settled(
     places.map(async ({ node }, at) => {
       const { hidden, foreign } = found[at]!;
-      const args = [...tocOptions, ...usersDumpOptions([...hidden, ...foreign, ...options.own])];
+      const args = [
+        ...tocOptions,
+        ...usersDumpOptions([...hidden, ...foreign, ...options.own], lockWithinMs),
+      ];
       const dump = await runProgram(program, { server: node, args, signal: options.signal });
       return { ...found[at]!, node: node.name, entries: readToc(dump).entries };
     }),
