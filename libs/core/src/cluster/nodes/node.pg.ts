@@ -410,7 +410,8 @@ export class Node implements StatusSession {
    * It is cut when the node is found to be down. There is one loan at a time, because such work may wait for locks.
    */
   async lend(): Promise<Loan | null> {
-    if (!this.isFar) return null;
+    // Without a connection this is no request. It would keep the probe from opening one.
+    if (!this.isFar || this.pool.totalCount === 0) return null;
     this.#requestedAtMs = monotonicMs();
     if (this.#isLent) await this.isProbed(2 * this.#roundTripMs);
     if (this.#hasLoan || !this.takesWrites || this.pool.idleCount <= this.pool.waitingCount) return null;
