@@ -55,6 +55,7 @@ create table pgquorum.collection (
   partitions jsonb not null default '{}',
   unversioned_at timestamptz,
   compared_at timestamptz,
+  index_problem text collate "C",
   created_at timestamptz not null default clock_timestamp(),
   constraint collection_pkey primary key (name),
   constraint collection_table unique (table_schema, table_name),
@@ -76,6 +77,34 @@ comment on column pgquorum.collection.unversioned_at is
   'The last time that rows were written while the triggers were disabled. Other nodes do not know of these writes.';
 comment on column pgquorum.collection.compared_at is
   'When the last comparison of all rows began that left no difference between the nodes.';
+comment on column pgquorum.collection.index_problem is
+  'Why the replicator could not build or maintain the asynchronous vector index at its last attempt.';
+
+create function pgquorum.require_rights(of_collection pgquorum.collection, writes boolean) returns void
+  language plpgsql stable set search_path = pg_catalog, pg_temp as $$
+declare
+  rows text := format('%I.%I', of_collection.table_schema, of_collection.table_name);
+  target regclass := rows::regclass;
+  -- The role that logged in, or that it became by "set role". The owner, who runs this, is neither.
+  caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+  allowed boolean := has_table_privilege(caller, target, 'select')
+    and (not writes or has_table_privilege(caller, target, 'update'));
+begin
+  if allowed and (select c.relrowsecurity from pg_class c where c.oid = target) then
+    select r.rolsuper or r.rolbypassrls or (pg_has_role(r.oid, c.relowner, 'usage') and not c.relforcerowsecurity)
+      into allowed from pg_class c, pg_roles r where c.oid = target and r.rolname = caller;
+  end if;
+  if allowed is distinct from true then
+    raise exception 'permission denied for collection %', of_collection.name using errcode = '42501',
+      hint = format(
+        'The role %I needs %s on table %s. If row-level security applies to the role, it cannot use this function.',
+        caller, case when writes then 'select and update' else 'select' end, rows
+      );
+  end if;
+end
+$$;
+comment on function pgquorum.require_rights(pgquorum.collection, boolean) is
+  'For functions that run as pgquorum''s role: raises an error unless their caller could read, or update, every row.';
 
 create function pgquorum.version_key_name(name text) returns text
   language sql immutable

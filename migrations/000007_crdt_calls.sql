@@ -22,9 +22,6 @@ create function pgquorum.crdt_target(
 declare
   found_collection pgquorum.collection;
   target regclass;
-  -- The role that logged in, or that it became by "set role". The owner, who runs this, is neither.
-  caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
-  allowed boolean;
 begin
   select c.* into found_collection from pgquorum.collection c where c.name = crdt_target.collection;
   if not found then
@@ -32,19 +29,7 @@ begin
   end if;
   rows := format('%I.%I', found_collection.table_schema, found_collection.table_name);
   target := rows::regclass;
-  allowed := has_table_privilege(caller, target, 'select')
-    and (not writes or has_table_privilege(caller, target, 'update'));
-  if allowed and (select c.relrowsecurity from pg_class c where c.oid = target) then
-    select r.rolsuper or r.rolbypassrls or (pg_has_role(r.oid, c.relowner, 'usage') and not c.relforcerowsecurity)
-      into allowed from pg_class c, pg_roles r where c.oid = target and r.rolname = caller;
-  end if;
-  if allowed is distinct from true then
-    raise exception 'permission denied for collection %', found_collection.name using errcode = '42501',
-      hint = format(
-        'The role %I needs %s on table %s. If row-level security applies to the role, it cannot use this function.',
-        caller, case when writes then 'select and update' else 'select' end, rows
-      );
-  end if;
+  perform pgquorum.require_rights(found_collection, writes);
   texts := case when cardinality(found_collection.key_columns) = 1 then array[crdt_target.key]
     else array(select k from jsonb_array_elements_text(crdt_target.key::jsonb) k) end;
   if cardinality(texts) <> cardinality(found_collection.key_columns) then

@@ -200,6 +200,7 @@ CREATE TABLE pgquorum.collection (
     partitions jsonb DEFAULT '{}'::jsonb NOT NULL,
     unversioned_at timestamp with time zone,
     compared_at timestamp with time zone,
+    index_problem text COLLATE pg_catalog."C",
     created_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     CONSTRAINT collection_shards CHECK ((shards > 0))
 );
@@ -251,6 +252,12 @@ COMMENT ON COLUMN pgquorum.collection.unversioned_at IS 'The last time that rows
 --
 
 COMMENT ON COLUMN pgquorum.collection.compared_at IS 'When the last comparison of all rows began that left no difference between the nodes.';
+
+--
+-- Name: COLUMN collection.index_problem; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.collection.index_problem IS 'Why the replicator could not build or maintain the asynchronous vector index at its last attempt.';
 
 --
 -- Name: changed_collection(pgquorum.collection, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -603,6 +610,20 @@ $$;
 COMMENT ON FUNCTION pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) IS 'Locks and records idempotency keys. Raises an error if this node knows one of them with another body.';
 
 --
+-- Name: clamped(real[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.clamped(value real[]) RETURNS real[]
+    LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE
+    RETURN ARRAY(SELECT LEAST(GREATEST(v.x, ('-65504'::integer)::real), (65504)::real) AS "least" FROM unnest(clamped.value) WITH ORDINALITY v(x, place) ORDER BY v.place);
+
+--
+-- Name: FUNCTION clamped(value real[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.clamped(value real[]) IS 'Limits the elements to what half precision can hold.';
+
+--
 -- Name: clock_includes(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -629,6 +650,27 @@ CREATE FUNCTION pgquorum.clock_join(a jsonb, b jsonb) RETURNS jsonb
 --
 
 COMMENT ON FUNCTION pgquorum.clock_join(a jsonb, b jsonb) IS 'The clock that has seen what either of the two has seen.';
+
+--
+-- Name: column_type(regclass, name); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.column_type(of_table regclass, column_name name) RETURNS text
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET quote_all_identifiers TO 'off'
+    AS $$
+begin
+  return (select format_type(a.atttypid, a.atttypmod) from pg_attribute a
+    where a.attrelid = of_table and a.attname = column_name);
+end
+$$;
+
+--
+-- Name: FUNCTION column_type(of_table regclass, column_name name); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.column_type(of_table regclass, column_name name) IS 'The type of a column, or null. With it the triggers keep working when the column of the vectors is changed.';
 
 --
 -- Name: columns_mark(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1417,9 +1459,6 @@ CREATE FUNCTION pgquorum.crdt_target(collection text, key text, writes boolean, 
 declare
   found_collection pgquorum.collection;
   target regclass;
-  -- The role that logged in, or that it became by "set role". The owner, who runs this, is neither.
-  caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
-  allowed boolean;
 begin
   select c.* into found_collection from pgquorum.collection c where c.name = crdt_target.collection;
   if not found then
@@ -1427,19 +1466,7 @@ begin
   end if;
   rows := format('%I.%I', found_collection.table_schema, found_collection.table_name);
   target := rows::regclass;
-  allowed := has_table_privilege(caller, target, 'select')
-    and (not writes or has_table_privilege(caller, target, 'update'));
-  if allowed and (select c.relrowsecurity from pg_class c where c.oid = target) then
-    select r.rolsuper or r.rolbypassrls or (pg_has_role(r.oid, c.relowner, 'usage') and not c.relforcerowsecurity)
-      into allowed from pg_class c, pg_roles r where c.oid = target and r.rolname = caller;
-  end if;
-  if allowed is distinct from true then
-    raise exception 'permission denied for collection %', found_collection.name using errcode = '42501',
-      hint = format(
-        'The role %I needs %s on table %s. If row-level security applies to the role, it cannot use this function.',
-        caller, case when writes then 'select and update' else 'select' end, rows
-      );
-  end if;
+  perform pgquorum.require_rights(found_collection, writes);
   texts := case when cardinality(found_collection.key_columns) = 1 then array[crdt_target.key]
     else array(select k from jsonb_array_elements_text(crdt_target.key::jsonb) k) end;
   if cardinality(texts) <> cardinality(found_collection.key_columns) then
@@ -2553,6 +2580,34 @@ $$;
 COMMENT ON FUNCTION pgquorum.hold_shards(of_collection text, wanted integer[]) IS 'The roles of this node for these shards. They stay the same until the end of the transaction.';
 
 --
+-- Name: indexed_vectors(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.indexed_vectors(definition jsonb) RETURNS jsonb
+    LANGUAGE sql IMMUTABLE
+    RETURN jsonb_build_object('column', COALESCE((definition #> '{attached,embedding}'::text[]), '"embedding"'::jsonb), 'vectorType', (definition -> 'vectorType'::text), 'dimension', (definition -> 'dimension'::text), 'metric', (definition -> 'metric'::text));
+
+--
+-- Name: FUNCTION indexed_vectors(definition jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.indexed_vectors(definition jsonb) IS 'The part of a collection''s definition that a generation must have in order to serve its searches.';
+
+--
+-- Name: index_source(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.index_source(c pgquorum.collection) RETURNS text
+    LANGUAGE sql STABLE
+    RETURN md5(concat_ws(' '::text, ((c).relation)::oid, EXTRACT(epoch FROM (c).unversioned_at), (c).partitions, pgquorum.indexed_vectors((c).definition), ((c).definition -> 'index'::text), ((c).definition -> 'quantization'::text), (SELECT (a.xmin)::text AS xmin FROM pg_attribute a WHERE ((a.attrelid = ((index_source.c).relation)::oid) AND (a.attname = ((pgquorum.indexed_vectors((index_source.c).definition) ->> 'column'::text))::name)))));
+
+--
+-- Name: FUNCTION index_source(c pgquorum.collection); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.index_source(c pgquorum.collection) IS 'A text that changes when the index needs a new generation: its options have changed, or vectors may have changed without a trigger.';
+
+--
 -- Name: is_joining(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2759,6 +2814,29 @@ CREATE FUNCTION pgquorum.key_type(of_type oid) RETURNS oid
 --
 
 COMMENT ON FUNCTION pgquorum.key_type(of_type oid) IS 'The type in which version tables hold a key column of this type: the widest one of its kind.';
+
+--
+-- Name: largest_elements(anyelement, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.largest_elements(sparse anyelement, count integer) RETURNS anyelement
+    LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET extra_float_digits TO '1'
+    AS $$
+declare
+  parts text[] := string_to_array(sparse::text, '/');
+begin
+  return '{' || array_to_string(array(select e from unnest(string_to_array(btrim(parts[1], '{}'), ',')) e
+    order by abs(split_part(e, ':', 2)::float8) desc, e collate "C" limit count), ',') || '}/' || parts[2];
+end
+$$;
+
+--
+-- Name: FUNCTION largest_elements(sparse anyelement, count integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.largest_elements(sparse anyelement, count integer) IS 'Leaves a sparse vector only as many elements as an HNSW index takes.';
 
 --
 -- Name: lease_turn_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4392,6 +4470,42 @@ $$;
 COMMENT ON FUNCTION pgquorum.require_quiet(reason text) IS 'Raises an error unless the other nodes are closed and drained.';
 
 --
+-- Name: require_rights(pgquorum.collection, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.require_rights(of_collection pgquorum.collection, writes boolean) RETURNS void
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  rows text := format('%I.%I', of_collection.table_schema, of_collection.table_name);
+  target regclass := rows::regclass;
+  -- The role that logged in, or that it became by "set role". The owner, who runs this, is neither.
+  caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+  allowed boolean := has_table_privilege(caller, target, 'select')
+    and (not writes or has_table_privilege(caller, target, 'update'));
+begin
+  if allowed and (select c.relrowsecurity from pg_class c where c.oid = target) then
+    select r.rolsuper or r.rolbypassrls or (pg_has_role(r.oid, c.relowner, 'usage') and not c.relforcerowsecurity)
+      into allowed from pg_class c, pg_roles r where c.oid = target and r.rolname = caller;
+  end if;
+  if allowed is distinct from true then
+    raise exception 'permission denied for collection %', of_collection.name using errcode = '42501',
+      hint = format(
+        'The role %I needs %s on table %s. If row-level security applies to the role, it cannot use this function.',
+        caller, case when writes then 'select and update' else 'select' end, rows
+      );
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION require_rights(of_collection pgquorum.collection, writes boolean); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.require_rights(of_collection pgquorum.collection, writes boolean) IS 'For functions that run as pgquorum''s role: raises an error unless their caller could read, or update, every row.';
+
+--
 -- Name: restore_triggers(pgquorum.schema_change, oid); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4541,6 +4655,113 @@ CREATE FUNCTION pgquorum.same_key_sql(here pgquorum.collection, other text, is_v
 --
 
 COMMENT ON FUNCTION pgquorum.same_key_sql(here pgquorum.collection, other text, is_version boolean) IS 'SQL: the version v has the same key as other, which is a row or another version.';
+
+--
+-- Name: search(text, anycompatible, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.search(collection text, near anycompatible, k integer DEFAULT 10) RETURNS TABLE(id text, distance double precision)
+    LANGUAGE sql STABLE
+    AS $$select * from pgquorum.search_near(collection, near::pg_catalog.text, k)$$;
+
+--
+-- Name: FUNCTION search(collection text, near anycompatible, k integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.search(collection text, near anycompatible, k integer) IS 'The k rows of this node that are nearest to a vector, by the metric of the collection. Uses its asynchronous index.';
+
+--
+-- Name: search_near(text, text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.search_near(collection text, near text, k integer) RETURNS TABLE(id text, distance double precision)
+    LANGUAGE plpgsql STABLE SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    SET enable_sort TO 'off'
+    SET enable_memoize TO 'off'
+    SET "DateStyle" TO 'ISO, YMD'
+    SET "TimeZone" TO 'UTC'
+    SET bytea_output TO 'hex'
+    SET extra_float_digits TO '1'
+    AS $_$
+declare
+  c pgquorum.collection;
+  g pgquorum.index_generation;
+  vectors jsonb;
+  rows text;
+  target text;
+  shown text;
+  has_key text;
+  candidates integer;
+  times integer;
+  ids text[];
+  distances double precision[];
+  ef_search text;
+  iterative_scan text;
+begin
+  select * into c from pgquorum.collection l where l.name = search_near.collection;
+  if not found then
+    raise exception 'there is no collection %', left(search_near.collection, 80) using errcode = 'PQ001';
+  end if;
+  perform pgquorum.require_rights(c, false);
+  vectors := pgquorum.indexed_vectors(c.definition);
+  if vectors -> 'dimension' = '0' then
+    raise exception 'collection % has no vector column of a fixed dimension', c.name using errcode = '0A000';
+  elsif near is null or (k between 1 and 10000) is not true then
+    raise exception 'near must be a vector, and k must be from 1 to 10000' using errcode = '22023';
+  end if;
+  rows := format('%I.%I', c.table_schema, c.table_name);
+  target := format(case vectors ->> 'vectorType' when 'bit' then '%L::pg_catalog.%I' else '%L::public.%I' end,
+    near, vectors ->> 'vectorType');
+  select format('pgquorum.key_text(%s) as id, t.%I operator(public.%s) %s as distance',
+      string_agg(format('t.%I::text', n.name), ', ' order by n.place), vectors ->> 'column',
+      '{"cosine": "<=>", "l2": "<->", "inner-product": "<#>", "l1": "<+>", "hamming": "<~>", "jaccard": "<%>"}'::jsonb
+        ->> (vectors ->> 'metric'), target),
+    string_agg(format('t.%I = e.key%s', n.name, n.place - 1), ' and ')
+    into shown, has_key from unnest(c.key_columns) with ordinality n(name, place);
+  -- The snapshot of the caller may name a generation that was dropped since.
+  select * into g from pgquorum.serving_generation(c.name) s
+    where to_regclass('pgquorum.index_graph_' || s.number) is not null;
+  if found then
+    -- The gateway searches in the same way (libs/core/src/data/search/entries.ts).
+    candidates := case g.quantization when 'binary' then ceil(g.candidates * (greatest(k, 10) / 10.0) ^ 0.75) end;
+    candidates := greatest(candidates, ceil(1.2 * k) + 4);
+    -- This also loads pgvector, whose settings are unknown before.
+    execute 'select ' || target;
+    ef_search := current_setting('hnsw.ef_search', true);
+    iterative_scan := current_setting('hnsw.iterative_scan', true);
+    perform set_config('hnsw.ef_search', least(1000, greatest(candidates, 128))::text, true),
+      set_config('hnsw.iterative_scan', 'relaxed_order', true);
+    foreach times in array '{1, 4}'::integer[] loop
+      execute format('select array_agg(f.id), array_agg(f.distance) from (select distinct * from (
+          select %1$s from pgquorum.index_nearest_%2$s(%3$s, %4$s) e,
+            lateral (select * from %5$s t where %6$s offset 0) t
+          where pgquorum.index_code_%2$s(t.%7$I) operator(%8$I.=) e.code limit %9$s) f) f',
+        shown, g.number, target, 8 * times * candidates, rows, has_key, vectors ->> 'column',
+        case when g.quantization = 'binary' or vectors ->> 'vectorType' = 'bit' then 'pg_catalog' else 'public' end,
+        times * candidates) into ids, distances;
+      exit when cardinality(ids) >= greatest(k, 0.7 * candidates);
+      ids := null;
+    end loop;
+    perform set_config('hnsw.ef_search', ef_search, true), set_config('hnsw.iterative_scan', iterative_scan, true);
+  end if;
+  if ids is not null then
+    return query select f.id, f.distance from unnest(ids, distances) f(id, distance) where f.distance <> 'NaN'
+      order by f.distance, f.id collate "C" limit k;
+  else
+    -- The sum keeps an index of pgvector out, which might return fewer rows.
+    return query execute format('select * from (select f.id, f.distance + 0 from (select %s from %s t) f
+      order by 2, f.id collate "C" limit %s) f (id, distance) where f.distance <> ''NaN''', shown, rows, k);
+  end if;
+end
+$_$;
+
+--
+-- Name: FUNCTION search_near(collection text, near text, k integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.search_near(collection text, near text, k integer) IS 'Does the work of search, as pgquorum''s own role.';
 
 --
 -- Name: send_made_values(pgquorum.collection, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4736,6 +4957,122 @@ CREATE FUNCTION pgquorum.server_start_us() RETURNS bigint
 --
 
 COMMENT ON FUNCTION pgquorum.server_start_us() IS 'When this server was started, in microseconds since 1970.';
+
+--
+-- Name: index_generation; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.index_generation (
+    number integer NOT NULL,
+    collection text COLLATE pg_catalog."C",
+    relation regclass NOT NULL,
+    vectors jsonb NOT NULL,
+    column_type text NOT NULL COLLATE pg_catalog."C",
+    source text NOT NULL COLLATE pg_catalog."C",
+    quantization text NOT NULL COLLATE pg_catalog."C",
+    candidates integer NOT NULL,
+    measured_rows bigint NOT NULL,
+    state text DEFAULT 'filling'::text NOT NULL COLLATE pg_catalog."C",
+    filled_to jsonb,
+    rows bigint NOT NULL,
+    entries bigint DEFAULT 0 NOT NULL,
+    writes bigint NOT NULL,
+    CONSTRAINT index_generation_state CHECK ((state = ANY (ARRAY['filling'::text, 'building'::text, 'ready'::text])))
+);
+
+--
+-- Name: TABLE index_generation; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.index_generation IS 'The generations of the asynchronous vector indexes of this node. The triggers of a collection write to each of its generations.';
+
+--
+-- Name: COLUMN index_generation.collection; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_generation.collection IS 'Null if the generation is retired. Its tables are dropped when no older transaction can write to them.';
+
+--
+-- Name: COLUMN index_generation.vectors; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_generation.vectors IS 'The result of indexed_vectors when the generation began.';
+
+--
+-- Name: COLUMN index_generation.source; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_generation.source IS 'The result of index_source when the generation began.';
+
+--
+-- Name: COLUMN index_generation.candidates; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_generation.candidates IS 'How many binary codes a search for ten rows needs. It was measured when the table had measured_rows vectors.';
+
+--
+-- Name: COLUMN index_generation.state; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_generation.state IS 'filling: older rows still lack an entry. building: every row has one, but there is no graph yet.';
+
+--
+-- Name: COLUMN index_generation.filled_to; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_generation.filled_to IS 'The last key that filling has reached, as texts.';
+
+--
+-- Name: COLUMN index_generation.rows; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_generation.rows IS 'The vectors in the table at the last count.';
+
+--
+-- Name: COLUMN index_generation.entries; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_generation.entries IS 'The entries at the last count, with the outdated ones.';
+
+--
+-- Name: COLUMN index_generation.writes; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_generation.writes IS 'The result of table_activity at the last count.';
+
+--
+-- Name: serving_generation(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.serving_generation(of_collection text) RETURNS SETOF pgquorum.index_generation
+    LANGUAGE sql STABLE
+    BEGIN ATOMIC
+ SELECT g.number,
+     g.collection,
+     g.relation,
+     g.vectors,
+     g.column_type,
+     g.source,
+     g.quantization,
+     g.candidates,
+     g.measured_rows,
+     g.state,
+     g.filled_to,
+     g.rows,
+     g.entries,
+     g.writes
+    FROM (pgquorum.index_generation g
+      JOIN pgquorum.collection c ON ((c.name = g.collection)))
+   WHERE ((g.collection = serving_generation.of_collection) AND (g.state <> 'filling'::text) AND (g.vectors = pgquorum.indexed_vectors(c.definition)))
+   ORDER BY (g.state = 'ready'::text) DESC
+  LIMIT 1;
+END;
+
+--
+-- Name: FUNCTION serving_generation(of_collection text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.serving_generation(of_collection text) IS 'The generation that searches read. No row if there is none.';
 
 --
 -- Name: set_add(text, text, text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5026,6 +5363,25 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.stepped_sequences() IS 'The sequences of which each node has its own numbers: those of the columns of collections, and the free ones of attached schemas. last_number is the last one that fits the sequence, its columns and a number of JavaScript.';
+
+--
+-- Name: table_activity(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.table_activity(c pgquorum.collection, OUT writes bigint, OUT rows bigint) RETURNS SETOF record
+    LANGUAGE sql STABLE
+    BEGIN ATOMIC
+ SELECT (sum((((pg_stat_get_tuples_inserted(t.t) + pg_stat_get_tuples_updated(t.t)) + (2 * pg_stat_get_tuples_deleted(t.t))) + pg_stat_get_live_tuples(t.t))))::bigint AS sum,
+     (sum(pg_stat_get_live_tuples(t.t)))::bigint AS sum
+    FROM unnest((((table_activity.c).relation)::oid || ARRAY( SELECT (p.p)::oid AS p
+            FROM jsonb_object_keys((table_activity.c).partitions) p(p)))) t(t);
+END;
+
+--
+-- Name: FUNCTION table_activity(c pgquorum.collection, OUT writes bigint, OUT rows bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.table_activity(c pgquorum.collection, OUT writes bigint, OUT rows bigint) IS 'From the statistics of a collection''s table: a number that changes with each write, and its rows. Takes no lock.';
 
 --
 -- Name: table_fingerprint(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6698,6 +7054,123 @@ COMMENT ON COLUMN pgquorum.index_check.reached IS 'How many of the rows that are
 COMMENT ON COLUMN pgquorum.index_check.state IS 'rebuilt in vain: the new index misses rows too, so it is not rebuilt again.';
 
 --
+-- Name: index_number; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE SEQUENCE pgquorum.index_number
+    AS integer
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE index_number; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.index_number IS 'The numbers of the generations of vector indexes.';
+
+--
+-- Name: index_progress; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.index_progress (
+    generation integer NOT NULL,
+    round bigint NOT NULL,
+    watermark bigint NOT NULL,
+    linked bigint NOT NULL,
+    waiting_max bigint NOT NULL
+);
+
+--
+-- Name: TABLE index_progress; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.index_progress IS 'How far the entries of a generation have moved from its tail to its graph.';
+
+--
+-- Name: COLUMN index_progress.watermark; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_progress.watermark IS 'The tail has no entry up to this number, and no running transaction can add one.';
+
+--
+-- Name: COLUMN index_progress.linked; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_progress.linked IS 'How many of the numbers drawn so far are not in the tail.';
+
+--
+-- Name: COLUMN index_progress.waiting_max; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.index_progress.waiting_max IS 'While the tail has this many entries, the triggers insert into the graph, and writers wait for that.';
+
+--
+-- Name: index_state; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.index_state AS
+ SELECT g.number,
+    g.collection,
+    g.relation,
+    g.vectors,
+    g.column_type,
+    g.source,
+    g.quantization,
+    g.candidates,
+    g.measured_rows,
+    g.state,
+    g.filled_to,
+    g.rows,
+    g.entries,
+    g.writes,
+    p.round,
+    p.watermark,
+    p.linked,
+    p.waiting_max,
+    COALESCE(pg_sequence_last_value(to_regclass((('pgquorum.index_tail_'::text || g.number) || '_number'::text))), (0)::bigint) AS appended,
+    b.phase,
+    ((b.blocks_done)::double precision / (NULLIF(b.blocks_total, 0))::double precision) AS phase_progress
+   FROM ((pgquorum.index_generation g
+     CROSS JOIN LATERAL ( SELECT p_1.generation,
+            p_1.round,
+            p_1.watermark,
+            p_1.linked,
+            p_1.waiting_max
+           FROM pgquorum.index_progress p_1
+          WHERE (p_1.generation = g.number)
+          ORDER BY p_1.round DESC
+         LIMIT 1) p)
+     LEFT JOIN LATERAL ( SELECT b_1.pid,
+            b_1.datid,
+            b_1.datname,
+            b_1.relid,
+            b_1.index_relid,
+            b_1.command,
+            b_1.phase,
+            b_1.lockers_total,
+            b_1.lockers_done,
+            b_1.current_locker_pid,
+            b_1.blocks_total,
+            b_1.blocks_done,
+            b_1.tuples_total,
+            b_1.tuples_done,
+            b_1.partitions_total,
+            b_1.partitions_done
+           FROM pg_stat_progress_create_index b_1
+          WHERE ((g.state = 'building'::text) AND (b_1.datname = current_database()) AND (b_1.relid = (to_regclass(('pgquorum.index_graph_'::text || g.number)))::oid))
+         LIMIT 1) b ON (true))
+  WHERE (g.collection IS NOT NULL);
+
+--
+-- Name: VIEW index_state; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.index_state IS 'The generations that are not retired, with their tails and their builds.';
+
+--
 -- Name: just_made; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -8257,6 +8730,77 @@ CREATE TABLE pgquorum.unfolded (
 COMMENT ON TABLE pgquorum.unfolded IS 'Keys with counters that still list increments one by one, each with its request. Later this node adds them to its own sum. A table of its own, since an index on the version tables would make each operation slower. Not replicated.';
 
 --
+-- Name: vector_index; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.vector_index AS
+ SELECT c.name AS collection,
+    s.quantization,
+        CASE
+            WHEN (s.number IS NULL) THEN GREATEST(a.rows, n.rows)
+            ELSE (GREATEST((0)::bigint, (s.appended - s.linked)) +
+            CASE s.state
+                WHEN 'ready'::text THEN (0)::bigint
+                ELSE s.entries
+            END)
+        END AS waiting,
+        CASE s.state
+            WHEN 'ready'::text THEN s.waiting_max
+            ELSE NULL::bigint
+        END AS waiting_max,
+        CASE
+            WHEN (n.state = 'filling'::text) THEN ((0.1)::double precision * LEAST((1)::double precision, ((n.entries)::double precision / (GREATEST(n.rows, (1)::bigint))::double precision)))
+            WHEN (n.phase ~~ 'building%'::text) THEN ((0.1)::double precision + ((0.85)::double precision * COALESCE(n.phase_progress, (0)::double precision)))
+            WHEN ((n.phase ~~ '%validation%'::text) OR (n.phase = 'waiting for old snapshots'::text)) THEN (0.95)::double precision
+            WHEN (n.state = 'building'::text) THEN (0.1)::double precision
+            ELSE NULL::double precision
+        END AS build_progress,
+    COALESCE((n.phase ~~ 'waiting%'::text), false) AS build_waits,
+    c.index_problem AS problem
+   FROM (((pgquorum.collection c
+     CROSS JOIN LATERAL pgquorum.table_activity(c.*) a(writes, rows))
+     LEFT JOIN pgquorum.index_state s ON ((s.number = ( SELECT g.number
+           FROM pgquorum.serving_generation(c.name) g(number, collection, relation, vectors, column_type, source, quantization, candidates, measured_rows, state, filled_to, rows, entries, writes)))))
+     LEFT JOIN pgquorum.index_state n ON (((n.collection = c.name) AND (n.state <> 'ready'::text))))
+  WHERE ((c.definition #>> '{index,type}'::text[]) = 'async'::text);
+
+--
+-- Name: VIEW vector_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.vector_index IS 'The asynchronous vector index of each collection that has one, on this node.';
+
+--
+-- Name: COLUMN vector_index.quantization; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.vector_index.quantization IS 'What the index holds of each vector. Null while searches compare all rows, as they do in a small collection.';
+
+--
+-- Name: COLUMN vector_index.waiting; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.vector_index.waiting IS 'About how many rows are not in the graph yet. Searches find them too, but have to read them all.';
+
+--
+-- Name: COLUMN vector_index.waiting_max; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.vector_index.waiting_max IS 'While this many rows wait, writers insert into the graph themselves, which slows them down.';
+
+--
+-- Name: COLUMN vector_index.build_progress; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.vector_index.build_progress IS 'From 0 to 1 while a new graph is built, otherwise null.';
+
+--
+-- Name: COLUMN vector_index.build_waits; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.vector_index.build_waits IS 'The build waits for older transactions, such as pg_dump.';
+
+--
 -- Name: verified; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -8444,6 +8988,20 @@ ALTER TABLE ONLY pgquorum.horizon
 
 ALTER TABLE ONLY pgquorum.index_check
     ADD CONSTRAINT index_check_pkey PRIMARY KEY (index);
+
+--
+-- Name: index_generation index_generation_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.index_generation
+    ADD CONSTRAINT index_generation_pkey PRIMARY KEY (number);
+
+--
+-- Name: index_progress index_progress_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.index_progress
+    ADD CONSTRAINT index_progress_pkey PRIMARY KEY (generation, round);
 
 --
 -- Name: install_template install_template_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -9113,6 +9671,20 @@ ALTER TABLE ONLY pgquorum.difference
 
 ALTER TABLE ONLY pgquorum.index_check
     ADD CONSTRAINT index_check_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
+
+--
+-- Name: index_generation index_generation_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.index_generation
+    ADD CONSTRAINT index_generation_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE SET NULL;
+
+--
+-- Name: index_progress index_progress_generation; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.index_progress
+    ADD CONSTRAINT index_progress_generation FOREIGN KEY (generation) REFERENCES pgquorum.index_generation(number) ON DELETE CASCADE;
 
 --
 -- Name: reference_check reference_check_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

@@ -39,7 +39,7 @@ export interface CollectionDefinition {
     readonly lostWrites?: 'accept';
   };
   readonly index:
-    | { readonly type: 'hnsw'; readonly m: number; readonly efConstruction: number }
+    | { readonly type: 'async' | 'hnsw'; readonly m: number; readonly efConstruction: number }
     | { readonly type: 'ivfflat'; readonly lists?: number }
     | { readonly type: 'none' };
   readonly quantization?: 'halfvec' | 'binary';
@@ -114,11 +114,11 @@ export interface CollectionRequest {
   readonly conflicts?: ConflictRules;
   readonly index?: IndexRequest;
   /**
-   * Makes the vector index smaller. Searches rank its candidates by the whole vectors. Default: the most
-   * precise one that can index the dimension.
+   * Makes the vector index smaller. Searches rank its candidates by the whole vectors. Default: with the index
+   * `async` each node measures what suffices, otherwise the most precise one that can index the dimension.
    */
   readonly quantization?: Quantization;
-  /** An index on the metadata, for filters. Default: true if the vector index is HNSW. */
+  /** An index on the metadata, for filters. Default: true with the indexes `async` and `hnsw`. */
   readonly metadataIndex?: boolean;
   /** Fields of the metadata that get an index for ranges. */
   readonly rangeFields?: readonly string[];
@@ -152,7 +152,11 @@ export interface ConflictRules {
 }
 
 export interface IndexRequest {
-  readonly type?: 'hnsw' | 'ivfflat' | 'none';
+  /**
+   * `async`: an HNSW index beside the table, for which writes do not wait. `hnsw` and `ivfflat`: the indexes
+   * of pgvector on the table, which plain SQL uses too.
+   */
+  readonly type?: 'async' | 'hnsw' | 'ivfflat' | 'none';
   readonly m?: number;
   readonly efConstruction?: number;
   readonly lists?: number;

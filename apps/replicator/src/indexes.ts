@@ -1,6 +1,6 @@
 /**
- * Checks the vector indexes of a node after each vacuum, and rebuilds those that do not reach all rows. Only one node
- * of the cluster rebuilds at a time.
+ * Maintains the asynchronous vector indexes of a node. Checks pgvector's indexes on the tables after each vacuum, and
+ * rebuilds those that do not reach all rows. Only one node of the cluster rebuilds such an index at a time.
  */
 import type pg from 'pg';
 import { ownLeases } from '#core/cluster/leases/own.pg.ts';
@@ -21,12 +21,25 @@ import {
   type IndexState,
   type VectorIndex,
 } from '#core/data/search/index-check.pg.ts';
+import { runIndexer } from '#core/schema/indexes/indexer.pg.ts';
 import type { Replication } from './tokens.ts';
 
 const connection = { application: 'pgquorum indexes' };
 const afterFailureMs = 3_600_000;
 /** A rebuild that loses its lease is cancelled, and its work is lost. */
 const rebuildTtlMs = 60_000;
+
+export const maintainIndexes =
+  ({ logger, metrics }: Replication) =>
+  (schedule: Schedule, { name: node, address }: ClusterNode): Promise<void> =>
+    runIndexer(
+      {
+        node: address,
+        logger: logger.child({ node }),
+        onBuilt: (collection) => metrics.indexRebuilds.inc({ node, collection }),
+      },
+      schedule,
+    );
 
 export function checkIndexes(r: Replication): (schedule: Schedule, node: ClusterNode) => Promise<void> {
   /** Node and index -> the time of the next check after a failure. */

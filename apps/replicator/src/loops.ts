@@ -18,7 +18,7 @@ import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { archiveChanges } from './archive.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { runHousekeeping } from './housekeeping.ts';
-import { checkIndexes } from './indexes.ts';
+import { checkIndexes, maintainIndexes } from './indexes.ts';
 import { endGoneLeases, serveSqlHolders, writeShards } from './leases.ts';
 import {
   admitNodes,
@@ -272,6 +272,13 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     does: 'compares its share of the shards, repairs differences, and purges old tombstones',
     when: ({ nodes, settings }) => settings.verifyRowsPerS > 0 && nodes.length > 1,
     run: verifyShards,
+  },
+  {
+    name: 'indexer',
+    alone: true,
+    everyMs: 1000,
+    does: 'builds the asynchronous vector indexes, and moves new rows into their graphs',
+    run: maintainIndexes,
   },
   {
     name: 'indexes',

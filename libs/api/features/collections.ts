@@ -44,7 +44,7 @@ export const definition = shows<CollectionDefinition>()(
         lostWrites: z.literal('accept').optional(),
       }),
       index: z.union([
-        z.object({ type: z.literal('hnsw'), m: z.int(), efConstruction: z.int() }),
+        z.object({ type: z.enum(['async', 'hnsw']), m: z.int(), efConstruction: z.int() }),
         z.object({ type: z.literal('ivfflat'), lists: z.int().optional() }),
         z.object({ type: z.literal('none') }),
       ]),

@@ -120,8 +120,7 @@ export class CollectionsController {
     });
     if (change.writes === 'leased') await this.#waitUntilOpen(name);
     const collection = view(await this.directory.get(name, deadlineIn(defaultTimeoutMs)));
-    // The owner of an attached table manages its indexes.
-    const parts = collection.definition.attached === undefined ? indexesToBuild(change) : [];
+    const parts = indexesToBuild(change, collection.definition);
     if (parts.length === 0) return collection;
     const asked: IndexArguments = { collection: name, parts };
     return {

@@ -42,7 +42,7 @@ class CollectionDefinitionConflicts(TypedDict):
 
 @final
 class CollectionDefinitionIndex(TypedDict):
-    type: Literal["hnsw"]
+    type: Literal["async", "hnsw"]
     m: int
     efConstruction: int
 
@@ -190,7 +190,10 @@ class ConflictRules(TypedDict):
 
 @final
 class IndexRequest(TypedDict):
-    type: NotRequired[Literal["hnsw", "ivfflat", "none"]]
+    type: NotRequired[Literal["async", "hnsw", "ivfflat", "none"]]
+    """`async`: an HNSW index beside the table, for which writes do not wait. `hnsw` and `ivfflat`: the indexes of
+    pgvector on the table, which plain SQL uses too.
+    """
     m: NotRequired[int]
     efConstruction: NotRequired[int]
     lists: NotRequired[int]
@@ -232,11 +235,11 @@ class CollectionRequest(TypedDict):
     conflicts: NotRequired[ConflictRules]
     index: NotRequired[IndexRequest]
     quantization: NotRequired[Quantization]
-    """Makes the vector index smaller. Searches rank its candidates by the whole vectors. Default: the most precise
-    one that can index the dimension.
+    """Makes the vector index smaller. Searches rank its candidates by the whole vectors. Default: with the index
+    `async` each node measures what suffices, otherwise the most precise one that can index the dimension.
     """
     metadataIndex: NotRequired[bool]
-    """An index on the metadata, for filters. Default: true if the vector index is HNSW."""
+    """An index on the metadata, for filters. Default: true with the indexes `async` and `hnsw`."""
     rangeFields: NotRequired[Sequence[str]]
     """Fields of the metadata that get an index for ranges."""
     textSearch: NotRequired[TextSearchRequest]

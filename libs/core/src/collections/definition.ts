@@ -18,7 +18,8 @@ export const quantizationSchema = choice(['none', 'halfvec', 'binary']).meta({ i
 export type Quantization = z.infer<typeof quantizationSchema>;
 
 export type IndexDefinition =
-  | { readonly type: 'hnsw'; readonly m: number; readonly efConstruction: number }
+  /** `async`: an HNSW index beside the table (vector-index.ts). `hnsw`: pgvector's index on the table. */
+  | { readonly type: 'async' | 'hnsw'; readonly m: number; readonly efConstruction: number }
   /** Without `lists`, the number of lists follows from the number of rows. */
   | { readonly type: 'ivfflat'; readonly lists?: number }
   | { readonly type: 'none' };
@@ -66,7 +67,7 @@ export interface CollectionDefinition {
   readonly writes: 'any' | 'leased';
   readonly conflicts: ConflictRules;
   readonly index: IndexDefinition;
-  /** Undefined: the index holds whole vectors. The table always does. */
+  /** Undefined: the index holds whole vectors, or each node chooses if it is `async`. The table always has them. */
   readonly quantization?: Exclude<Quantization, 'none'>;
   /** Creates an index on the metadata, for filters. */
   readonly metadataIndex?: true;
@@ -115,6 +116,10 @@ export const tableNameOf = ({ schema, table }: Pick<CollectionTable, 'schema' | 
   schema,
   name: table,
 });
+
+/** Whether each write pays for an insert into a vector index, which costs more than all the rest. */
+export const isIndexedInWrites = ({ index }: Pick<CollectionDefinition, 'index'>): boolean =>
+  index.type === 'hnsw' || index.type === 'ivfflat';
 
 /** The parts of a collection's definition that its table needs. */
 export const definedInTable = ({

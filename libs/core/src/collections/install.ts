@@ -22,6 +22,7 @@ import {
   isKeyedSql,
 } from './trigger.ts';
 import { tenantConstraintSql, tenantFieldOf } from './tenants.ts';
+import { retireGenerationsSql } from './vector-index.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 
 /**
@@ -45,7 +46,9 @@ const recordPublished = (table: CollectionTable): string =>
 /** The owner of the database may read our tables only while it may read the tables of all collections. */
 const reconcileDumpRights = 'select pgquorum.reconcile_dump_rights()';
 
-export const tableComment = 'A pgquorum collection: write it with any SQL client, on any node.';
+export const tableComment =
+  'A pgquorum collection: write it with any SQL client, on any node. pgquorum.search() uses its vector index. ' +
+  'ORDER BY embedding <=> ... reads all rows, unless the collection is created or changed with --index hnsw.';
 
 /** Creates the table of a collection, if it is not an attached one. It has no indexes but its key yet. */
 export function createTableStatements(table: CollectionTable, definition: CollectionDefinition): string[] {
@@ -111,6 +114,7 @@ export const reinstallStatements = (
   // The new versions cover the versions that this node wrote before, so their hlc must be greater.
   `update pgquorum.collection set lowest_hlc = (select coalesce(max(v.hlc), 0) + 1 from ${versionTable(table)} v)
     where name = ${quoteText(table.collection)}`,
+  retireGenerationsSql(table.collection),
   ...unwatchStatements(table),
   createVersionsSql(table, epoch),
   ...versionIndexStatements(table),

@@ -4,9 +4,11 @@
  * statement on.
  */
 import type pg from 'pg';
+import { settled } from '../postgres/settled.ts';
 import { transaction } from '../postgres/transaction.pg.ts';
-import { listCollections, lockCollections } from './catalog.pg.ts';
+import { listCollections, lockCollections, readCollection } from './catalog.pg.ts';
 import { triggerEvents, triggerFunctionName, triggerFunctions } from './trigger.ts';
+import { generationsSql, type Generation } from './vector-index.ts';
 
 /** Postgres stores the function body exactly as it was sent between these quotes. */
 const quote = '$body$';
@@ -29,6 +31,22 @@ export async function renewTriggers(client: pg.Client): Promise<string[]> {
   });
 }
 
+/**
+ * Makes the trigger functions of a collection follow its definition and the generations of its vector index. The caller
+ * has changed these in the same transaction, and holds the collections lock.
+ */
+export async function replaceTriggerFunctions(client: pg.Client, name: string): Promise<void> {
+  const [collection, { rows }] = await settled([
+    readCollection(client, name),
+    client.query<{ ownRole: string; generations: Generation[] }>(
+      `select session_user::text as "ownRole", ${generationsSql('$1')} as generations`,
+      [name],
+    ),
+  ]);
+  const { table, definition } = collection!;
+  await client.query(triggerFunctions(table, { rules: definition.conflicts, ...rows[0]! }).join(';\n'));
+}
+
 async function outdated(client: pg.Client): Promise<{ collection: string; statement: string }[]> {
   const collections = await listCollections(client);
   const { rows } = await client.query<{ role: string; name: string; body: string }>(
@@ -39,9 +57,17 @@ async function outdated(client: pg.Client): Promise<{ collection: string; statem
      where p.proowner = (select r.oid from pg_roles r where r.rolname = session_user)`,
     [collections.flatMap(({ table }) => triggerEvents.map((event) => triggerFunctionName(table, event)))],
   );
+  const indexed = await client.query<{ name: string; generations: Generation[] }>(
+    `select c.name, ${generationsSql('c.name')} as generations from pgquorum.collection c`,
+  );
+  const generations = new Map(indexed.rows.map((one) => [one.name, one.generations]));
   const bodies = new Map(rows.map(({ name, body }) => [name, body]));
   return collections.flatMap(({ name: collection, table, definition }) =>
-    triggerFunctions(table, definition.conflicts, rows[0]?.role ?? '').flatMap((statement, at) => {
+    triggerFunctions(table, {
+      rules: definition.conflicts,
+      ownRole: rows[0]?.role ?? '',
+      generations: generations.get(collection) ?? [],
+    }).flatMap((statement, at) => {
       const body = bodies.get(triggerFunctionName(table, triggerEvents[at]!));
       return body === undefined || body === bodyOf(statement) ? [] : [{ collection, statement }];
     }),

@@ -27,11 +27,14 @@ import { embeddingColumn, type CollectionTable } from './definition.ts';
 import { quoteName, quoteTable, quoteText, quoteTextInBody } from '../postgres/identifier.ts';
 import { guardStatements, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
 import { shardOfKeySql } from './partition-sql.ts';
+import { appendStatements, type Generation } from './vector-index.ts';
 
 export interface TriggerOptions {
   readonly rules: ConflictRules;
   /** The role as which pgquorum's own sessions log in. */
   readonly ownRole: string;
+  /** Those of the vector index on this node. A new collection has none. */
+  readonly generations?: readonly Generation[];
 }
 
 export type TriggerEvent = 'insert' | 'update' | 'delete' | 'truncate';
@@ -520,8 +523,12 @@ const truncateChecks = (table: CollectionTable): string =>
 export function triggerFunction(
   table: CollectionTable,
   event: TriggerEvent,
-  { rules, ownRole }: TriggerOptions,
+  { rules, ownRole, generations = [] }: TriggerOptions,
 ): string {
+  const entries =
+    event === 'insert' || event === 'update'
+      ? generations.map((one) => appendStatements(table, one, event)).join('')
+      : '';
   const unreadable = event === 'insert' || event === 'update' ? unreadableMetadata(table) : null;
   const oneKey =
     event === 'truncate'
@@ -558,14 +565,14 @@ ${table.key.map(({ type }, at) => `  __key_${at} ${type};\n`).join('')}  __drawn
 ${unreadable === null ? '' : '  __unreadable boolean;\n'}${models === '' ? '' : modelVariables}begin
   if current_setting('pgquorum.apply', true) = 'on'
   and session_user = ${quoteText(ownRole)} then${recordTouchedKeys(table, event)}
-    return null;
+${entries}    return null;
   end if;
 ${refuseRenamed(table)}${refuseChangedKey(table)}
 ${refuseReadOnly(table)}${models}${checks}${oneKey}${requireWriter(table, event)}${identityStatements(table)}
   if session_user = ${quoteText(ownRole)} then${readRequest(table, event)}
   end if;
 ${versions}
-${refuseElsewhere(table, event)}${rememberRequest(table, event, rules)}  return null;
+${refuseElsewhere(table, event)}${rememberRequest(table, event, rules)}${entries}  return null;
 end
 $body$`;
 }
@@ -577,9 +584,9 @@ const transitionTables: Readonly<Record<TriggerEvent, string>> = {
   truncate: '',
 };
 
-/** Creates the functions without the triggers. They must be replaced when the rules change. */
-export const triggerFunctions = (table: CollectionTable, rules: ConflictRules, ownRole: string): string[] =>
-  triggerEvents.map((event) => triggerFunction(table, event, { rules, ownRole }));
+/** Creates the functions without the triggers. They must be replaced when the rules or the generations change. */
+export const triggerFunctions = (table: CollectionTable, options: Required<TriggerOptions>): string[] =>
+  triggerEvents.map((event) => triggerFunction(table, event, options));
 
 /** Creates the triggers of a table and their functions. */
 export function triggerStatements(table: CollectionTable, rules: ConflictRules, ownRole: string): string[] {

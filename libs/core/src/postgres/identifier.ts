@@ -19,3 +19,9 @@ export function quoteText(value: string): string {
 /** For the body of a function in dollar quotes, which a dollar sign in the text could end. */
 export const quoteTextInBody = (value: string): string =>
   `E'${value.replaceAll('\\', '\\\\').replaceAll("'", "''").replaceAll('$', '\\044')}'`;
+
+/** Like `quoteTextInBody`, for a name. */
+export const quoteNameInBody = (name: string): string =>
+  name.includes('$')
+    ? `U&${quoteName(name).replaceAll('\\', '\\\\').replaceAll('$', '\\0024')}`
+    : quoteName(name);

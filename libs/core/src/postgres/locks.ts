@@ -44,6 +44,8 @@ export type NodeLockName =
   | 'verify'
   /** Checks vector indexes. */
   | 'indexes'
+  /** Maintains the asynchronous vector indexes. */
+  | 'indexer'
 
   /** Writes the node's changes to the archives of backups. */
   | 'archive'

@@ -53,7 +53,7 @@ function requestOf(given: Settings): CollectionChange {
   const crdt =
     strategy === 'crdt' ? (readObject('CRDT fields', given.crdt) as ConflictRules['crdt']) : undefined;
   return {
-    index: { type, ...{ hnsw, ivfflat: { lists: numberIn(given.lists) }, none: {} }[type] },
+    index: { type, ...{ async: hnsw, hnsw, ivfflat: { lists: numberIn(given.lists) }, none: {} }[type] },
     quantization: given.quantization || undefined,
     metadataIndex: given.metadataIndex,
     rangeFields: given.rangeFields

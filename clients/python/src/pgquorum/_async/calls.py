@@ -69,8 +69,10 @@ class AsyncCollectionsCalls(AsyncCalls):
                 `nearest`.
             writes: `leased`: each shard has one node that writes it.
             quantization: Makes the vector index smaller. Searches rank its candidates by the whole vectors.
-                Default: the most precise one that can index the dimension.
-            metadata_index: An index on the metadata, for filters. Default: true if the vector index is HNSW.
+                Default: with the index `async` each node measures what suffices, otherwise the most precise one
+                that can index the dimension.
+            metadata_index: An index on the metadata, for filters. Default: true with the indexes `async` and
+                `hnsw`.
             range_fields: Fields of the metadata that get an index for ranges.
         """
         request = Request(

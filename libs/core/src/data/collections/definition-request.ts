@@ -38,7 +38,12 @@ const integer = (min: number, max: number) => z.number().int().min(min).max(max)
 
 const indexRequest = z
   .strictObject({
-    type: choice(['hnsw', 'ivfflat', 'none']).default('hnsw'),
+    type: choice(['async', 'hnsw', 'ivfflat', 'none'])
+      .default('async')
+      .describe(
+        '`async`: an HNSW index beside the table, for which writes do not wait. `hnsw` and `ivfflat`: the indexes of ' +
+          'pgvector on the table, which plain SQL uses too.',
+      ),
     m: integer(2, 100).optional(),
     efConstruction: integer(4, 1000).optional(),
     lists: integer(1, listsMax).optional(),
@@ -89,8 +94,8 @@ const rangesOf = (fields: readonly string[] = []): Pick<CollectionDefinition, 'r
   fields.length === 0 ? {} : { rangeFields: [...new Set(fields)].toSorted() };
 
 const quantizationRequest = quantizationSchema.describe(
-  'Makes the vector index smaller. Searches rank its candidates by the whole vectors. Default: the most precise one ' +
-    'that can index the dimension.',
+  'Makes the vector index smaller. Searches rank its candidates by the whole vectors. Default: with the index `async` ' +
+    'each node measures what suffices, otherwise the most precise one that can index the dimension.',
 );
 
 const writesRequest = choice(['any', 'leased']).describe('`leased`: each shard has one node that writes it.');
@@ -118,7 +123,7 @@ export const definitionRequest = z.strictObject({
   metadataIndex: z
     .boolean()
     .optional()
-    .describe('An index on the metadata, for filters. Default: true if the vector index is HNSW.'),
+    .describe('An index on the metadata, for filters. Default: true with the indexes `async` and `hnsw`.'),
   rangeFields: rangeFieldsRequest.optional().describe('Fields of the metadata that get an index for ranges.'),
   textSearch: textSearchRequest.optional(),
   tenant: tenantRequest.optional(),
@@ -138,9 +143,8 @@ export function parseDefinition(
   defaults: DefinitionDefaults,
 ): CollectionDefinition {
   const partitioning = rangeOf(value);
-  const index = parseIndex(value.index ?? { type: 'hnsw' });
-  // Beside HNSW it adds less than a tenth to the cost of an upsert (bench/metadata-index.bench.ts).
-  const metadataIndex = value.metadataIndex ?? index.type === 'hnsw';
+  const index = parseIndex(value.index ?? { type: 'async' });
+  const metadataIndex = value.metadataIndex ?? (index.type === 'async' || index.type === 'hnsw');
   const definition = {
     dimension: value.dimension,
     metric: value.metric ?? metricsOf[value.vectorType][0],
@@ -241,9 +245,7 @@ type ChangeRequest = z.output<typeof changeRequest>;
 
 /** Returns the definition after a change. Refuses changes of fields that are fixed. */
 export function parseChange(change: ChangeRequest, before: CollectionDefinition): CollectionDefinition {
-  for (const field of ['index', 'quantization', 'metadataIndex', 'rangeFields'] as const)
-    if (before.attached !== undefined && change[field] !== undefined)
-      throw notSupported(field, 'the owner of an attached table manages its indexes');
+  if (before.attached !== undefined) checkAttachedIndexes(change, before);
   const {
     metadataIndex: hadIndex,
     rangeFields,
@@ -280,21 +282,39 @@ export function parseChange(change: ChangeRequest, before: CollectionDefinition)
     );
   checkLeasable(after);
   checkType(after);
-  return withQuantization(after, change.quantization ?? before.quantization);
+  // The quantization of pgvector's index was often not asked for, and would keep the nodes from choosing.
+  const isKept = (after.index.type === 'async') === (before.index.type === 'async');
+  return withQuantization(after, change.quantization ?? (isKept ? before.quantization : undefined));
+}
+
+/** pgquorum builds no index on an attached table, but can keep one beside it. */
+function checkAttachedIndexes(change: ChangeRequest, { index, dimension }: CollectionDefinition): void {
+  const { type } = change.index ?? index;
+  const isAllowed = {
+    index: type === 'async' || (type === 'none' && index.type === 'async'),
+    quantization: type === 'async',
+    metadataIndex: false,
+    rangeFields: false,
+  };
+  for (const [field, allowed] of Object.entries(isAllowed))
+    if (!allowed && change[field as keyof typeof isAllowed] !== undefined)
+      throw notSupported(
+        field,
+        'the owner of an attached table manages its indexes; pgquorum can only add the index async beside it',
+      );
+  if (change.index?.type === 'async' && dimension === 0)
+    throw notSupported('index', 'the table has no vector column of a fixed dimension');
 }
 
 /** The indexes that a change asks to build. */
-export const indexesToBuild = ({
-  index,
-  quantization,
-  metadataIndex,
-  rangeFields,
-  textSearch,
-}: ChangeRequest): IndexPart[] => [
+export const indexesToBuild = (
+  { index, quantization, metadataIndex, rangeFields, textSearch }: ChangeRequest,
+  { attached }: Pick<CollectionDefinition, 'attached'>,
+): IndexPart[] => [
   ...((index ?? quantization) === undefined ? [] : (['embedding'] as const)),
   ...(metadataIndex === undefined ? [] : (['metadata'] as const)),
   ...(rangeFields === undefined ? [] : (['ranges'] as const)),
-  ...(textSearch === undefined ? [] : (['text'] as const)),
+  ...(textSearch === undefined || attached !== undefined ? [] : (['text'] as const)),
 ];
 
 function parseTextSearch({ field, column, language }: z.infer<typeof textSearchRequest>): TextSearch {
@@ -303,14 +323,14 @@ function parseTextSearch({ field, column, language }: z.infer<typeof textSearchR
   throw invalid('textSearch: must have either field or column');
 }
 
-/** Options of an index, with the index type that they belong to. */
-const indexOptions = { m: 'hnsw', efConstruction: 'hnsw', lists: 'ivfflat' } as const;
+/** Options of an index, with the index types that they belong to. */
+const indexOptions = { m: ['async', 'hnsw'], efConstruction: ['async', 'hnsw'], lists: ['ivfflat'] };
 
 function parseIndex(index: z.infer<typeof indexRequest>): IndexDefinition {
   const { type, m = 16, efConstruction = 64, lists } = index;
-  for (const [option, owner] of Object.entries(indexOptions))
-    if (type !== owner && index[option as keyof typeof indexOptions] !== undefined)
-      throw invalid(`index.${option}: only the type ${owner} has this option`);
+  for (const [option, owners] of Object.entries(indexOptions))
+    if (!owners.includes(type) && index[option as keyof typeof indexOptions] !== undefined)
+      throw invalid(`index.${option}: only the type ${owners.join(' or ')} has this option`);
   if (type === 'none') return { type };
   if (type === 'ivfflat') return lists === undefined ? { type } : { type, lists };
   if (efConstruction < 2 * m) throw invalid(`index.efConstruction: must be at least twice m (${2 * m})`);
@@ -341,13 +361,13 @@ function withQuantization(
   definition: CollectionDefinition,
   asked: Quantization | undefined,
 ): CollectionDefinition {
-  if (definition.attached !== undefined) return definition;
   const { quantization: _before, ...rest } = definition;
-  const { index, vectorType, dimension } = rest;
+  const { index, vectorType, dimension, attached } = rest;
+  if (attached !== undefined && index.type !== 'async') return asked === undefined ? rest : definition;
   const known = quantizationsOf[vectorType];
   const fits = (one: Quantization): boolean =>
     index.type === 'none' || dimension <= indexDimensionMax[indexedAs(rest, one).vectorType];
-  const quantization = asked ?? known.find(fits) ?? 'none';
+  const quantization = asked ?? (index.type === 'async' ? undefined : known.find(fits)) ?? 'none';
   if (!known.includes(quantization))
     throw invalid(
       `quantization: ${quantization} cannot be used with ${vectorType}; use ${known.join(' or ')}`,
@@ -359,7 +379,7 @@ function withQuantization(
 
 function checkIndexable(definition: CollectionDefinition): void {
   const { index, dimension, quantization } = definition;
-  if (index.type === 'none') return;
+  if (index.type === 'none' || (index.type === 'async' && quantization === undefined)) return;
   const { vectorType, metric } = indexedAs(definition, quantization);
   if (index.type === 'ivfflat' && !ivfflatMetrics[vectorType].includes(metric))
     throw invalid(`index.type: ivfflat does not support ${vectorType} with ${metric}; use hnsw`);

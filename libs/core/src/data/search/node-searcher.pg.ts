@@ -9,7 +9,6 @@ import { Hedging } from '../../cluster/nodes/hedging.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import type { Quantization } from '../../collections/definition.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { coverShards, type Cover } from '../../model/shards/cover.ts';
@@ -19,6 +18,7 @@ import type { Deadline } from '../../postgres/deadline.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { forUsers, remainingMs } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
 import { isReached } from '../reads/token-reached.pg.ts';
@@ -32,7 +32,16 @@ import {
   type Explanation,
   type SearchPlan,
 } from './plan.ts';
-import { candidatesOf, NodeQuantizations, quantizationOf, quantizationSetting } from './quantized.ts';
+import {
+  candidatesOf,
+  describeIndex,
+  indexOf,
+  indexSetting,
+  NodeIndexes,
+  parseIndex,
+  quantizationOf,
+  type NodeIndex,
+} from './quantized.ts';
 import { searchStatement, type Search, type SearchStatement, type Wanted } from './statement.ts';
 import { splitTenant } from './tenant-filter.ts';
 
@@ -69,7 +78,7 @@ export class NodeSearcher {
   readonly #hedging = new Hedging();
   readonly #foreignShards = new ForeignShardFilter();
   readonly #samples = new FilterSamples();
-  readonly #quantizations = new NodeQuantizations();
+  readonly #indexes = new NodeIndexes();
 
   constructor(nodes: Nodes, onSecondRead?: OnSecondRead) {
     this.#nodes = nodes;
@@ -163,7 +172,7 @@ export class NodeSearcher {
           {
             node: node.name,
             samples: this.#samples,
-            quantizations: this.#quantizations,
+            indexes: this.#indexes,
             deadline,
             held,
             explain,
@@ -226,11 +235,13 @@ interface Finding {
   /** The node's name. */
   readonly node: string;
   readonly samples: FilterSamples;
-  readonly quantizations: NodeQuantizations;
+  readonly indexes: NodeIndexes;
   readonly deadline: Deadline;
   /** Sent after the last search: checks that the node still holds the shards. */
   readonly held: () => Promise<void>;
   readonly explain: (search: Search, how: Omit<Explanation, 'node'>) => void;
+  /** An earlier attempt has named a generation that was dropped. */
+  readonly hasMissed?: true;
 }
 
 interface Searches {
@@ -248,33 +259,50 @@ interface Planned {
   readonly sample: TimedSample | null;
 }
 
+/** If the statements were made for an index that the node no longer has, this begins again. */
+async function findNearest(client: pg.PoolClient, searches: Searches, finding: Finding): Promise<Row[][]> {
+  const { node, indexes } = finding;
+  const index = indexes.of(node, searches.collection);
+  const found = await findWith(client, searches, { ...finding, index }).catch((cause: unknown) => {
+    const isDropped =
+      typeof index !== 'string' && hasCondition(cause, 'undefined_function', 'undefined_table');
+    if (!isDropped || finding.hasMissed) throw cause;
+    return { other: 'none', hasMissed: true } as const;
+  });
+  if (!('other' in found)) return found;
+  const { other, ...missed } = found;
+  indexes.note(node, searches.collection, other);
+  return findNearest(client, searches, { ...finding, ...missed });
+}
+
 /**
  * If a search through an index returns fewer rows than requested, all rows are searched: the index may reach only a
  * part of them, or only few that pass the filter.
  */
-async function findNearest(
+async function findWith(
   client: pg.PoolClient,
   { collection, searches, shards }: Searches,
-  finding: Finding,
-): Promise<Row[][]> {
-  const quantization = finding.quantizations.of(finding.node, collection);
-  let ofNode = quantization;
+  finding: Finding & { readonly index: NodeIndex },
+): Promise<Row[][] | { readonly other: NodeIndex }> {
+  const { index } = finding;
+  const expected = describeIndex(index);
+  let ofNode = expected;
   const run = async (some: readonly Planned[]): Promise<Row[][]> => {
     const found = await runSearches(
       client,
-      some.map(({ search, way }) => searchStatement(collection, search, { shards, way, quantization })),
+      some.map(({ search, way }) => searchStatement(collection, search, { shards, way, index })),
       finding,
     );
-    ofNode =
-      found.findLast((one) => (one.quantization ?? quantization) !== quantization)?.quantization ?? ofNode;
+    ofNode = found.findLast((one) => (one.index ?? expected) !== expected)?.index ?? ofNode;
     const asksForIndex = some.some(({ search, way }) => search.request.explain && way.kind === 'nearest');
     const { node, samples, deadline } = finding;
     const isIndexed =
       !asksForIndex ||
+      typeof index !== 'string' ||
       (await samples.tableOf(client, { node, collection }, timeoutOf(deadline))).hasVectorIndex;
     return some.map(({ search, way, sample }, at) => {
       const { rows, ms } = found[at]!;
-      const used = quantizationOf(way, quantization);
+      const used = quantizationOf(indexOf(way, index));
       if (search.request.explain)
         finding.explain(search, {
           way: way.kind === 'nearest' && !isIndexed ? 'all' : way.kind,
@@ -285,26 +313,30 @@ async function findNearest(
       return rows;
     });
   };
-  const planning = { ...finding, client, collection, shards, quantization };
+  const planning = { ...finding, client, collection, shards };
   const first = await settled(searches.map((search) => plan(search, planning)));
   const [planned, found] = await againIfLarge([first, await run(first)], { planning, run });
-  if (ofNode !== quantization) {
-    finding.quantizations.note(finding.node, collection, ofNode);
-    return findNearest(client, { collection, searches, shards }, finding);
-  }
-  const short = planned.filter(
-    ({ search: { request }, way }, at) => readsVectorIndex(way) && found[at]!.length < request.k,
+  const againIfShort = async (wayOf: (one: Planned) => SearchPlan | null): Promise<void> => {
+    const short = planned.flatMap((one, at) => {
+      const way = readsVectorIndex(one.way) && found[at]!.length < one.search.request.k ? wayOf(one) : null;
+      return way === null ? [] : [{ ...one, way, at }];
+    });
+    if (short.length === 0 || ofNode !== expected) return;
+    for (const [place, rows] of (await run(short)).entries()) found[short[place]!.at] = rows;
+  };
+  // Many entries may be outdated or repeated, until the next generation is ready.
+  await againIfShort(({ way }) =>
+    way.kind === 'nearest' && typeof indexOf(way, index) !== 'string' ? { ...way, times: 4 } : null,
   );
-  if (short.length === 0) return found;
-  const again = await run(short.map((one) => ({ ...one, way: one.all })));
-  return planned.map((one, at) => again[short.indexOf(one)] ?? found[at]!);
+  await againIfShort(({ all }) => all);
+  return ofNode === expected ? found : { other: parseIndex(ofNode) };
 }
 
 interface Planning extends Finding, Pick<Wanted, 'shards'> {
   readonly client: pg.PoolClient;
   readonly collection: CollectionRow;
-  /** That of the node's index on all rows. */
-  readonly quantization: Quantization;
+  /** The node's index on all rows. */
+  readonly index: NodeIndex;
   /** Do not assume that an unknown tenant is small, or that few rows pass a new filter. */
   readonly measures?: true;
 }
@@ -360,7 +392,7 @@ async function planTenant(search: Search, tenant: string, planning: Planning): P
 }
 
 async function plan(search: Search, planning: Planning): Promise<Planned> {
-  const { client, collection, samples, deadline, quantization } = planning;
+  const { client, collection, samples, deadline, index } = planning;
   const { request } = search;
   const planned = { search, sample: null, all: { kind: 'all' } } as const;
   if (request.by === 'text') return { ...planned, way: { kind: 'text' } };
@@ -379,7 +411,7 @@ async function plan(search: Search, planning: Planning): Promise<Planned> {
   const all: SearchPlan = isFilterIndexed ? { kind: 'all', indexes: sample.indexes } : planned.all;
   const way: SearchPlan = request.exact
     ? all
-    : planFilteredSearch(candidatesOf(request, quantization), sample, isFilterIndexed);
+    : planFilteredSearch(candidatesOf(request, index, sample.passing / sample.rows), sample, isFilterIndexed);
   return { search, sample, all, way };
 }
 
@@ -393,7 +425,7 @@ async function runSearches(
   client: pg.PoolClient,
   statements: readonly SearchStatement[],
   { deadline, held }: Finding,
-): Promise<{ readonly rows: Row[]; readonly ms: number; readonly quantization: Quantization | undefined }[]> {
+): Promise<{ readonly rows: Row[]; readonly ms: number; readonly index: string | undefined }[]> {
   const timeout = String(timeoutOf(deadline));
   const clock = (isWanted: boolean) =>
     isWanted ? runPrepared<{ ms: number }>(client, { ...clockStatement, values: [] }) : undefined;
@@ -407,7 +439,7 @@ async function runSearches(
     const setting = statement(`select set_config('statement_timeout', $1, true), ${set.join(', ')}`);
     const [applied, began, found, ended] = await inOneAnswer(client, () =>
       settled([
-        runPrepared<{ [quantizationSetting]?: Quantization }>(client, { ...setting, values: bound }),
+        runPrepared<{ [indexSetting]?: string }>(client, { ...setting, values: bound }),
         clock(isTimed),
         isCommon
           ? runPrepared<Row>(client, { ...statement(text), values: [...values] })
@@ -418,7 +450,7 @@ async function runSearches(
     );
     return {
       rows: found.rows,
-      quantization: applied.rows[0]![quantizationSetting],
+      index: applied.rows[0]![indexSetting],
       ms: (ended?.rows[0]!.ms ?? 0) - (began?.rows[0]!.ms ?? 0),
     };
   });

@@ -37,7 +37,13 @@ export interface Explanation {
 
 export type SearchPlan =
   /** No filter: returns the nearest rows, with any index that there is. With `isTenantIndexed`, that of the tenant. */
-  | { readonly kind: 'nearest'; readonly isTenantIndexed?: true; readonly quantization?: Quantization }
+  | {
+      readonly kind: 'nearest';
+      readonly isTenantIndexed?: true;
+      readonly quantization?: Quantization;
+      /** Takes so many times the usual candidates, because a first attempt has found too few. */
+      readonly times?: number;
+    }
   /** Reads the nearest `read` rows, and takes the first `wanted` that pass. */
   | {
       readonly kind: 'index';
@@ -58,7 +64,10 @@ export type SearchPlan =
   /** Finds the rows that match the text, best first. */
   | { readonly kind: 'text' };
 
-export const readsVectorIndex = ({ kind }: SearchPlan): boolean => kind === 'nearest' || kind === 'index';
+export const readsVectorIndex = (
+  way: SearchPlan,
+): way is Extract<SearchPlan, { kind: 'nearest' | 'index' }> =>
+  way.kind === 'nearest' || way.kind === 'index';
 
 /** An index returns rows only roughly in order, so a few more than wanted are taken. */
 const takenPerMatch = 1.2;

@@ -2,9 +2,9 @@
  * Searches through a quantized index: the index finds candidates, and their whole vectors rank them.
  *
  * An index serves only statements that sort by its own expression. The definition does not say which index a node has:
- * the job `index` replaces them one after the other, and those of attached tables belong to their owner. So each search
- * first looks into the node's catalog, in the same round trip. If its statement was made for another index, it reads
- * nothing, and node-searcher.pg.ts sends the right one.
+ * the job `index` replaces them one after the other, those of attached tables belong to their owner, and each node has
+ * its own generations of the asynchronous index. So each search first looks into the node's catalog, in the same round
+ * trip. If its statement was made for another index, it reads nothing, and node-searcher.pg.ts sends the right one.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import {
@@ -17,8 +17,9 @@ import {
 } from '../../collections/definition.ts';
 import { indexName, nextIndexName, opclassOf } from '../../collections/indexes.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { entryCandidates, type Entries } from './entries.ts';
 import type { Bind } from './filter.ts';
-import type { SearchPlan } from './plan.ts';
+import { readsVectorIndex, type SearchPlan } from './plan.ts';
 import type { SearchRequest } from './request.ts';
 
 /** The default number of candidates is `k` times `perMatch`, plus `more`. See bench/quantization.bench.ts. */
@@ -27,14 +28,22 @@ const candidatesDefault = {
   binary: { perMatch: 5, more: 150 },
 } as const;
 
-/** The quantization of the index that a search reads. `ofNode` is that of the node's index on all rows. */
-export const quantizationOf = (way: SearchPlan, ofNode: Quantization): Quantization =>
-  way.kind === 'nearest' || way.kind === 'index' ? (way.quantization ?? ofNode) : 'none';
+/** The vector index that a search reads: the quantization of pgvector's index on the table, or a generation. */
+export type NodeIndex = Quantization | Entries;
 
-/** How many rows the index must find. */
-export function candidatesOf({ k, candidates }: SearchRequest, quantization: Quantization): number {
-  if (quantization === 'none') return k;
-  const { perMatch, more } = candidatesDefault[quantization];
+/** The index that a search reads. `ofNode` is the node's index on all rows. */
+export const indexOf = (way: SearchPlan, ofNode: NodeIndex): NodeIndex =>
+  readsVectorIndex(way) ? (way.quantization ?? ofNode) : 'none';
+
+export const quantizationOf = (index: NodeIndex): Quantization =>
+  typeof index === 'string' ? index : index.quantization;
+
+/** How many rows the index must find. `share` is the part of the rows that pass the filter. */
+export function candidatesOf(request: SearchRequest, index: NodeIndex, share = 1): number {
+  if (typeof index !== 'string') return entryCandidates(request, index, share);
+  const { k, candidates } = request;
+  if (index === 'none') return k;
+  const { perMatch, more } = candidatesDefault[index];
   return Math.max(k, candidates ?? Math.round(k * perMatch) + more);
 }
 
@@ -52,22 +61,39 @@ export function bestCandidatesSql(
   return `select * from (${enough}) c order by distance limit ${bind(k)}::int`;
 }
 
-/** The setting that has the quantization of the node's index, until the search's transaction ends. */
-export const quantizationSetting = 'pgquorum.quantization';
+/** The setting that describes the node's index, until the search's transaction ends. */
+export const indexSetting = 'pgquorum.index';
+
+export const describeIndex = (index: NodeIndex): string =>
+  typeof index === 'string' ? index : `${index.quantization} ${index.generation} ${index.candidates}`;
+
+export function parseIndex(text: string): NodeIndex {
+  const [quantization, generation, candidates] = text.split(' ') as [Quantization, string?, string?];
+  if (generation === undefined) return quantization;
+  return { quantization, generation: Number(generation), candidates: Number(candidates) };
+}
+
+/** SQL: describes the node's index. A generation that has no graph yet is only better than no index. */
+export function indexOfNodeSql(table: CollectionTable, definition: CollectionDefinition): string {
+  const ofTable = quantizationOfTableSql(table, definition);
+  return `(select case g.state when 'ready' then d.text else coalesce(${ofTable}, d.text, 'none') end
+    from (select) one left join pgquorum.serving_generation(${quoteText(table.collection)}) g on true,
+      lateral (select g.quantization || ' ' || g.number || ' ' || g.candidates as text) d)`;
+}
 
 /**
- * SQL: the quantization of the index that serves the collection's metric on this node, or `none` without an index. Of
+ * SQL: the quantization of the index that serves the collection's metric on this node, or null without an index. Of
  * several indexes it takes the one that a job is about to swap in, then that of the definition, then the most precise.
  *
  * It takes no lock on the table, as `pg_get_indexdef` would, because it runs before the statement has a timeout.
  */
-export function quantizationOfNodeSql(table: CollectionTable, definition: CollectionDefinition): string {
+function quantizationOfTableSql(table: CollectionTable, definition: CollectionDefinition): string {
   const known = quantizationsOf[definition.vectorType];
   const list = (names: readonly string[]): string => `array[${names.map(quoteText).join(', ')}]::name[]`;
   const place = `array_position(${list(known.map((one) => opclassOf(definition, one)))},
     (select o.opcname from pg_opclass o where o.oid = i.indclass[0]))`;
   const named = (name: string): string => `to_regclass(${quoteText(quoteTable({ ...table, name }))})`;
-  return `coalesce((select (${list(known)})[p.place]::text
+  return `(select (${list(known)})[p.place]::text
     from pg_index i, lateral (select ${place} as place offset 0) p
     where i.indrelid = to_regclass(${quoteText(quoteTable(tableNameOf(table)))}) and i.indisvalid
       and i.indpred is null and p.place is not null and (i.indexprs is null) = (p.place = 1)
@@ -79,29 +105,41 @@ export function quantizationOfNodeSql(table: CollectionTable, definition: Collec
           where d.classid = 'pg_class'::regclass and d.objid = i.indexrelid and d.refobjid = i.indrelid))
     order by array_position(array[${named(nextIndexName(table))}, ${named(indexName(table))}]::oid[], i.indexrelid),
       p.place
-    limit 1), 'none')`;
+    limit 1)`;
 }
 
-/** SQL: false if the node's index has another quantization. Postgres checks this before it reads a row. */
-export const isQuantizationSql = (quantization: Quantization): string =>
-  `coalesce(current_setting('${quantizationSetting}', true), '') in ('', '${quantization}')`;
+/**
+ * SQL: false if the node has another index. Postgres checks this before it reads a row. A generation needs no such
+ * check: it has no entries in a snapshot in which it is retired.
+ */
+export const isIndexOfNodeSql = (index: NodeIndex): string =>
+  typeof index === 'string'
+    ? `coalesce(current_setting('${indexSetting}', true), '') in ('', '${index}')`
+    : 'true';
 
-type Named = Pick<CollectionRow, 'name' | 'definition'>;
+type Named = Pick<CollectionRow, 'name' | 'definition' | 'epoch'>;
 
-/** The quantization that the index of each node had at the last search. */
-export class NodeQuantizations {
+const expectedOf = ({ index, quantization }: CollectionDefinition): Quantization =>
+  index.type === 'async' ? 'none' : (quantization ?? 'none');
+
+/** A generation for other vectors would not even take the search's parameters. */
+const ownerOf = ({ epoch, definition: { vectorType, dimension } }: Named): string =>
+  `${epoch} ${vectorType} ${dimension}`;
+
+/** The index that each node had at the last search. */
+export class NodeIndexes {
   /** Only those that differ from the definition. */
-  readonly #others = new Map<string, Quantization>();
+  readonly #others = new Map<string, { readonly owner: string; readonly index: NodeIndex }>();
 
-  of(node: string, { name, definition }: Named): Quantization {
-    const other = this.#others.get(`${node} ${name}`);
+  of(node: string, collection: Named): NodeIndex {
+    const other = this.#others.get(`${node} ${collection.name}`);
     // The name may belong to a new collection by now.
-    const isPossible = other !== undefined && quantizationsOf[definition.vectorType].includes(other);
-    return isPossible ? other : (definition.quantization ?? 'none');
+    return other?.owner === ownerOf(collection) ? other.index : expectedOf(collection.definition);
   }
 
-  note(node: string, { name, definition }: Named, quantization: Quantization): void {
-    if (quantization === (definition.quantization ?? 'none')) this.#others.delete(`${node} ${name}`);
-    else this.#others.set(`${node} ${name}`, quantization);
+  note(node: string, collection: Named, index: NodeIndex): void {
+    const place = `${node} ${collection.name}`;
+    if (index === expectedOf(collection.definition)) this.#others.delete(place);
+    else this.#others.set(place, { owner: ownerOf(collection), index });
   }
 }

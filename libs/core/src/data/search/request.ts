@@ -256,7 +256,8 @@ function parseIndexOption(
   { field, of, max }: { readonly field: string; readonly of: IndexDefinition['type']; readonly max: number },
 ): number | null {
   if (value === undefined) return null;
-  if (index.type !== of) throw notSupported(field, `the collection has no ${of} index`);
+  if ((index.type === 'async' ? 'hnsw' : index.type) !== of)
+    throw notSupported(field, `the collection has no ${of} index`);
   return integerIn(field, value, { min: 1, max });
 }
 

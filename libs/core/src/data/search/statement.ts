@@ -4,7 +4,6 @@ import {
   embeddingColumn,
   metadataColumn,
   metricOperators,
-  quantizationsOf,
   sentAs,
   typeSql,
   type CollectionTable,
@@ -18,6 +17,7 @@ import { versionTable } from '../../collections/trigger.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
+import { candidatesSql, readPerCandidate, type Entries, type EntryScan } from './entries.ts';
 import { foundByIndexSql, groupsSql, rowFilterSql, type Filtered, type FilterIndexes } from './filter-sql.ts';
 import type { Bind } from './filter.ts';
 import { efSearchMax, type SearchRequest } from './request.ts';
@@ -25,10 +25,11 @@ import { readsVectorIndex, type SearchPlan } from './plan.ts';
 import {
   bestCandidatesSql,
   candidatesOf,
-  isQuantizationSql,
-  quantizationOf,
-  quantizationOfNodeSql,
-  quantizationSetting,
+  indexOf,
+  indexOfNodeSql,
+  indexSetting,
+  isIndexOfNodeSql,
+  type NodeIndex,
 } from './quantized.ts';
 import { isRow, rankedSql } from './words.ts';
 import { splitTenant } from './tenant-filter.ts';
@@ -83,38 +84,39 @@ export interface Wanted {
   /** Null: all rows of the node are searched. */
   readonly shards: readonly ShardNumber[] | null;
   readonly way: SearchPlan;
-  /** That of the node's vector index. Default: that of the definition. */
-  readonly quantization?: Quantization;
+  /** The node's vector index. Default: pgvector's, with the quantization of the definition. */
+  readonly index?: NodeIndex;
 }
 
 export function searchStatement(
   collection: Collection,
   search: Search,
-  { shards, way, quantization: ofNode = collection.definition.quantization ?? 'none' }: Wanted,
+  { shards, way, index: ofNode = collection.definition.quantization ?? 'none' }: Wanted,
 ): SearchStatement {
   const { table, definition } = collection;
-  const quantization = quantizationOf(way, ofNode);
-  const k = candidatesOf(search.request, quantization);
+  const index = indexOf(way, ofNode);
+  const k = candidatesOf(search.request, index);
+  const isCommon = splitTenant(search.request.filter).rest === null && search.request.groupBy === null;
+  const hasEntries = typeof index !== 'string';
   return {
     settings: [
-      ...indexSettings(collection, { ...withinIndex(search.request, way), k }, shards !== null),
+      ...indexSettings(collection, { ...withinIndex(search.request, way), k }, shards !== null || hasEntries),
+      ...(hasEntries ? entrySettings(isCommon) : []),
       // Postgres underestimates the cost of computing distances. In a table of some thousand rows it would compute and
       // sort all of them instead of using the index.
-      ...(way.kind === 'index' || 'isTenantIndexed' in way || quantization !== 'none'
+      ...(way.kind === 'index' || 'isTenantIndexed' in way || index !== 'none'
         ? [{ name: 'enable_sort', value: 'off' }]
         : []),
       // It also underestimates the cost of a filter on JSON, and can only guess how many rows pass.
       ...(way.kind === 'all' && way.indexes !== undefined ? [{ name: 'enable_seqscan', value: 'off' }] : []),
       ...(way.kind === 'text' ? textSettings : []),
       ...('ifSmallTenant' in way ? smallTenantSettings(search.request.filter) : []),
-      ...(readsVectorIndex(way) &&
-      !('isTenantIndexed' in way) &&
-      quantizationsOf[definition.vectorType].length > 1
-        ? [{ name: quantizationSetting, sql: quantizationOfNodeSql(table, definition) }]
+      ...(readsVectorIndex(way) && !('isTenantIndexed' in way)
+        ? [{ name: indexSetting, sql: indexOfNodeSql(table, definition) }]
         : []),
     ],
-    ...searchSql(collection, search, { shards, way, quantization }),
-    isCommon: splitTenant(search.request.filter).rest === null && search.request.groupBy === null,
+    ...searchSql(collection, search, { shards, way, index }),
+    isCommon,
     isTimed: search.request.explain,
   };
 }
@@ -128,6 +130,16 @@ const textSettings: readonly SearchSetting[] = [
   { name: 'jit', value: 'off' },
 ];
 
+/** The form of the statement leaves one plan, whatever the values and the sizes are. Making it takes long. */
+const entrySettings = (isCommon: boolean): SearchSetting[] => [
+  { name: 'enable_seqscan', value: 'off' },
+  { name: 'enable_bitmapscan', value: 'off' },
+  { name: 'enable_memoize', value: 'off' },
+  { name: 'jit', value: 'off' },
+  { name: 'max_parallel_workers_per_gather', value: 0 },
+  ...(isCommon ? [{ name: 'plan_cache_mode', value: 'force_generic_plan' }] : []),
+];
+
 /** In the index of a tenant, all rows pass the condition on the tenant. */
 const withinIndex = (request: SearchRequest, way: SearchPlan): SearchRequest =>
   'isTenantIndexed' in way ? { ...request, filter: splitTenant(request.filter).rest } : request;
@@ -136,7 +148,7 @@ const withinIndex = (request: SearchRequest, way: SearchPlan): SearchRequest =>
 function indexSettings(
   { table, definition }: Collection,
   { efSearch: asked, probes, k, filter }: SearchRequest,
-  ofShards: boolean,
+  skipsRows: boolean,
 ): SearchSetting[] {
   const usual = filter === null ? Math.max(efSearchLeast, Math.ceil(k * efSearchPerMatch)) : efSearchFiltered;
   const efSearch = Math.min(efSearchMax, Math.max(asked ?? usual, k));
@@ -156,7 +168,7 @@ function indexSettings(
         : { value: probes ?? probesDefault }),
     },
   ];
-  if (filter !== null || ofShards || k > efSearch)
+  if (filter !== null || skipsRows || k > efSearch)
     settings.push(
       { name: 'hnsw.max_scan_tuples', value: scanTuplesMax },
       { name: 'hnsw.scan_mem_multiplier', value: scanMemoryMultiplier },
@@ -201,20 +213,18 @@ const distanceColumn = quoteName('distance of pgquorum');
 function searchSql(
   collection: Collection,
   { request, near }: Search,
-  { shards, way, quantization = 'none' }: Wanted,
+  { shards, way, index = 'none' }: Wanted,
 ): Pick<SearchStatement, 'text' | 'values'> {
   const { table, definition } = collection;
   const values: unknown[] = [];
   const bind = (value: unknown): string => `$${values.push(value)}`;
   const embedding = embeddingColumn(table);
   const column = embedding === null ? 'null::text' : `t.${quoteName(embedding)}`;
-  const { distance, indexed } = distancesSql(
-    definition,
-    quantization,
-    column,
-    near === null ? null : bind(near),
-  );
-  const candidates = candidatesOf(request, quantization);
+  const { vectorType } = definition;
+  const target = near === null ? null : castSql(`${bind(near)}::${typeSql[sentAs[vectorType]]}`, vectorType);
+  const quantization = typeof index === 'string' ? index : 'none';
+  const { distance, indexed } = distancesSql(definition, quantization, column, target);
+  const candidates = candidatesOf(request, index);
   const hasEmbedding = `${column} is not null`;
   const conditions = conditionsOf(collection, request, { shards, way, bind });
   const keyNames = table.key.map(({ name }) => `t.${quoteName(name)}`);
@@ -228,6 +238,12 @@ function searchSql(
     nearest = `select ${taken}, nullif(${distance}, 'NaN') as distance, r.relevance
       from (${rankedSql(collection, { request, conditions, bind })}) r join ${tableSql(table)} t on ${isRow(table, 'r')}
       order by relevance desc, distance, ${keyNames.join(', ')} ${limit(request.k)}`;
+  } else if (typeof index !== 'string') {
+    const distanceOf = (vector: string): string =>
+      distancesSql(definition, 'none', vector, `(select ${target})`).distance;
+    const scan = { entries: index, target: target!, taken, conditions, distanceOf, bind };
+    const found = candidatesSql(collection, { ...scan, ...extentOf(request, way, index) });
+    nearest = `select * from (${found}) c order by distance ${limit(request.k)}`;
   } else if (way.kind === 'index') {
     // The inner query reads the index in order. The outer one stops it as soon as enough rows pass.
     const ofIndex = way.isTenantIndexed ? tenantIndexSql(collection, request.filter, bind) : 'true';
@@ -243,7 +259,7 @@ function searchSql(
       where ${[hasEmbedding, ...conditions].join(' and ')} order by ${order} ${limit(candidates)}`;
   }
   if (quantization !== 'none') nearest = bestCandidatesSql(nearest, { k: request.k, candidates, way, bind });
-  const isForNode = readsVectorIndex(way) ? isQuantizationSql(quantization) : 'true';
+  const isForNode = readsVectorIndex(way) ? isIndexOfNodeSql(index) : 'true';
   const first = way.kind === 'text' ? 'n.relevance desc, n.distance' : 'n.distance';
   const order = [first, ...key.map(({ name }) => `n.${name}`)].join(', ');
   return {
@@ -251,6 +267,19 @@ function searchSql(
       from (${nearest}) n${versionsSql(table, request)} where ${isForNode} order by ${order} ${limit(request.k)}`,
     values,
   };
+}
+
+/** How far a search reads the entries. Some of them may be there twice, so a few less than wanted are enough. */
+function extentOf(
+  request: SearchRequest,
+  way: SearchPlan,
+  entries: Entries,
+): Pick<EntryScan, 'read' | 'wanted' | 'least'> {
+  const leastOf = (wanted: number): number => Math.max(request.k, Math.floor(0.7 * wanted));
+  if (way.kind === 'index') return { read: way.read, wanted: way.wanted, least: leastOf(way.wanted) };
+  const usual = candidatesOf(request, entries);
+  const wanted = usual * ((way.kind === 'nearest' && way.times) || 1);
+  return { read: readPerCandidate * wanted, wanted, least: leastOf(usual) };
 }
 
 /** The columns of the nearest rows `n`. */
@@ -275,12 +304,11 @@ function distancesSql(
   definition: Collection['definition'],
   quantization: Quantization,
   column: string,
-  sent: string | null,
+  target: string | null,
 ): { readonly distance: string; readonly indexed: string } {
-  const { vectorType, dimension } = definition;
+  const { dimension } = definition;
   const by = (kind: Quantization): string => {
-    if (sent === null) return 'null::float8';
-    const target = castSql(`${sent}::${typeSql[sentAs[vectorType]]}`, vectorType);
+    if (target === null) return 'null::float8';
     const [stored, near] = [column, target].map((vector) => quantizedSql(vector, dimension, kind));
     return `${stored} operator(public.${metricOperators[indexedAs(definition, kind).metric].operator}) ${near}`;
   };
@@ -326,9 +354,10 @@ export function tableStatement({ table, definition }: Collection): {
 } {
   const relation = `${quoteText(tableSql(table))}::regclass`;
   const ranges = (definition.rangeFields ?? []).map((field) => [rangeIndexName(table, field), field]);
-  const hasVectorIndex = `exists (select from pg_index i join pg_class c on c.oid = i.indexrelid
+  const hasVectorIndex = `(exists (select from pgquorum.serving_generation($1))
+        or exists (select from pg_index i join pg_class c on c.oid = i.indexrelid
         join pg_am a on a.oid = c.relam
-        where i.indrelid = ${relation} and i.indisvalid and a.amname in ('hnsw', 'ivfflat'))`;
+        where i.indrelid = ${relation} and i.indisvalid and a.amname in ('hnsw', 'ivfflat')))`;
   return {
     text: `select least(1, ${sampledPages} / greatest(1, sum(pg_relation_size(r.relid)) / 8192.0))::float8 as share,
         ${hasVectorIndex} as "hasVectorIndex",

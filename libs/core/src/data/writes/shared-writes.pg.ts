@@ -9,7 +9,7 @@
 import { poolMax } from '../../postgres/driver/fields.pg.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { sentAs } from '../../collections/definition.ts';
+import { isIndexedInWrites, sentAs } from '../../collections/definition.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { retry, type RetryPolicy } from '../../platform/loops.ts';
@@ -87,7 +87,7 @@ const groupStatementMs = 1000;
 /** If a group begins later than this by the node's clock, the node was frozen or its clock was set. */
 const groupBeginsWithinMs = 1000;
 /**
- * Without a vector index, a transaction costs more than its rows, and more sessions would only mean smaller groups. A
+ * Without a vector index on the table, a transaction costs more than its rows, and more sessions would only mean smaller groups. A
  * second one helps only if a group takes long, because the node is far away or its disk is slow.
  */
 export const cheapGroups = { groupsMax: 2, apartMs: 10 };
@@ -127,7 +127,7 @@ export class SharedWrites {
 function queueFor(node: Node, { definition }: CollectionRow): Queue {
   const half = Math.max(1, poolMax(node.pool) >> 1);
   return new GroupQueue({
-    ...(definition.index.type === 'none' && half > 1 ? cheapGroups : { groupsMax: half, apartMs: 0 }),
+    ...(!isIndexedInWrites(definition) && half > 1 ? cheapGroups : { groupsMax: half, apartMs: 0 }),
     aloneMax: half,
     mayShare: (one, other) => one.verb === other.verb && one.collection === other.collection,
     runGroup: (group, lockTimeoutMs) => runGroup(node, group, lockTimeoutMs),

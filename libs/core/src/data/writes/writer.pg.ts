@@ -18,6 +18,7 @@ import { createHash } from 'node:crypto';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
+import { isIndexedInWrites } from '../../collections/definition.ts';
 import { lineOf } from '../../collections/writers.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
@@ -225,9 +226,9 @@ export class Writer {
     parsed: readonly ParsedItem<T>[],
     verb: WriteKind<T>,
   ): Promise<Results> {
-    // With a vector index the rows cost more than the transactions. With a far node a wave would take too long.
+    // With pgvector's index the rows cost more than the transactions. With a far node a wave would take too long.
     if (
-      context.collection.definition.index.type !== 'none' ||
+      isIndexedInWrites(context.collection.definition) ||
       this.#router.nodes.live.some(({ isFar }) => isFar)
     )
       return this.#write(context, parsed, verb);

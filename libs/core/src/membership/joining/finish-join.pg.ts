@@ -15,6 +15,8 @@ import { listCollections, type CollectionRow } from '../../collections/catalog.p
 import { tableNameOf } from '../../collections/definition.ts';
 import { deferredIndexes } from '../../schema/indexes/deferred.pg.ts';
 import { countVectors, reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
+import { readIndexProgress } from '../../schema/indexes/generations.pg.ts';
 import { wantedIndexes } from '../../schema/indexes/wanted.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
@@ -108,6 +110,7 @@ async function finishAlone(
         failpoint('join-index-built');
       }
     await makeAdditions({ others, logger }, client);
+    await awaitVectorIndexes(client, signal);
     // If another node is down, this node gets the rest of its changes when it is back, as all others do.
     await Promise.all(
       others.map((other) =>
@@ -129,6 +132,20 @@ async function finishAlone(
     logger.info('the node has joined');
   } finally {
     await lock.release();
+  }
+}
+
+const graphsWithinMs = 3_600_000;
+
+/** Searches are right without the graphs, but slow. So the node does not wait for them for ever. */
+async function awaitVectorIndexes(client: pg.Client, signal: AbortSignal): Promise<void> {
+  const deadline = { atMs: monotonicMs() + graphsWithinMs };
+  for (const { name, definition } of await listCollections(client)) {
+    const isOver = async (): Promise<boolean> => {
+      const { isBuilt, problem } = await readIndexProgress(client, name);
+      return isBuilt || problem !== null;
+    };
+    if (definition.index.type === 'async') await until(isOver, { everyMs: 500, deadline, signal });
   }
 }
 

@@ -26,7 +26,7 @@ import {
 } from '../../collections/install.ts';
 import { forgetStatements, resetStatements } from '../../collections/forget.ts';
 import { guardFunctionName } from '../../collections/guard-trigger.ts';
-import { triggerFunctions } from '../../collections/trigger.ts';
+import { replaceTriggerFunctions } from '../../collections/renew-triggers.pg.ts';
 import { putMap } from '../../collections/shard-map.pg.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -199,20 +199,19 @@ async function redefine(
   client: pg.Client,
   here: CollectionRow,
   definition: CollectionDefinition,
-  { role, hasItsTable: isOurs }: CollectionState,
+  { hasItsTable: isOurs }: CollectionState,
 ): Promise<void> {
   // Waits for the transactions that have written or locked rows. Those that begin later find the new triggers.
   if (isOurs && definition.readOnly === true && here.definition.readOnly !== true)
     await client.query(`lock table ${targetOf(here)} in exclusive mode`);
-  const [, , changed] = await settled([
+  await settled([
     checkTextSearch(client, here.table, definition),
     client.query('update pgquorum.collection set definition = $2 where name = $1', [
       here.name,
       JSON.stringify(definition),
     ]),
-    readCollection(client, here.name),
+    replaceTriggerFunctions(client, here.name),
   ]);
-  await runAll(client, triggerFunctions(changed!.table, definition.conflicts, role));
 }
 
 type Live = DecidedCollection & { readonly live: LiveCollection };

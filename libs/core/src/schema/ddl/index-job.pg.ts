@@ -8,12 +8,14 @@ import { readCollection } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import type { IndexPart } from '../../collections/indexes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/loops.ts';
 import { defineJob, jobWaits, type JobWork } from '../../jobs/job.ts';
 import { isStatementError, isTemporary } from '../../postgres/classify.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import { collectionNamed } from '../../cluster/topology/topology.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
+import { readIndexProgress } from '../indexes/generations.pg.ts';
 import { countVectors, reconcileIndexes } from '../indexes/reconcile.pg.ts';
 import { changedIndex } from '../indexes/wanted.ts';
 import { failedOn, withCurrentNodes, waitForOthers, type OpenNode } from './nodes.pg.ts';
@@ -52,6 +54,9 @@ export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
         const { client, node } = one;
         const place = `${one.name} ${part}`;
         if (done.includes(place)) continue;
+        const report = (share: number): Promise<void> => job.report(progress(share));
+        // pgvector's index is dropped only when the asynchronous one can take over.
+        if (part === 'embedding') await awaitIndexer(one, name, { signal: job.signal, report });
         await changeIndexes(
           one,
           name,
@@ -66,7 +71,7 @@ export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
             });
             const table = tableNameOf(collection.table);
             const hasBuilt = await reconcileIndexes(client, table, wanted, {
-              monitor: { node: node.address, onProgress: (share) => job.report(progress(share)) },
+              monitor: { node: node.address, onProgress: report },
             });
             // The planner knows nothing about the keys of a new index until then.
             if (hasBuilt && part === 'ranges') await client.query(`analyze ${quoteTable(table)}`);
@@ -79,6 +84,23 @@ export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
     return { collection: name, parts, nodes: open.map((node) => node.name) };
   });
 };
+
+/** The job keeps its turn only briefly, so that other jobs can run during a long build. */
+async function awaitIndexer(
+  { name: node, client }: OpenNode,
+  collection: string,
+  { signal, report }: { readonly signal: AbortSignal; readonly report: (share: number) => Promise<void> },
+): Promise<void> {
+  const isBuilt = async (): Promise<boolean> => {
+    const found = await readIndexProgress(client, collection);
+    if (found.isBuilt) return true;
+    if (found.problem !== null) throw jobWaits(`${node}: the vector index cannot be built: ${found.problem}`);
+    await report(Math.round(1000 * found.share) / 1000);
+    return false;
+  };
+  if (!(await until(isBuilt, { everyMs: 500, withinMs: 10_000, signal })))
+    throw jobWaits(`${node}: its replicator builds the vector index`);
+}
 
 /**
  * Runs `work` while no other job changes indexes of the collection on this node. After an error the lock is held until

@@ -86,6 +86,7 @@ export function changedIndex(
   collection: Defined,
   { part, vectors, job }: { readonly part: IndexPart; readonly vectors: number; readonly job: string },
 ): WantedIndex[] {
+  if (collection.definition.attached !== undefined) return [];
   if (part === 'ranges') {
     // The name follows from the field, so the index of a field that stays is not built again.
     const wanted = rangeIndexes(collection);
@@ -120,6 +121,7 @@ function methodOf(definition: CollectionDefinition, part: SinglePart, vectors: n
   const column = `${quantizedSql('embedding', dimension, quantization)} public.${opclassOf(definition, quantization)}`;
   switch (index.type) {
     case 'none':
+    case 'async':
       return null;
     case 'hnsw':
       return `hnsw (${column}) with (m = ${index.m}, ef_construction = ${index.efConstruction})`;

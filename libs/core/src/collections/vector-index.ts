@@ -1,0 +1,174 @@
+/**
+ * The objects of the asynchronous vector index, as SQL text (docs/internals/vector-index.md). Pure.
+ *
+ * An entry is the key of a row and a code of its vector. The triggers append entries to the tail, and the replicator
+ * moves them into the graph, whose table has an HNSW index. No entry of the graph is ever updated or deleted: a new
+ * generation replaces the whole index. So vacuum has nothing to do in a graph.
+ *
+ * Invariant: in every snapshot in which a generation is neither filling nor retired, each row that has a vector has an
+ * entry with its present code, either in the graph or in the tail beyond the watermark.
+ */
+import {
+  quoteNameInBody,
+  quoteTable,
+  quoteText,
+  quoteTextInBody,
+  type TableName,
+} from '../postgres/identifier.ts';
+import {
+  metricOperators,
+  tableNameOf,
+  typeSql,
+  type CollectionDefinition,
+  type CollectionTable,
+  type Quantization,
+} from './definition.ts';
+import { indexedAs, quantizedSql } from './indexes.ts';
+import { keyColumnsSql } from './key-sql.ts';
+
+export type Vectors = Pick<CollectionDefinition, 'vectorType' | 'dimension' | 'metric'>;
+
+/** A row of pgquorum.index_generation, as the triggers need it. */
+export interface Generation {
+  readonly number: number;
+  readonly vectors: Vectors & { readonly column: string };
+  /** The result of pgquorum.column_type for the column of the vectors. */
+  readonly columnType: string;
+}
+
+/** SQL: the generations of the collection with this name, as one JSON value. */
+export const generationsSql = (collection: string): string =>
+  `(select coalesce(json_agg(json_build_object('number', g.number, 'vectors', g.vectors, 'columnType', g.column_type)
+    order by g.number), '[]') from pgquorum.index_generation g where g.collection = ${collection})`;
+
+export const graphTableName = (number: number): TableName => ({
+  schema: 'pgquorum',
+  name: `index_graph_${number}`,
+});
+export const graphIndexName = (number: number): string => `index_graph_${number}_code`;
+export const graphTable = (number: number): string => `pgquorum.index_graph_${number}`;
+export const tailTable = (number: number): string => `pgquorum.index_tail_${number}`;
+export const codeFunction = (number: number): string => `pgquorum.index_code_${number}`;
+export const nearestFunction = (number: number): string => `pgquorum.index_nearest_${number}`;
+/** Matches the names of the tables of all generations. */
+export const generationTablePattern = '^index_(graph|tail)_[0-9]+$';
+
+/** The columns of an entry, for a key of so many columns. */
+export const entryColumnsSql = (keyLength: number): string =>
+  [...Array.from({ length: keyLength }, (_, at) => `key${at}`), 'code'].join(', ');
+
+const halfMax = 65_504;
+/** The most nonzero elements that a sparse vector may have in an HNSW index. */
+const sparseElementsMax = 1000;
+
+/** SQL: the code of a vector. Every vector that the column takes has one, so neither a write nor a build can fail. */
+export function codeSql(vectors: Vectors, quantization: Quantization, vector: string): string {
+  const { vectorType, dimension, metric } = vectors;
+  if (vectorType === 'sparsevec')
+    return `case when octet_length(public.sparsevec_send(${vector})) <= ${12 + 8 * sparseElementsMax} then ${vector}
+      else pgquorum.largest_elements(${vector}, ${sparseElementsMax}) end`;
+  if (quantization !== 'halfvec') return quantizedSql(vector, dimension, quantization);
+  const fitting =
+    metric === 'cosine'
+      ? `public.l2_normalize(${vector})`
+      : `(case when public.vector_norm(${vector}) <= ${halfMax} then ${vector}
+        else pgquorum.clamped(${vector}::real[])::public.vector end)`;
+  return quantizedSql(fitting, dimension, quantization);
+}
+
+/** The operator by which the graph sorts codes. */
+export const codeOperator = (vectors: Vectors, quantization: Quantization): string =>
+  `operator(public.${metricOperators[indexedAs(vectors, quantization).metric].operator})`;
+
+/** SQL: the value of the column, fetched once. Otherwise each use of a large vector would read it from TOAST again. */
+export const fetchedSql = ({ vectorType, dimension }: Vectors, column: string): string =>
+  vectorType === 'bit' ? column : `public.${vectorType}(${column}, ${dimension}, true)`;
+
+const progressSql = (number: number, value: string): string =>
+  `(select ${value} from pgquorum.index_progress p where p.generation = ${number} order by p.round desc limit 1)`;
+
+/** Creates the tables and the functions of a generation. The graph gets its index later. */
+export function createGenerationStatements(
+  table: CollectionTable,
+  { number, vectors }: Pick<Generation, 'number' | 'vectors'>,
+  quantization: Quantization,
+): string[] {
+  const [graph, tail, code] = [graphTable(number), tailTable(number), codeFunction(number)];
+  const vectorType = typeSql[vectors.vectorType];
+  const codeType = `${typeSql[indexedAs(vectors, quantization).vectorType]}(${vectors.dimension})`;
+  const columns = [...table.key.map(({ type }, at) => `key${at} ${type}`), `code ${codeType}`].join(', ');
+  const entry = entryColumnsSql(table.key.length);
+  const nearestOf = (from: string): string =>
+    `(select ${entry}, code ${codeOperator(vectors, quantization)} (select ${code}(near)) as distance from ${from}
+      order by distance limit wanted)`;
+  // Codes stay in their rows, as long as these fit on a page.
+  const options = 'toast_tuple_target = 8160';
+  const about = `a vector index of collection ${table.collection}. Only pgquorum writes this table.`;
+  return [
+    `create table ${graph} (${columns}) with (${options}, vacuum_index_cleanup = off)`,
+    `create table ${tail} (number bigint generated always as identity (sequence name ${tail}_number) primary key,
+      ${columns}) with (${options})`,
+    ...[graph, tail].map((one) => `alter table ${one} alter code set statistics 0`),
+    `comment on table ${graph} is 'The entries in the graph of ${about}'`,
+    `comment on table ${tail} is 'The entries that wait for the graph of ${about}'`,
+    `create function ${code}(${vectorType}) returns ${codeType} language sql immutable parallel safe
+      as ${quoteText(`select ${codeSql(vectors, quantization, '$1')}`)}`,
+    // Postgres inlines this, and merges the two sorted parts. So a caller reads only as much of the graph as it needs.
+    `create function ${nearestFunction(number)}(near ${vectorType}, wanted integer) returns table (${columns})
+      language sql stable as ${quoteText(
+        `select ${entry} from (${nearestOf(graph)}
+          union all ${nearestOf(`${tail} where number > ${progressSql(number, 'p.watermark')}`)} order by distance) e
+        where exists (select from pgquorum.index_generation g
+          where g.number = ${number} and g.collection is not null and g.state <> 'filling')`,
+      )}`,
+    `revoke execute on function ${code}, ${nearestFunction(number)} from public`,
+  ];
+}
+
+export const dropGenerationStatements = (number: number): string[] => [
+  `drop function if exists ${nearestFunction(number)}, ${codeFunction(number)}`,
+  `drop table if exists ${graphTable(number)}, ${tailTable(number)}`,
+  `delete from pgquorum.index_generation where number = ${number}`,
+];
+
+/** For a transaction that also replaces or drops the trigger functions. */
+export const retireGenerationsSql = (collection: string): string =>
+  `update pgquorum.index_generation set collection = null where collection = ${quoteText(collection)}`;
+
+/** SQL: the entries for the rows of a relation. */
+export function entriesOfSql(
+  table: CollectionTable,
+  { number, vectors }: Generation,
+  relation: string,
+): string {
+  const vector = `n.${quoteNameInBody(vectors.column)}`;
+  return `select ${keyColumnsSql(table, 'n.')}, ${codeFunction(number)}(${vector}) from ${relation} n
+    where ${vector} is not null`;
+}
+
+/**
+ * The part of a trigger function that gives entries to new codes. `except` sorts. A join could keep a plan that was
+ * made for one row, and would then take quadratic time.
+ */
+export function appendStatements(
+  table: CollectionTable,
+  generation: Generation,
+  event: 'insert' | 'update',
+): string {
+  const { number, vectors, columnType } = generation;
+  const entries =
+    entriesOfSql(table, generation, 'new_rows') +
+    (event === 'update' ? ` except ${entriesOfSql(table, generation, 'old_rows')}` : '');
+  const into = (target: string): string =>
+    `insert into ${target} (${entryColumnsSql(table.key.length)}) ${entries};`;
+  const relation = `${quoteTextInBody(quoteTable(tableNameOf(table)))}::regclass`;
+  return `  if pgquorum.column_type(${relation}, ${quoteTextInBody(vectors.column)})
+    = ${quoteTextInBody(columnType)} then
+    if ${progressSql(number, 'p.linked + p.waiting_max')}
+      > coalesce(pg_sequence_last_value('${tailTable(number)}_number'), 0) then
+      ${into(tailTable(number))}
+    else
+      ${into(graphTable(number))}
+    end if;
+  end if;\n`;
+}

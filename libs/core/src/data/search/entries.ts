@@ -1,0 +1,80 @@
+/**
+ * Searches through the asynchronous index (collections/vector-index.ts). Its entries name candidates, nearest code
+ * first. An entry counts only if its row still has that code and passes the filter. The rows' own vectors rank them.
+ * pgquorum.search_near does the same for SQL. Pure.
+ */
+import {
+  embeddingColumn,
+  tableNameOf,
+  type CollectionDefinition,
+  type CollectionTable,
+  type Quantization,
+} from '../../collections/definition.ts';
+import { keyEqualsSql } from '../../collections/key-sql.ts';
+import { codeFunction, fetchedSql, nearestFunction } from '../../collections/vector-index.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import type { Bind } from './filter.ts';
+import type { SearchRequest } from './request.ts';
+
+/** The generation that serves the searches of a node. */
+export interface Entries {
+  readonly generation: number;
+  readonly quantization: Quantization;
+  /** How many binary codes a search for ten rows needs. */
+  readonly candidates: number;
+}
+
+/** A search without a filter gives up if not even one of so many entries is up to date. */
+export const readPerCandidate = 8;
+
+/**
+ * `share` is the part of the rows that pass the filter. Among fewer rows, fewer have a code that only seems near. See
+ * bench/vector-index.bench.ts.
+ */
+export function entryCandidates(
+  { k, candidates: asked }: Pick<SearchRequest, 'k' | 'candidates'>,
+  { quantization, candidates }: Entries,
+  share = 1,
+): number {
+  if (asked !== null) return Math.max(k, asked);
+  if (quantization !== 'binary') return share < 1 ? k : Math.ceil(1.2 * k) + 4;
+  return Math.ceil(Math.max(2 * k, candidates * (Math.max(k, 10) / 10) ** 0.75 * share ** 0.3));
+}
+
+export interface EntryScan {
+  readonly entries: Entries;
+  /** SQL: the vector to search near. */
+  readonly target: string;
+  /** The columns to return from the row `t`, and the conditions on it. */
+  readonly taken: string;
+  readonly conditions: readonly string[];
+  /** Returns the SQL for the distance of a vector to the target. */
+  readonly distanceOf: (vector: string) => string;
+  /** Reads at most `read` entries, and takes the first `wanted` that count. */
+  readonly read: number;
+  readonly wanted: number;
+  /** With fewer different rows than this, it returns none. The best of too few may be far from the best rows. */
+  readonly least: number;
+  readonly bind: Bind;
+}
+
+/** SQL: the candidates with their distances. A row may have the same entry more than once. */
+export function candidatesSql(
+  { table, definition }: { readonly table: CollectionTable; readonly definition: CollectionDefinition },
+  { entries, target, taken, conditions, distanceOf, read, wanted, least, bind }: EntryScan,
+): string {
+  const { generation, quantization } = entries;
+  const order = ['distance', ...table.key.map((_, at) => `key${at}`)].join(', ');
+  const equals = quantization === 'binary' || definition.vectorType === 'bit' ? '=' : 'operator(public.=)';
+  // `offset 0` fixes the order of the work: the primary key, then the filter, and only then the vector.
+  const passing = `select ${taken}, ${distanceOf('w.vector')} as distance
+    from ${nearestFunction(generation)}(${target}, ${bind(read)}::int) e,
+      lateral (select * from ${quoteTable(tableNameOf(table))} t
+        where ${keyEqualsSql(table, 't', (at) => `e.key${at}`)} offset 0) t,
+      lateral (select ${fetchedSql(definition, `t.${quoteName(embeddingColumn(table)!)}`)} as vector
+        where ${['true', ...conditions].join(' and ')} offset 0) w
+    where ${codeFunction(generation)}(w.vector) ${equals} e.code limit ${bind(wanted)}::int`;
+  return `select * from (select *, count(*) over () as found
+    from (select distinct on (${order}) * from (${passing}) c order by ${order}) c) c
+    where found >= ${bind(least)}::int`;
+}

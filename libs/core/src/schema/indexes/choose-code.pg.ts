@@ -1,0 +1,109 @@
+/**
+ * Chooses what the asynchronous index holds of each vector: the smallest code by which searches find the nearest rows.
+ * That depends on the data, so it is measured. Some rows serve as questions. Their nearest rows by the real metric are
+ * looked up in the order of the codes, and their ranks there say how many candidates a search needs.
+ */
+import type pg from 'pg';
+import {
+  indexDimensionMax,
+  quantizationsOf,
+  tableNameOf,
+  typeSql,
+  type Quantization,
+} from '../../collections/definition.ts';
+import { indexedAs } from '../../collections/indexes.ts';
+import { codeOperator, codeSql, fetchedSql, type Generation } from '../../collections/vector-index.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
+import type { Defined } from './wanted.ts';
+
+export interface Code {
+  readonly quantization: Quantization;
+  /** How many binary codes a search for ten rows needs. */
+  readonly candidates: number;
+}
+
+const questions = 24;
+/** Of a larger table only a sample is read, and the result is scaled. */
+const rowsMax = 200_000;
+/** The share of the nearest rows that must be among the candidates. */
+const recall = 0.98;
+/** The graph misses some codes too, and the table grows until the next measurement. */
+const margin = 1.5;
+const candidates = { min: 60, max: 500 };
+/** With fewer dimensions, a binary code saves little. */
+const binaryDimensionMin = 64;
+/** Half precision may change the order of a few rows. */
+const halfRankMax = 14;
+
+export interface Measured extends Defined {
+  readonly vectors: Generation['vectors'];
+  /** About how many vectors the table has. */
+  readonly rows: number;
+}
+
+export async function chooseCode(client: pg.Client, measured: Measured): Promise<Code> {
+  const { definition, vectors, rows } = measured;
+  const known = quantizationsOf[vectors.vectorType];
+  const fits = (one: Quantization): boolean =>
+    vectors.dimension <= indexDimensionMax[indexedAs(vectors, one).vectorType];
+  // The column of an attached table may have changed since the quantization was asked for.
+  const asked = known.filter((one) => one === definition.quantization && fits(one));
+  const possible =
+    asked.length > 0
+      ? asked
+      : known.filter((one) => fits(one) && (one !== 'binary' || vectors.dimension >= binaryDimensionMin));
+  const [mostPrecise] = possible;
+  if (possible.includes('binary')) {
+    const needed = Math.ceil(margin * (await rankOf(client, measured, 'binary')));
+    // In a small table any code finds the nearest rows among a few hundred candidates.
+    const affordable = Math.min(candidates.max, Math.max(candidates.min, rows / 10));
+    if (needed <= affordable || mostPrecise === 'binary')
+      return { quantization: 'binary', candidates: Math.max(candidates.min, needed) };
+  }
+  // Half precision fails only for values that are very large or very small, and cosine codes are normalized.
+  const isHalfEnough =
+    possible.includes('halfvec') &&
+    (mostPrecise === 'halfvec' ||
+      vectors.metric === 'cosine' ||
+      (await rankOf(client, measured, 'halfvec')) <= halfRankMax);
+  return { quantization: isHalfEnough ? 'halfvec' : 'none', candidates: 0 };
+}
+
+/** How far a search must go in the order of the codes to find the ten nearest rows. Ties count against the code. */
+async function rankOf(
+  client: pg.Client,
+  { table, vectors, rows }: Measured,
+  quantization: Quantization,
+): Promise<number> {
+  const column = `t.${quoteName(vectors.column)}`;
+  const share = Math.min(1, rowsMax / Math.max(1, rows));
+  const sampleSql = (part: number): string =>
+    `${quoteTable(tableNameOf(table))} t tablesample system (${100 * Math.min(1, part)}) where ${column} is not null`;
+  const settings = { work_mem: '64MB', max_parallel_workers_per_gather: 0 };
+  return transactionWith(client, { access: 'read only', settings }, async () => {
+    const asked = await client.query<{ vector: string }>(
+      `select q.vector::text from (select ${column} as vector from ${sampleSql(10_000 / Math.max(1, rows))}
+        order by random() limit ${questions}) q`,
+    );
+    if (asked.rows.length === 0) return candidates.max;
+    const near = asked.rows.map((_, at) => `$${at + 1}::${typeSql[vectors.vectorType]}`);
+    const exact = near.map((one) => `vector ${codeOperator(vectors, 'none')} ${one}`);
+    const coded = near.map(
+      (one) => `code ${codeOperator(vectors, quantization)} ${codeSql(vectors, quantization, one)}`,
+    );
+    const { rows: found } = await client.query<{ rank: number | null }>(
+      `with distances as materialized (
+         select array[${exact.join(', ')}] as exact, array[${coded.join(', ')}] as coded
+         from (select vector, ${codeSql(vectors, quantization, 'vector')} as code
+           from (select ${fetchedSql(vectors, column)} as vector from ${sampleSql(share)} offset 0) t offset 0) t)
+       select percentile_disc(${recall}) within group (order by width_bucket(n.coded, b.coded)) as rank
+       from generate_series(1, ${near.length}) q,
+         lateral (select array(select d.coded[q] from distances d order by 1 limit ${2 * candidates.max}) as coded
+           offset 0) b,
+         lateral (select d.coded[q] as coded from distances d order by d.exact[q] offset 1 limit 10) n`,
+      asked.rows.map(({ vector }) => vector),
+    );
+    return (found[0]!.rank ?? 0) / (quantization === 'binary' ? share ** 0.3 : 1);
+  });
+}

@@ -1,0 +1,397 @@
+/**
+ * The statements by which the indexer (indexer.pg.ts) reads and changes the generations of one node. Each function is
+ * a short step, except for `buildGraph`.
+ */
+import type pg from 'pg';
+import { readCollection, tryLockCollections } from '../../collections/catalog.pg.ts';
+import {
+  tableNameOf,
+  type CollectionDefinition,
+  type CollectionTable,
+} from '../../collections/definition.ts';
+import { opclassOf } from '../../collections/indexes.ts';
+import { keyColumnsSql } from '../../collections/key-sql.ts';
+import { replaceTriggerFunctions } from '../../collections/renew-triggers.pg.ts';
+import {
+  createGenerationStatements,
+  entriesOfSql,
+  entryColumnsSql,
+  graphIndexName,
+  graphTable,
+  graphTableName,
+  tailTable,
+  type Generation,
+} from '../../collections/vector-index.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
+import { runAll } from '../tables/own-tables.pg.ts';
+import { chooseCode, type Code } from './choose-code.pg.ts';
+import { reconcileIndexes, type BuildMonitor } from './reconcile.pg.ts';
+import { codeBytes, indexedRowsMin, waitingMaxOf } from './tail-plan.ts';
+
+/** A row of pgquorum.index_progress. */
+export interface Progress {
+  readonly watermark: number;
+  readonly linked: number;
+  readonly waitingMax: number;
+}
+
+/** A row of pgquorum.index_state. */
+export interface State extends Generation, Code, Progress {
+  readonly state: 'filling' | 'building' | 'ready';
+  readonly source: string;
+  readonly filledTo: readonly string[] | null;
+  readonly measuredRows: number;
+  readonly rows: number;
+  readonly entries: number;
+  readonly appended: number;
+  readonly needsCount: boolean;
+  readonly buildWaits: boolean;
+  /** How often the graph was read, by the statistics. */
+  readonly searches: number;
+}
+
+/** A collection that has an asynchronous index, or should have one. */
+export interface Indexed {
+  readonly name: string;
+  readonly definition: CollectionDefinition;
+  readonly keyLength: number;
+  readonly vectors: Generation['vectors'];
+  readonly source: string;
+  readonly writes: number;
+  readonly estimatedRows: number;
+  readonly problem: string | null;
+  readonly isWanted: boolean;
+  /** The index is no longer wanted, and searches have what replaces it. */
+  readonly isReplaced: boolean;
+  readonly buildBytes: number;
+  readonly generations: readonly State[];
+}
+
+const isWantedSql = `(c.definition #>> '{index,type}' = 'async' and c.definition -> 'dimension' <> '0')`;
+const indexedSql = `pgquorum.collection c cross join lateral pgquorum.table_activity(c) a
+  where (${isWantedSql} or c.name in (select g.collection from pgquorum.index_generation g))`;
+/** Rows and entries are counted again when a twentieth of the rows was written. */
+const needsCountSql = `abs(a.writes - s.writes) > s.rows / 20 + 50`;
+
+/** A question for WorkChecks. */
+export const hasIndexWorkSql = `(exists (
+    select from pgquorum.index_generation g where g.collection is null or g.state <> 'ready')
+  or exists (select from ${indexedSql} and (c.index_problem is not null or coalesce((
+    select bool_or(s.appended > s.watermark or s.source <> pgquorum.index_source(c) or ${needsCountSql})
+    from pgquorum.index_state s where s.collection = c.name), a.rows >= ${indexedRowsMin}))))`;
+
+const listSql = `select c.name, c.definition, cardinality(c.key_columns) as "keyLength",
+    pgquorum.indexed_vectors(c.definition) as vectors, pgquorum.index_source(c) as source, a.writes::float8,
+    a.rows::float8 as "estimatedRows", c.index_problem as problem, ${isWantedSql} as "isWanted",
+    not ${isWantedSql} and (c.definition ? 'attached' or c.definition #>> '{index,type}' = 'none' or exists (
+      select from pg_index i join pg_class r on r.oid = i.indexrelid join pg_am m on m.oid = r.relam
+      where i.indrelid = c.relation and i.indisvalid and i.indpred is null and m.amname in ('hnsw', 'ivfflat'))
+    ) as "isReplaced",
+    pg_size_bytes(current_setting('maintenance_work_mem'))::float8 as "buildBytes",
+    (select coalesce(json_agg(json_build_object('number', s.number, 'vectors', s.vectors, 'columnType', s.column_type,
+      'quantization', s.quantization, 'candidates', s.candidates, 'state', s.state, 'source', s.source,
+      'filledTo', s.filled_to, 'measuredRows', s.measured_rows, 'rows', s.rows, 'entries', s.entries,
+      'watermark', s.watermark, 'linked', s.linked, 'waitingMax', s.waiting_max, 'appended', s.appended,
+      'needsCount', ${needsCountSql}, 'buildWaits', coalesce(s.phase like 'waiting%', false),
+      'searches', pg_stat_get_numscans(to_regclass('pgquorum.index_graph_' || s.number || '_code')))), '[]')
+      from pgquorum.index_state s where s.collection = c.name) as generations
+  from ${indexedSql} and not exists (select from pgquorum.changed_table t where t.collection = c.name)
+  order by c.name`;
+
+export async function listIndexed(client: pg.Client): Promise<Indexed[]> {
+  return (await client.query<Indexed>({ name: 'indexed collections', text: listSql })).rows;
+}
+
+/** The transactions that have written to a table or its partitions. With `among`, only those of them. */
+export async function listWriters(
+  client: pg.Client,
+  table: string,
+  among: readonly string[] | null,
+): Promise<string[]> {
+  const { rows } = await client.query<{ id: string }>(
+    `select distinct l.virtualtransaction as id from pg_locks l
+     where l.relation in (select unnest(pgquorum.tree_of($1::regclass))) and l.mode = 'RowExclusiveLock'
+       and l.database = (select d.oid from pg_database d where d.datname = current_database())
+       and ($2::text[] is null or l.virtualtransaction = any($2))`,
+    [table, among],
+  );
+  return rows.map(({ id }) => id);
+}
+
+/** pg_dump fails if a table is dropped before it has locked it. So nothing is listed while one runs. */
+export async function listRetired(client: pg.Client): Promise<{ number: number; relation: string }[]> {
+  const { rows } = await client.query<{ number: number; relation: string }>(
+    `select g.number, g.relation::oid::text as relation from pgquorum.index_generation g
+     where g.collection is null and not exists (
+       select from pg_stat_activity a where a.datname = current_database() and a.application_name = 'pg_dump')`,
+  );
+  return rows;
+}
+
+/** Runs `work`, and makes the triggers follow. Returns false if somebody else is changing collections. */
+const withTriggers = (client: pg.Client, name: string, work: () => Promise<boolean>): Promise<boolean> =>
+  transaction(client, async () => {
+    if (!(await tryLockCollections(client)) || !(await work())) return false;
+    await replaceTriggerFunctions(client, name);
+    return true;
+  });
+
+/** A transaction that a crash may undo, because it is then repeated. Its commit does not wait for the disk. */
+const locally = <T>(client: pg.Client, work: () => Promise<T>): Promise<T> =>
+  transactionWith(client, { settings: { synchronous_commit: 'off', enable_seqscan: 'off' } }, work);
+
+/** Until it is filled, the generation has no room in its tail. Its graph has no index yet, so writers pay little. */
+export async function beginGeneration(
+  client: pg.Client,
+  { name, vectors, source, writes }: Indexed,
+): Promise<boolean> {
+  const collection = await readCollection(client, name);
+  // A migration may hold the lock for long, and the measurement would be in vain each time.
+  if (collection === null || !(await tryLockCollections(client))) return false;
+  const rows = await countRows(client, collection.table, vectors);
+  const { quantization, candidates } = await chooseCode(client, { ...collection, vectors, rows });
+  return withTriggers(client, name, async () => {
+    const made = await client.query<{ number: number }>(
+      `with made as (
+         insert into pgquorum.index_generation (number, collection, relation, vectors, column_type, source,
+           quantization, candidates, measured_rows, rows, writes)
+         select nextval('pgquorum.index_number'), c.name, c.relation, $3::jsonb,
+           pgquorum.column_type(c.relation, ($3::jsonb ->> 'column')::name), $2, $4, $5, $6, $6, $7
+         from pgquorum.collection c where c.name = $1 and pgquorum.index_source(c) = $2 returning number)
+       insert into pgquorum.index_progress (generation, round, watermark, linked, waiting_max)
+       select number, 0, 0, 0, 0 from made returning generation as number`,
+      [name, source, JSON.stringify(vectors), quantization, candidates, rows, writes],
+    );
+    if (made.rows[0] === undefined) return false;
+    const { table } = (await readCollection(client, name))!;
+    await runAll(client, [
+      ...createGenerationStatements(table, { ...made.rows[0], vectors }, quantization),
+      'select pgquorum.reconcile_dump_rights()',
+    ]);
+    return true;
+  });
+}
+
+/** `ready` is a generation that serves from now on. Returns false if this has to be repeated. */
+export function retireGenerations(
+  client: pg.Client,
+  name: string,
+  retired: readonly State[],
+  ready?: State,
+): Promise<boolean> {
+  return withTriggers(client, name, async () => {
+    const { rowCount } = await client.query(
+      `update pgquorum.index_generation g set collection = case when g.number = $3 then g.collection end,
+        state = case when g.number = $3 then 'ready' else g.state end
+       where g.collection = $1 and (g.number = any($2) or g.number = $3)`,
+      [name, retired.map(({ number }) => number), ready?.number ?? null],
+    );
+    return rowCount! > 0;
+  });
+}
+
+const fillRows = 2000;
+
+/**
+ * Copies the next rows in the order of their keys. A row that is written meanwhile gets its entry from the trigger.
+ * Returns the generation as it is afterwards.
+ */
+export async function fillBatch(
+  client: pg.Client,
+  table: CollectionTable,
+  generation: State,
+): Promise<State> {
+  const { number, vectors, quantization, filledTo, rows } = generation;
+  const keys = table.key.map(({ name }) => `n.${quoteName(name)}`);
+  const given = table.key.map(({ type }, at) => `($1::jsonb ->> ${at})::${type}`).join(', ');
+  const isNext = filledTo === null ? `$1::jsonb = 'null'` : `(${keys.join(', ')}) > (${given})`;
+  return locally(client, async () => {
+    const filled = await client.query<Pick<State, 'filledTo'>>(
+      `with batch as materialized (
+         select ${keyColumnsSql(table, 'n.')}, n.${quoteName(vectors.column)} from ${quoteTable(tableNameOf(table))} n
+         where ${isNext} order by ${keys.join(', ')} limit ${fillRows}
+       ), added as (
+         insert into ${graphTable(number)} (${entryColumnsSql(keys.length)})
+         ${entriesOfSql(table, generation, 'batch')} returning 1
+       ) update pgquorum.index_generation set entries = entries + (select count(*) from added),
+         filled_to = (select jsonb_build_array(${keys.map((key) => `${key}::text`).join(', ')}) from batch n
+           order by ${keys.map((key) => `${key} desc`).join(', ')} limit 1)
+       where number = ${number} and exists (select from batch) returning filled_to as "filledTo"`,
+      [JSON.stringify(filledTo)],
+    );
+    if (filled.rows[0] !== undefined) return { ...generation, ...filled.rows[0] };
+    const waitingMax = waitingMaxOf({ rows, codeBytes: codeBytes(vectors, quantization) });
+    await client.query(`update pgquorum.index_generation set state = 'building' where number = $1`, [number]);
+    await client.query(saveProgressSql, [number, 0, 0, waitingMax]);
+    return { ...generation, state: 'building' };
+  });
+}
+
+const saveProgressSql = `with last as (delete from pgquorum.index_progress p where p.generation = $1 and p.round =
+    (select max(l.round) from pgquorum.index_progress l where l.generation = $1) returning p.round)
+  insert into pgquorum.index_progress (generation, round, watermark, linked, waiting_max)
+  select $1, round + 1, $2, $3, $4 from last`;
+
+export async function saveProgress(
+  client: pg.Client,
+  before: State,
+  { watermark, linked, waitingMax }: Progress,
+): Promise<void> {
+  if (watermark === before.watermark && linked === before.linked && waitingMax === before.waitingMax) return;
+  await locally(client, () => client.query(saveProgressSql, [before.number, watermark, linked, waitingMax]));
+}
+
+/**
+ * A concurrent build has no transaction id. With one, it would hold back all replication slots for as long as it runs.
+ * It uses no parallel workers: they would take the cores from the users, and overflow a buffer in pgvector before
+ * 0.8.2.
+ */
+export async function buildGraph(
+  client: pg.Client,
+  { index }: CollectionDefinition,
+  { number, vectors, quantization }: State,
+  monitor: BuildMonitor,
+): Promise<void> {
+  const options = 'm' in index ? `with (m = ${index.m}, ef_construction = ${index.efConstruction})` : '';
+  const name = graphIndexName(number);
+  const statement = `create index ${name} on ${graphTable(number)}
+    using hnsw (code public.${opclassOf(vectors, quantization)}) ${options}`;
+  await client.query('set max_parallel_maintenance_workers = 0; set statement_timeout = 0');
+  await reconcileIndexes(client, graphTableName(number), [{ kind: 'present', name, statement }], {
+    dropWithinMs: 1000,
+    monitor,
+  });
+}
+
+export interface TailFacts {
+  readonly waiting: number;
+  /** The lowest number in the tail, or infinity. */
+  readonly first: number;
+  readonly appended: number;
+}
+
+export async function readTail(client: pg.Client, { number, watermark }: State): Promise<TailFacts> {
+  const { rows } = await locally(client, () =>
+    client.query<TailFacts>(
+      `select count(*)::float8 as waiting, coalesce(min(t.number)::float8, 'infinity') as first,
+         coalesce(pg_sequence_last_value('${tailTable(number)}_number'), 0)::float8 as appended
+       from ${tailTable(number)} t where t.number > $1`,
+      [watermark],
+    ),
+  );
+  return rows[0]!;
+}
+
+const linkRows = 50;
+
+/** One statement moves an entry, so every snapshot has it exactly once. Returns true if the tail is empty now. */
+export async function linkBatch(
+  client: pg.Client,
+  { keyLength }: Indexed,
+  { number, watermark }: State,
+): Promise<boolean> {
+  const [tail, entry] = [tailTable(number), entryColumnsSql(keyLength)];
+  const { rowCount } = await locally(client, () =>
+    client.query(
+      `with moved as (delete from ${tail} t where t.number = any(array(
+         select n.number from ${tail} n where n.number > $1 order by n.number limit ${linkRows})) returning *)
+       insert into ${graphTable(number)} (${entry}) select ${entry} from moved`,
+      [watermark],
+    ),
+  );
+  return rowCount! < linkRows;
+}
+
+/** Counts the rows and the entries. Returns the generation as it is afterwards. */
+export async function recount(
+  client: pg.Client,
+  { name, writes }: Indexed,
+  generation: State,
+): Promise<State> {
+  const { number, vectors } = generation;
+  const collection = await readCollection(client, name);
+  if (collection === null) return generation;
+  // With one snapshot, rows that arrive meanwhile do not look like outdated entries.
+  const { rows, entries } = await transactionWith(client, { isolation: 'repeatable read' }, async () => ({
+    rows: await countRows(client, collection.table, vectors),
+    entries:
+      (await countIn(client, graphTable(number), 'code')) +
+      (await countIn(client, tailTable(number), 'code')),
+  }));
+  await client.query(
+    'update pgquorum.index_generation set rows = $2, entries = $3, writes = $4 where number = $1',
+    [number, rows, entries, writes],
+  );
+  return { ...generation, rows, entries };
+}
+
+/** A larger table needs more candidates. Returns true if another code would serve it better. */
+export async function remeasure(
+  client: pg.Client,
+  { name }: Indexed,
+  { number, vectors, rows, quantization }: State,
+): Promise<boolean> {
+  const collection = await readCollection(client, name);
+  if (collection === null) return false;
+  const code = await chooseCode(client, { ...collection, vectors, rows });
+  const isSame = code.quantization === quantization;
+  // Without its source, the generation is replaced.
+  await client.query(
+    `update pgquorum.index_generation set measured_rows = $2, candidates = greatest(candidates, $3),
+       source = case when $4 then source else '' end where number = $1`,
+    [number, rows, isSame ? code.candidates : 0, isSame],
+  );
+  return !isSame;
+}
+
+/** Of a larger table, only so many pages are counted. */
+const countedPages = 10_000;
+
+const countRows = (
+  client: pg.Client,
+  table: CollectionTable,
+  { column }: Generation['vectors'],
+): Promise<number> => countIn(client, quoteTable(tableNameOf(table)), quoteName(column));
+
+/** The values in a column that are not null. For a large table it is an estimate. */
+async function countIn(client: pg.Client, table: string, column: string): Promise<number> {
+  const { rows } = await client.query<{ count: number }>(
+    `with sample as (select least(1, ${countedPages} * 8192.0 / greatest(1, sum(pg_relation_size(r)))) as share
+       from unnest(pgquorum.tree_of($1::regclass)) r)
+     select round(count(t.${column}) / (select share from sample))::float8 as count
+     from ${table} t tablesample system (100 * (select share from sample))`,
+    [table],
+  );
+  return rows[0]!.count;
+}
+
+/** Whether the collection is large enough for a generation. */
+export async function hasManyRows(client: pg.Client, name: string): Promise<boolean> {
+  const table = (await readCollection(client, name))?.table;
+  if (table === undefined) return false;
+  const sql = `select from ${quoteTable(tableNameOf(table))} offset ${indexedRowsMin - 1} limit 1`;
+  return (await client.query(sql)).rows.length > 0;
+}
+
+export interface IndexProgress {
+  /** The index fits the definition, and most rows are in its graph. */
+  readonly isBuilt: boolean;
+  /** From 0 to 1. */
+  readonly share: number;
+  readonly problem: string | null;
+}
+
+/** For those who wait for the indexer of a node. A collection without an asynchronous index counts as built. */
+export async function readIndexProgress(client: pg.Client, name: string): Promise<IndexProgress> {
+  const { rows } = await client.query<Omit<IndexProgress, 'isBuilt'> & { isBuilt: boolean | null }>(
+    `select coalesce(i.build_progress, 0) as share, i.problem, (
+       select g.state = 'ready' and g.source = pgquorum.index_source(c) and i.waiting <= g.rows / 4 + ${indexedRowsMin}
+       from pgquorum.serving_generation(c.name) g) as "isBuilt"
+     from pgquorum.vector_index i join pgquorum.collection c on c.name = i.collection
+     where c.name = $1 and ${isWantedSql}`,
+    [name],
+  );
+  if (rows[0] === undefined) return { isBuilt: true, share: 1, problem: null };
+  return { ...rows[0], isBuilt: rows[0].isBuilt ?? !(await hasManyRows(client, name)) };
+}

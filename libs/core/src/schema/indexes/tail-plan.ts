@@ -1,0 +1,74 @@
+/**
+ * Decides what happens to the entries that wait for the graph. Pure.
+ *
+ * Linking an entry costs several times as much as its share of a build in memory. So a large tail gets a new
+ * generation, and a load that nobody searches is left alone until it ends.
+ */
+import type { Quantization } from '../../collections/definition.ts';
+import { indexedAs } from '../../collections/indexes.ts';
+import type { Vectors } from '../../collections/vector-index.ts';
+
+/** A smaller collection has no generation. Comparing all its rows takes no longer than a search through a graph. */
+export const indexedRowsMin = 500;
+/** Up to so many entries, a tail may grow beyond its usual bound, because a build soon replaces it. */
+const smallRows = 200_000;
+const linkPerBuild = 4;
+/** A search reads a tail of this size about as fast as it reads the graph. */
+const tailBytes = 4_000_000;
+/** A build begins when there are this many entries for each row. */
+const entriesPerRowMax = 4 / 3;
+
+export function codeBytes(vectors: Vectors, quantization: Quantization): number {
+  const { dimension } = vectors;
+  const bytes = { vector: 4 * dimension, halfvec: 2 * dimension, bit: dimension / 8, sparsevec: 1000 };
+  return bytes[indexedAs(vectors, quantization).vectorType];
+}
+
+export interface Tail {
+  readonly waiting: number;
+  /** The vectors in the table, and the entries in graph and tail, at the last count. */
+  readonly rows: number;
+  readonly entries: number;
+  readonly codeBytes: number;
+  /** So many entries fit into the memory of a build. It adds the others as slowly as linking does. */
+  readonly buildEntriesMax: number;
+  /** Many entries were appended a moment ago. */
+  readonly isBusy: boolean;
+  /** A search has read the graph lately. */
+  readonly isSearched: boolean;
+  /** The state of the next generation. `stalled`: its build waits for something, or cannot begin. */
+  readonly next: 'none' | 'working' | 'stalled';
+}
+
+export interface TailPlan {
+  readonly links: boolean;
+  readonly rebuilds: boolean;
+  /** A load is under way, which nothing should slow down. */
+  readonly isLoading: boolean;
+  /** While so many entries wait, writers insert into the graph. */
+  readonly waitingMax: number;
+}
+
+const usualMax = (bytes: number): number => Math.max(1000, Math.round(tailBytes / (bytes + 100)));
+
+/** The bound of a tail that no load is filling. */
+export const waitingMaxOf = ({ rows, codeBytes: bytes }: Pick<Tail, 'rows' | 'codeBytes'>): number =>
+  Math.max(usualMax(bytes), rows < smallRows ? Math.min(smallRows, 10 * rows) : 0);
+
+export function planTail(tail: Tail): TailPlan {
+  const { waiting, rows, entries, buildEntriesMax, isBusy, isSearched, next } = tail;
+  const loadMax = Math.max(smallRows, rows <= buildEntriesMax ? rows : 0);
+  const isLoad = isBusy && !isSearched;
+  const isLoading = isLoad && waiting < 0.75 * loadMax;
+  const buildCost = rows + (linkPerBuild - 1) * Math.max(0, rows - buildEntriesMax);
+  const isBuildCheaper = waiting >= indexedRowsMin && linkPerBuild * waiting > buildCost;
+  const isOutdated = entries > entriesPerRowMax * rows + indexedRowsMin / 5;
+  const letsPass = isLoading || (isBusy && waiting < usualMax(tail.codeBytes) / 4);
+  const isReplaced = isBuildCheaper && next !== 'stalled';
+  return {
+    links: waiting > 0 && !letsPass && !isReplaced,
+    rebuilds: next === 'none' && !letsPass && (isBuildCheaper || isOutdated),
+    isLoading,
+    waitingMax: Math.max(waitingMaxOf(tail), isLoad || isReplaced ? loadMax : 0),
+  };
+}

@@ -1,0 +1,255 @@
+-- The asynchronous vector index (docs/internals/vector-index.md).
+--
+-- Each node has its own. A generation of it has two tables of keys and codes, index_tail_<number> and
+-- index_graph_<number>, and two functions. The replicator makes them (libs/core/src/collections/vector-index.ts).
+
+create sequence pgquorum.index_number as integer;
+comment on sequence pgquorum.index_number is 'The numbers of the generations of vector indexes.';
+
+create table pgquorum.index_generation (
+  number integer not null,
+  collection text collate "C",
+  relation regclass not null,
+  vectors jsonb not null,
+  column_type text collate "C" not null,
+  source text collate "C" not null,
+  quantization text collate "C" not null,
+  candidates integer not null,
+  measured_rows bigint not null,
+  state text collate "C" not null default 'filling',
+  filled_to jsonb,
+  rows bigint not null,
+  entries bigint not null default 0,
+  writes bigint not null,
+  constraint index_generation_pkey primary key (number),
+  constraint index_generation_collection foreign key (collection) references pgquorum.collection (name)
+    on delete set null,
+  constraint index_generation_state check (state in ('filling', 'building', 'ready'))
+);
+comment on table pgquorum.index_generation is
+  'The generations of the asynchronous vector indexes of this node. The triggers of a collection write to each of its'
+  ' generations.';
+comment on column pgquorum.index_generation.collection is
+  'Null if the generation is retired. Its tables are dropped when no older transaction can write to them.';
+comment on column pgquorum.index_generation.vectors is 'The result of indexed_vectors when the generation began.';
+comment on column pgquorum.index_generation.source is 'The result of index_source when the generation began.';
+comment on column pgquorum.index_generation.candidates is
+  'How many binary codes a search for ten rows needs. It was measured when the table had measured_rows vectors.';
+comment on column pgquorum.index_generation.state is
+  'filling: older rows still lack an entry. building: every row has one, but there is no graph yet.';
+comment on column pgquorum.index_generation.filled_to is 'The last key that filling has reached, as texts.';
+comment on column pgquorum.index_generation.rows is 'The vectors in the table at the last count.';
+comment on column pgquorum.index_generation.entries is 'The entries at the last count, with the outdated ones.';
+comment on column pgquorum.index_generation.writes is 'The result of table_activity at the last count.';
+
+-- A new row replaces the last one. So readers find it first, however many old rows a long snapshot keeps.
+create table pgquorum.index_progress (
+  generation integer not null,
+  round bigint not null,
+  watermark bigint not null,
+  linked bigint not null,
+  waiting_max bigint not null,
+  constraint index_progress_pkey primary key (generation, round),
+  constraint index_progress_generation foreign key (generation) references pgquorum.index_generation (number)
+    on delete cascade
+);
+comment on table pgquorum.index_progress is 'How far the entries of a generation have moved from its tail to its graph.';
+comment on column pgquorum.index_progress.watermark is
+  'The tail has no entry up to this number, and no running transaction can add one.';
+comment on column pgquorum.index_progress.linked is 'How many of the numbers drawn so far are not in the tail.';
+comment on column pgquorum.index_progress.waiting_max is
+  'While the tail has this many entries, the triggers insert into the graph, and writers wait for that.';
+
+create function pgquorum.indexed_vectors(definition jsonb) returns jsonb
+  language sql immutable
+  return jsonb_build_object('column', coalesce(definition #> '{attached,embedding}', '"embedding"'),
+    'vectorType', definition -> 'vectorType', 'dimension', definition -> 'dimension', 'metric', definition -> 'metric');
+comment on function pgquorum.indexed_vectors(jsonb) is
+  'The part of a collection''s definition that a generation must have in order to serve its searches.';
+
+create function pgquorum.index_source(c pgquorum.collection) returns text
+  language sql stable
+  return md5(concat_ws(' ', c.relation::oid, extract(epoch from c.unversioned_at), c.partitions,
+    pgquorum.indexed_vectors(c.definition), c.definition -> 'index', c.definition -> 'quantization', (
+      select a.xmin::text from pg_attribute a
+      where a.attrelid = c.relation and a.attname = (pgquorum.indexed_vectors(c.definition) ->> 'column')::name)));
+comment on function pgquorum.index_source(pgquorum.collection) is
+  'A text that changes when the index needs a new generation: its options have changed, or vectors may have changed'
+  ' without a trigger.';
+
+-- Declared immutable for the same reason as has_its_key.
+create function pgquorum.column_type(of_table regclass, column_name name) returns text
+  language plpgsql immutable set search_path = pg_catalog, pg_temp set quote_all_identifiers = off as $$
+begin
+  return (select format_type(a.atttypid, a.atttypmod) from pg_attribute a
+    where a.attrelid = of_table and a.attname = column_name);
+end
+$$;
+comment on function pgquorum.column_type(regclass, name) is
+  'The type of a column, or null. With it the triggers keep working when the column of the vectors is changed.';
+
+create function pgquorum.table_activity(c pgquorum.collection, out writes bigint, out rows bigint)
+  returns setof record language sql stable
+begin atomic
+  -- A truncate counts no deletes. So the live rows are a part of the sum.
+  select sum(pg_stat_get_tuples_inserted(t) + pg_stat_get_tuples_updated(t) + 2 * pg_stat_get_tuples_deleted(t)
+      + pg_stat_get_live_tuples(t))::bigint, sum(pg_stat_get_live_tuples(t))::bigint
+    from unnest(c.relation::oid || array(select p::oid from jsonb_object_keys(c.partitions) p)) t;
+end;
+comment on function pgquorum.table_activity(pgquorum.collection) is
+  'From the statistics of a collection''s table: a number that changes with each write, and its rows. Takes no lock.';
+
+create function pgquorum.clamped(value real[]) returns real[]
+  language sql immutable strict parallel safe
+  return array(select least(greatest(v.x, -65504), 65504)::real from unnest(value) with ordinality v(x, place)
+    order by v.place);
+comment on function pgquorum.clamped(real[]) is 'Limits the elements to what half precision can hold.';
+
+create function pgquorum.largest_elements(sparse anyelement, count integer) returns anyelement
+  language plpgsql immutable strict parallel safe set search_path = pg_catalog, pg_temp set extra_float_digits = 1 as $$
+declare
+  parts text[] := string_to_array(sparse::text, '/');
+begin
+  return '{' || array_to_string(array(select e from unnest(string_to_array(btrim(parts[1], '{}'), ',')) e
+    order by abs(split_part(e, ':', 2)::float8) desc, e collate "C" limit count), ',') || '}/' || parts[2];
+end
+$$;
+comment on function pgquorum.largest_elements(anyelement, integer) is
+  'Leaves a sparse vector only as many elements as an HNSW index takes.';
+
+create view pgquorum.index_state as
+select g.*, p.round, p.watermark, p.linked, p.waiting_max,
+  coalesce(pg_sequence_last_value(to_regclass('pgquorum.index_tail_' || g.number || '_number')), 0) as appended,
+  b.phase, b.blocks_done::float8 / nullif(b.blocks_total, 0) as phase_progress
+from pgquorum.index_generation g
+cross join lateral (
+  select * from pgquorum.index_progress p where p.generation = g.number order by p.round desc limit 1
+) p
+left join lateral (
+  select * from pg_stat_progress_create_index b where g.state = 'building' and b.datname = current_database()
+    and b.relid = to_regclass('pgquorum.index_graph_' || g.number) limit 1
+) b on true
+where g.collection is not null;
+comment on view pgquorum.index_state is 'The generations that are not retired, with their tails and their builds.';
+
+create function pgquorum.serving_generation(of_collection text) returns setof pgquorum.index_generation
+  language sql stable
+begin atomic
+  select g.* from pgquorum.index_generation g join pgquorum.collection c on c.name = g.collection
+  where g.collection = of_collection and g.state <> 'filling' and g.vectors = pgquorum.indexed_vectors(c.definition)
+  order by g.state = 'ready' desc limit 1;
+end;
+comment on function pgquorum.serving_generation(text) is 'The generation that searches read. No row if there is none.';
+
+create view pgquorum.vector_index as
+select c.name as collection, s.quantization,
+  case when s.number is null then greatest(a.rows, n.rows)
+    else greatest(0, s.appended - s.linked) + case s.state when 'ready' then 0 else s.entries end end as waiting,
+  case s.state when 'ready' then s.waiting_max end as waiting_max,
+  case when n.state = 'filling' then 0.1 * least(1, n.entries::float8 / greatest(n.rows, 1))
+    when n.phase like 'building%' then 0.1 + 0.85 * coalesce(n.phase_progress, 0)
+    when n.phase like '%validation%' or n.phase = 'waiting for old snapshots' then 0.95
+    when n.state = 'building' then 0.1 end as build_progress,
+  coalesce(n.phase like 'waiting%', false) as build_waits,
+  c.index_problem as problem
+from pgquorum.collection c cross join lateral pgquorum.table_activity(c) a
+left join pgquorum.index_state s on s.number = (select g.number from pgquorum.serving_generation(c.name) g)
+left join pgquorum.index_state n on n.collection = c.name and n.state <> 'ready'
+where c.definition #>> '{index,type}' = 'async';
+comment on view pgquorum.vector_index is 'The asynchronous vector index of each collection that has one, on this node.';
+comment on column pgquorum.vector_index.quantization is
+  'What the index holds of each vector. Null while searches compare all rows, as they do in a small collection.';
+comment on column pgquorum.vector_index.waiting is
+  'About how many rows are not in the graph yet. Searches find them too, but have to read them all.';
+comment on column pgquorum.vector_index.waiting_max is
+  'While this many rows wait, writers insert into the graph themselves, which slows them down.';
+comment on column pgquorum.vector_index.build_progress is 'From 0 to 1 while a new graph is built, otherwise null.';
+comment on column pgquorum.vector_index.build_waits is 'The build waits for older transactions, such as pg_dump.';
+
+-- Searching in SQL
+-- ---------------------------------------------------------------------------------------------------------------------
+
+create function pgquorum.search_near(collection text, near text, k integer)
+  returns table (id text, distance double precision)
+  language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off set enable_sort = off
+  set enable_memoize = off set datestyle = 'ISO, YMD' set timezone = 'UTC' set bytea_output = hex
+  set extra_float_digits = 1 as $$
+declare
+  c pgquorum.collection;
+  g pgquorum.index_generation;
+  vectors jsonb;
+  rows text;
+  target text;
+  shown text;
+  has_key text;
+  candidates integer;
+  times integer;
+  ids text[];
+  distances double precision[];
+  ef_search text;
+  iterative_scan text;
+begin
+  select * into c from pgquorum.collection l where l.name = search_near.collection;
+  if not found then
+    raise exception 'there is no collection %', left(search_near.collection, 80) using errcode = 'PQ001';
+  end if;
+  perform pgquorum.require_rights(c, false);
+  vectors := pgquorum.indexed_vectors(c.definition);
+  if vectors -> 'dimension' = '0' then
+    raise exception 'collection % has no vector column of a fixed dimension', c.name using errcode = '0A000';
+  elsif near is null or (k between 1 and 10000) is not true then
+    raise exception 'near must be a vector, and k must be from 1 to 10000' using errcode = '22023';
+  end if;
+  rows := format('%I.%I', c.table_schema, c.table_name);
+  target := format(case vectors ->> 'vectorType' when 'bit' then '%L::pg_catalog.%I' else '%L::public.%I' end,
+    near, vectors ->> 'vectorType');
+  select format('pgquorum.key_text(%s) as id, t.%I operator(public.%s) %s as distance',
+      string_agg(format('t.%I::text', n.name), ', ' order by n.place), vectors ->> 'column',
+      '{"cosine": "<=>", "l2": "<->", "inner-product": "<#>", "l1": "<+>", "hamming": "<~>", "jaccard": "<%>"}'::jsonb
+        ->> (vectors ->> 'metric'), target),
+    string_agg(format('t.%I = e.key%s', n.name, n.place - 1), ' and ')
+    into shown, has_key from unnest(c.key_columns) with ordinality n(name, place);
+  -- The snapshot of the caller may name a generation that was dropped since.
+  select * into g from pgquorum.serving_generation(c.name) s
+    where to_regclass('pgquorum.index_graph_' || s.number) is not null;
+  if found then
+    -- The gateway searches in the same way (libs/core/src/data/search/entries.ts).
+    candidates := case g.quantization when 'binary' then ceil(g.candidates * (greatest(k, 10) / 10.0) ^ 0.75) end;
+    candidates := greatest(candidates, ceil(1.2 * k) + 4);
+    -- This also loads pgvector, whose settings are unknown before.
+    execute 'select ' || target;
+    ef_search := current_setting('hnsw.ef_search', true);
+    iterative_scan := current_setting('hnsw.iterative_scan', true);
+    perform set_config('hnsw.ef_search', least(1000, greatest(candidates, 128))::text, true),
+      set_config('hnsw.iterative_scan', 'relaxed_order', true);
+    foreach times in array '{1, 4}'::integer[] loop
+      execute format('select array_agg(f.id), array_agg(f.distance) from (select distinct * from (
+          select %1$s from pgquorum.index_nearest_%2$s(%3$s, %4$s) e,
+            lateral (select * from %5$s t where %6$s offset 0) t
+          where pgquorum.index_code_%2$s(t.%7$I) operator(%8$I.=) e.code limit %9$s) f) f',
+        shown, g.number, target, 8 * times * candidates, rows, has_key, vectors ->> 'column',
+        case when g.quantization = 'binary' or vectors ->> 'vectorType' = 'bit' then 'pg_catalog' else 'public' end,
+        times * candidates) into ids, distances;
+      exit when cardinality(ids) >= greatest(k, 0.7 * candidates);
+      ids := null;
+    end loop;
+    perform set_config('hnsw.ef_search', ef_search, true), set_config('hnsw.iterative_scan', iterative_scan, true);
+  end if;
+  if ids is not null then
+    return query select f.id, f.distance from unnest(ids, distances) f(id, distance) where f.distance <> 'NaN'
+      order by f.distance, f.id collate "C" limit k;
+  else
+    -- The sum keeps an index of pgvector out, which might return fewer rows.
+    return query execute format('select * from (select f.id, f.distance + 0 from (select %s from %s t) f
+      order by 2, f.id collate "C" limit %s) f (id, distance) where f.distance <> ''NaN''', shown, rows, k);
+  end if;
+end
+$$;
+comment on function pgquorum.search_near(text, text, integer) is 'Does the work of search, as pgquorum''s own role.';
+
+-- The cast runs with the rights of the caller, who may have written it.
+create function pgquorum.search(collection text, near anycompatible, k integer default 10)
+  returns table (id text, distance double precision)
+  language sql stable as 'select * from pgquorum.search_near(collection, near::pg_catalog.text, k)';
+comment on function pgquorum.search(text, anycompatible, integer) is
+  'The k rows of this node that are nearest to a vector, by the metric of the collection. Uses its asynchronous index.';
