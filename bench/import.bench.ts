@@ -1,8 +1,7 @@
 /**
  * Measures the import of the gateway with rows of 768 dimensions. The baseline is the same rows in batches to
  * POST …/vectors, sent one after the other or by four clients. There are three nodes, each row is written at ONE, and
- * everything runs on one machine. With an index the import is small, so that the index stays. `import-index` measures
- * a large one.
+ * everything runs on one machine.
  *
  *     npx node dist/bench/import.bench.js
  */

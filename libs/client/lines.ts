@@ -70,7 +70,6 @@ export async function* importItems(
   const startedAt = performance.now();
   let [line, written, failed] = [from, 0, 0];
   let token: string | null | undefined;
-  let about: Pick<ImportReport, 'indexJob' | 'hint'> = {};
   const report = (done: boolean, errors: ImportReport['errors']): ImportReport => ({
     line,
     written,
@@ -79,7 +78,6 @@ export async function* importItems(
     done,
     ...(errors === undefined || errors.length === 0 ? {} : { errors }),
     ...(done && token !== undefined ? { token } : {}),
-    ...about,
   });
   const send = async (lines: string, before: number): Promise<ImportReport[]> => {
     const text = await transport.text(
@@ -106,7 +104,6 @@ export async function* importItems(
     written += last.written;
     failed += last.failed;
     token = last.token;
-    about = { ...about, ...indexOf(last) };
     yield report(
       false,
       reports.flatMap(({ errors = [] }) => errors.map((one) => ({ ...one, line: before + one.line }))),
@@ -117,12 +114,6 @@ export async function* importItems(
   if (parts > 1 || from > 0) token = (await send('', line)).at(-1)!.token;
   yield report(true, undefined);
 }
-
-/** What a report says about the vector index. */
-const indexOf = ({ indexJob, hint }: ImportReport): Pick<ImportReport, 'indexJob' | 'hint'> => ({
-  ...(indexJob === undefined ? {} : { indexJob }),
-  ...(hint === undefined ? {} : { hint }),
-});
 
 const parseLines = <T>(text: string): T[] =>
   text

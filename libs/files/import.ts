@@ -22,9 +22,6 @@ export interface FileProgress {
   readonly done: number;
   /** The rows of the file. Estimated from the bytes that were read, if the file does not say it. Null for a pipe. */
   readonly total: number | null;
-  /** The job that builds the index after a large import. */
-  readonly indexJob?: string;
-  readonly hint?: string;
   /** Whether the ids are row numbers. */
   readonly isNumbered?: boolean;
 }
@@ -103,13 +100,12 @@ export async function* importSource(
     }
   }
   for await (const report of client.vectors.import(name, items(), options)) {
-    const { indexJob = before.indexJob, hint } = report;
     const sent = places.splice(0, report.line - reported);
     for (const { line, error } of report.errors ?? []) fail(sent[line - reported - 1]!, error.detail);
     reported = report.line;
     const [written, failed] = [before.written + report.written, before.failed + report.failed + unreadable];
     const done = report.line + unreadable;
     const total = report.done ? done : source.estimate();
-    yield { written, failed, failures: [...failures], done, total, indexJob, hint, isNumbered };
+    yield { written, failed, failures: [...failures], done, total, isNumbered };
   }
 }

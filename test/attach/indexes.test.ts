@@ -47,6 +47,22 @@ const indexesOf = async (cluster: TestCluster, place: number, name: string): Pro
     )
   ).map(({ line }) => line);
 
+test('attach warns of a node that has a vector index and no rows yet, and leaves the index', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  for (const place of [0, 1])
+    await cluster.query(
+      place,
+      `create table papers (id text primary key, embedding vector(3));
+       create index papers_hnsw on papers using hnsw (embedding vector_cosine_ops)`,
+    );
+  await cluster.query(0, `insert into papers values ('old', '[1, 2, 3]')`);
+  const { warnings } = await attach(cluster, 'papers', { table: 'public.papers' });
+  expect(warnings).toEqual([
+    expect.stringMatching(/^n2 has no rows yet, but "papers_hnsw": .* if you drop that now/),
+  ]);
+  expect((await indexesOf(cluster, 1, 'papers')).join()).toContain('papers_hnsw');
+});
+
 test('a table that attach creates has its vector indexes when the job is done, even if the job is killed', async () => {
   await using cluster = await foundTestCluster({ count: 2 });
   cluster.replicate();

@@ -11,7 +11,6 @@ import { windowKeys } from '#core/data/rows/page.pg.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { tenantStatement } from '#core/data/search/tenant-sql.ts';
-import { importIndexJob } from '#core/schema/ddl/import-index.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type PgquorumError, type StartedJob } from '../../libs/client/index.ts';
 import { listen } from '../changelog/change-listener.ts';
@@ -462,13 +461,6 @@ test('a list ends with the rows of its tenant, and a job changes and shows only 
   expect(await codeOf(acme.jobs.get(started.job.id))).toBe('job_not_found');
   expect(await sql('select from many', node)).toHaveLength(windowKeys);
   await root.collections.drop('many');
-});
-
-test('a large import of a tenant does not remove the vector index', async () => {
-  await create('kept', { shards: 1, index: { type: 'hnsw', m: 4, efConstruction: 8 } });
-  const rows = Array.from({ length: 2000 }, (_, n) => row(String(n), n));
-  expect((await allOf(acme.vectors.import('kept', rows))).at(-1)).toMatchObject({ written: 2000 });
-  expect((await root.jobs.list({ kind: importIndexJob.kind })).items).toEqual([]);
 });
 
 describe('when nodes write concurrently,', () => {

@@ -11,7 +11,6 @@ import { bulkDecisionJob, bulkDecisionWork } from '#core/data/conflicts/bulk-dec
 import { changeRowsWork, deleteRowsJob, patchRowsJob } from '#core/data/rows/change-job.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
 import { indexJob, indexWork } from '#core/schema/ddl/index-job.pg.ts';
-import { importIndexJob, importIndexWork } from '#core/schema/ddl/import-index.pg.ts';
 import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
 import { ddlWork } from '#core/schema/ddl/ddl-job.pg.ts';
 import { addReplicaWork } from '#core/membership/joining/add-work.pg.ts';
@@ -59,7 +58,6 @@ export function jobWorks(r: Replication): JobWorks {
     ...ddlJob.runBy(ddlWork),
     ...deleteRowsJob.runBy(rows),
     ...patchRowsJob.runBy(rows),
-    ...importIndexJob.runBy(importIndexWork),
     ...indexJob.runBy(indexWork),
     ...moveJob.runBy(moveWork(shards)),
     ...preflightJob.runBy(preflightWork(needs)),

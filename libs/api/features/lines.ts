@@ -30,13 +30,6 @@ export const importReport = z
           'its position.',
       ),
     secondsLeft: z.int().optional().describe('Estimated, if the request has a `content-length`.'),
-    indexJob: z
-      .string()
-      .optional()
-      .describe(
-        'The import is large, so this job builds the vector index afterwards. Until then searches compare all rows.',
-      ),
-    hint: z.string().optional().describe('Why the import is slow, or what would make it faster.'),
     error: itemProblem.optional().describe('Why the import ended before the end of its body.'),
   })
   .meta({ id: 'ImportReport' });

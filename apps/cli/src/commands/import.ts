@@ -168,10 +168,9 @@ async function write(wish: Wish, files: readonly DataFile[], cli: Cli): Promise<
       bar.update({ done: 0, total: source.total, unit: 'rows' });
       const sent = { before: last, consistency: wish.consistency };
       for await (const progress of importSource(cli.client, collection, source, sent)) {
-        const { done, total, failures, hint } = progress;
+        const { done, total, failures } = progress;
         for (const one of cli.options.json ? [] : failures.slice(last?.failures.length))
           cli.warn(oneLine(`${one.place}: ${one.problem}`));
-        if (hint !== undefined && hint !== last?.hint) cli.note(hint);
         bar.update({ done, total, unit: 'rows' });
         last = progress;
       }
@@ -183,13 +182,11 @@ async function write(wish: Wish, files: readonly DataFile[], cli: Cli): Promise<
       await source.close();
     }
   }
-  const { written, failed, failures, indexJob } = last!;
+  const { written, failed, failures } = last!;
   const summary = `imported ${counted(written, 'row')} into ${wish.collection}`;
   cli.print(
-    { written, failed, failures, indexJob },
+    { written, failed, failures },
     failed === 0 ? summary : `${summary}; ${countText(failed)} failed`,
   );
-  if (indexJob !== undefined && !cli.options.json)
-    cli.note(`Searches work now, and get faster when the index is built: pgquorum jobs wait ${indexJob}`);
   return failed === 0 ? exitCodes.done : exitCodes.failed;
 }

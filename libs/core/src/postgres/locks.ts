@@ -70,11 +70,6 @@ const keyOf = (name: string, of?: string): string =>
 export const locks = {
   /** For the process that runs a job, until the run ends. */
   job: (id: string): string => keyOf('job', `${id}::text`),
-  /**
-   * Shared by the gateways that import many rows into a collection, on the home of the job that builds its vector index
-   * afterwards. The job only tries whether it is free.
-   */
-  imports: (collection: string): string => keyOf('imports into', collection),
   /** For the session that corrects the sequences of the users. It is only tried. */
   sequences: keyOf('sequences'),
   /** For the job that builds indexes of a collection, on the node where it builds them. */

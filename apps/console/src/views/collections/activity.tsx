@@ -78,7 +78,6 @@ export async function runImport(
     update(stopped.signal.aborted ? { state: 'cancelled' } : { state: 'failed', error: toError(cause) });
   }
   removeEventListener('beforeunload', warn);
-  if (now.last?.indexJob !== undefined) follow(collection, now.last.indexJob, 'Building the index');
   reloadAll();
 }
 
@@ -111,7 +110,6 @@ const ImportState = ({ label, of: { state, progress, last, error } }: { label: s
     </div>
     <JobProgress label="Import" state={state} progress={progress} />
     {(state === 'cancelled' || state === 'failed') && <p class="muted">The rows that were written stay.</p>}
-    {state === 'running' && last?.hint && <p class="muted">{last.hint}</p>}
     <ErrorNotice error={error} />
     {last && (
       <Failures count={last.failed} first={last.failures} title={`${plural(last.failed, 'row')} failed`} />

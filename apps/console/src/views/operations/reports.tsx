@@ -23,7 +23,6 @@ const titles: Readonly<Record<string, string>> = {
   'verify-backup': 'Verify a backup',
   ddl: 'Alter a table',
   index: 'Build indexes',
-  'import-index': 'Build an index after an import',
 };
 
 const argumentsOf = (job: Job) => (job.arguments ?? {}) as Readonly<Record<string, unknown>>;

@@ -7,7 +7,6 @@ import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { blockDigest, type Block, type BodyPart } from '#core/data/imports/blocks.ts';
 import { importBody, type ReadyBlock } from '#core/data/imports/import.ts';
-import { LargeLoads, type LoadView } from '#core/data/imports/large-loads.pg.ts';
 import type { ParseLine } from '#core/data/imports/line.ts';
 import type { BlockOutcome, ImportProgress } from '#core/data/imports/progress.ts';
 import { readyBlock } from '#core/data/imports/write-block.pg.ts';
@@ -17,7 +16,6 @@ import { tokenText } from '#core/data/writes/token.ts';
 import type { WriteContext, Writer } from '#core/data/writes/writer.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
-import type { Logger } from '#core/platform/observability/logger.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
 import { retry, until } from '#core/platform/loops.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
@@ -41,7 +39,7 @@ const positionsPauseMs = 250;
 const endMs = 5000;
 
 /** The progress as the caller sees it. */
-export interface NamedProgress extends Omit<ImportProgress, 'names'>, LoadView {
+export interface NamedProgress extends Omit<ImportProgress, 'names'> {
   /** Only set if the length of the body is known. */
   readonly secondsLeft?: number;
   /**
@@ -71,7 +69,6 @@ export class ImportOperations implements OnModuleDestroy {
     readonly nodes: Nodes;
     readonly metrics: GatewayMetrics;
   };
-  readonly #loads: LargeLoads;
   readonly #open = new OpenStreams({ of: 'imports', max: importsMax });
 
   constructor(parts: {
@@ -80,10 +77,8 @@ export class ImportOperations implements OnModuleDestroy {
     writer: Writer;
     nodes: Nodes;
     metrics: GatewayMetrics;
-    logger: Logger;
   }) {
     this.#parts = parts;
-    this.#loads = new LargeLoads(parts);
   }
 
   /**
@@ -116,7 +111,7 @@ export class ImportOperations implements OnModuleDestroy {
         },
       });
       const linesAll = (): number | null => (share === undefined ? null : linesRead / share());
-      return this.#named(name, { reports, linesAll, tenant: caller.tenant }, signal);
+      return this.#named(name, { reports, linesAll }, signal);
     });
   }
 
@@ -125,9 +120,7 @@ export class ImportOperations implements OnModuleDestroy {
     {
       reports,
       linesAll,
-      tenant,
     }: {
-      readonly tenant: string | null;
       readonly reports: AsyncGenerator<ImportProgress, void>;
       /** An estimate. Null if the length of the body is not known. */
       readonly linesAll: () => number | null;
@@ -135,8 +128,7 @@ export class ImportOperations implements OnModuleDestroy {
     signal: AbortSignal,
   ): AsyncGenerator<NamedProgress, void> {
     const left = new TimeLeft();
-    for await (const { names, ...progress } of reports) {
-      const report = { ...progress, ...(tenant === null && (await this.#loads.view(collection))) };
+    for await (const { names, ...report } of reports) {
       const total = linesAll();
       const seconds = total === null ? null : left.seconds(report.line, total, monotonicMs());
       if (report.done)
@@ -167,7 +159,6 @@ export class ImportOperations implements OnModuleDestroy {
     block: Block,
     { from, call, parse }: { readonly from: number; readonly call: WriteCall; readonly parse: ParseLine },
   ): Promise<ReadyBlock> {
-    await this.#loads.waitForRebuild(name);
     const digest = call.idempotencyKey === null ? '' : blockDigest(block);
     const context = (): Promise<WriteContext> =>
       retry(
@@ -184,22 +175,18 @@ export class ImportOperations implements OnModuleDestroy {
     const { writer } = this.#parts;
     const { tenant } = call.caller;
     const { ids, write } = await readyBlock({ writer, collection, tenant, block, parse, from, contextOf });
-    return { ids, write: async () => this.#count(collection, tenant, await write()) };
+    return { ids, write: async () => this.#count(collection, await write()) };
   }
 
-  #count(collection: WriteContext['collection'], tenant: string | null, outcome: BlockOutcome): BlockOutcome {
+  #count({ name }: WriteContext['collection'], outcome: BlockOutcome): BlockOutcome {
     const { metrics } = this.#parts;
-    const { name } = collection;
-    // A large load removes the vector index for a while. One tenant must not do that to all others.
-    if (tenant === null) this.#loads.wrote(collection, outcome.written);
     for (let left = outcome.written; left > 0; left -= 1) metrics.countWrite(name, 'ok');
     for (const { error } of outcome.failures) metrics.countWrite(name, error.code);
     return outcome;
   }
 
-  onModuleDestroy(): Promise<void> {
+  onModuleDestroy(): void {
     this.#open.end();
-    return this.#loads.close();
   }
 }
 

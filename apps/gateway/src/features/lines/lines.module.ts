@@ -4,7 +4,7 @@ import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { Exporter } from '#core/data/exports/exporter.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { Writer } from '#core/data/writes/writer.pg.ts';
-import { loggerToken, provide, settingsToken } from '../../core.module.ts';
+import { provide, settingsToken } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { ExportOperations } from './exports.ts';
 import { LinesGrpcController } from './grpc.controller.ts';
@@ -15,9 +15,9 @@ import { ImportOperations } from './imports.ts';
   providers: [
     provide(
       ImportOperations,
-      [settingsToken, CollectionDirectory, Writer, Nodes, GatewayMetrics, loggerToken],
-      (settings, directory, writer, nodes, metrics, logger) =>
-        new ImportOperations({ settings, directory, writer, nodes, metrics, logger }),
+      [settingsToken, CollectionDirectory, Writer, Nodes, GatewayMetrics],
+      (settings, directory, writer, nodes, metrics) =>
+        new ImportOperations({ settings, directory, writer, nodes, metrics }),
     ),
     provide(
       ExportOperations,

@@ -115,9 +115,6 @@ class AsyncVectors(AsyncVectorsCalls):
                 total["written"] += last["written"]
                 total["failed"] += last["failed"]
                 total["rate"] = round(total["written"] / (monotonic() - began))
-                for name in ("indexJob", "hint"):
-                    if name in last:
-                        total[name] = last[name]
                 reporter.report(total.copy(), total["line"])
         # The token of a part only covers that part. An empty part gets one for everything that was written before it.
         if parts != 1 or from_ > 0:

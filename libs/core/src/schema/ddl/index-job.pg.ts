@@ -129,7 +129,7 @@ export async function changeIndexes(
  * Nobody may wait for this lock. A concurrent build waits for all sessions that are in a statement, also for one that
  * waits for the lock. The two would block each other.
  */
-export async function tryLockIndexes(client: pg.Client, collection: string): Promise<boolean> {
+async function tryLockIndexes(client: pg.Client, collection: string): Promise<boolean> {
   const { rows } = await client.query<{ locked: boolean }>(
     `select pg_try_advisory_lock(${locks.indexes('$1::text')}) as locked`,
     [collection],

@@ -3,7 +3,7 @@
  * and runs them. It keeps no state, so it may be repeated after any failure.
  *
  * Everything that builds or drops an index of a collection comes here: creating a collection, joining, attach, the jobs
- * `index`, `import-index` and `ddl`, and the repair of HNSW indexes.
+ * `index` and `ddl`, the indexer, and the repair of HNSW indexes.
  */
 import type pg from 'pg';
 import { tableNameOf } from '../../collections/definition.ts';
