@@ -5,7 +5,6 @@
  */
 import { existsSync, readFileSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { hasPgvectorFaults, pgvectorSafe } from '#core/membership/preflight/preflight.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { makeTraversableFolder, serverAccount } from './account.ts';
 import type { DataFolder } from './data-folder.ts';
@@ -58,11 +57,6 @@ export async function choosePostgres(
   writeFileSync(`${memoryOf(folder)}.new`, `${JSON.stringify(origin)}\n`, { flush: true });
   renameSync(`${memoryOf(folder)}.new`, memoryOf(folder));
   print(`Postgres ${version} from ${source}, with pgvector ${pgvector}`);
-  if (hasPgvectorFaults(pgvector))
-    print(
-      `before ${pgvectorSafe}, pgvector has faults that can corrupt HNSW indexes: for more than a trial, start ` +
-        'with PGQUORUM_PG_SOURCE=docker or wheel, which have a newer one',
-    );
   return installation;
 }
 

@@ -180,9 +180,10 @@ testOrder(
     process.env['PATH'] += `:${wheel}`;
     expect(await choose(16)).toMatchObject({ origin: { pgSource: 'conda' } });
 
-    expect(said.join('\n')).not.toContain('faults');
     await choose(16, { pgBin: join(own, 'bin') });
-    expect(said.at(-1)).toContain('before 0.8.4, pgvector has faults');
+    // The default index is not exposed to the faults of this version.
+    expect(said.at(-1)).toMatch(/with pgvector 0\.8\.1$/);
+    expect(said.join('\n')).not.toContain('faults');
     rmSync(own, { recursive: true });
     await expect(choose(16)).rejects.toMatchObject({
       code: 'postgres_missing',

@@ -119,7 +119,12 @@ export interface ServerFacts {
     /** False if it can become a superuser, or is itself a member of the role, as the creator of a role is. */
     readonly isOwnerGrantable: boolean;
   }[];
-  readonly vector: { readonly installed: string | null; readonly available: string | null };
+  readonly vector: {
+    readonly installed: string | null;
+    readonly available: string | null;
+    /** One of the HNSW indexes outside the schema pgquorum. */
+    readonly hnswIndex?: string | null;
+  };
   /** The schema of the extension, if it is created. */
   readonly vectorSchema: string | null;
   /** Counted on the whole server. `ours` belong to this cluster, and count as free. */

@@ -138,6 +138,9 @@ const catalogSql = `
       and c.relname in ('node', 'collection')) as "hasSchema",
     jsonb_build_object(
       'installed', (select e.extversion from pg_extension e where e.extname = 'vector'),
+      'hnswIndex', (select min(format('%I.%I', s.nspname, i.relname)) from pg_class i
+        join pg_am m on m.oid = i.relam join pg_namespace s on s.oid = i.relnamespace
+        where m.amname = 'hnsw' and s.nspname <> 'pgquorum'),
       'available', (select a.default_version from pg_available_extensions a where a.name = 'vector')) as vector,
     (select jsonb_build_object('used', count(*), 'ours', count(*) filter (where starts_with(s.slot_name, $1)))
       from pg_replication_slots s) as slots,

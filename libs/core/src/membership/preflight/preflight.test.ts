@@ -119,9 +119,9 @@ test('finds a pgvector that is too old or behind, with the statement if that hel
   expect(compareVersions('1.0', '1.0.0')).toBe(0);
 });
 
-test('warns if the server has a pgvector before 0.8.4, which can damage HNSW indexes', () => {
-  const withVector = (installed: string | null, available: string) => [
-    node(1, { vector: { installed, available } }),
+test('warns if the server has a pgvector before 0.8.4, and an HNSW index that it can damage', () => {
+  const withVector = (installed: string | null, available: string, hnswIndex: string | null = 'near') => [
+    node(1, { vector: { installed, available, hnswIndex } }),
   ];
   for (const version of ['0.8.0', '0.8.3'])
     expect(report(withVector(version, version))).toMatchObject({
@@ -129,6 +129,7 @@ test('warns if the server has a pgvector before 0.8.4, which can damage HNSW ind
       findings: [{ check: 'pgvector_faults', severity: 'warning', why: expect.stringContaining('0.8.4') }],
     });
   expect(said(withVector(null, '0.8.1'))).toEqual(['error n1 pgvector', 'warning n1 pgvector_faults']);
+  expect(said(withVector('0.8.1', '0.8.1', null))).toEqual([]);
   expect(said(withVector('0.8.10', '0.8.10'))).toEqual([]);
   // The faults are in the library, which the server has already replaced.
   expect(said(withVector('0.8.1', '0.8.4'))).toEqual(['advice n1 pgvector']);

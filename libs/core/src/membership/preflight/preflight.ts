@@ -375,9 +375,7 @@ export function compareVersions(a: string, b: string): number {
  */
 const extensionMin = '0.7.0';
 const pgvectorMin = '0.8.0';
-export const pgvectorSafe = '0.8.4';
-
-export const hasPgvectorFaults = (library: string): boolean => compareVersions(library, pgvectorSafe) < 0;
+const pgvectorSafe = '0.8.4';
 
 /**
  * `installed` is the version of the extension in the database. `available` is the version that the server would
@@ -386,15 +384,18 @@ export const hasPgvectorFaults = (library: string): boolean => compareVersions(l
 export const isPgvectorTooOld = (installed: string, available: string | null): boolean =>
   compareVersions(installed, extensionMin) < 0 || compareVersions(available ?? installed, pgvectorMin) < 0;
 
-/** The version of the library counts, not that of the extension in the database. */
+/**
+ * The version of the library counts, not that of the extension in the database. The index `async` is not exposed: its
+ * graphs are never vacuumed, nor built in parallel.
+ */
 function vectorFaults(inspection: Reached): Finding[] {
-  const { installed, available } = inspection.facts.vector;
+  const { installed, available, hnswIndex } = inspection.facts.vector;
   const library = available ?? installed;
   if (library === null || compareVersions(library, pgvectorMin) < 0) return [];
-  if (!hasPgvectorFaults(library)) return [];
+  if (hnswIndex == null || compareVersions(library, pgvectorSafe) >= 0) return [];
   return [
     finding(inspection, 'pgvector_faults', 'warning', {
-      seen: `the server has pgvector ${library}`,
+      seen: `the server has pgvector ${library}, and the database has the HNSW index ${hnswIndex}`,
       why:
         `before ${pgvectorSafe}, vacuum can corrupt HNSW indexes, and before 0.8.2 a parallel build of one can ` +
         `overflow a buffer: install ${pgvectorSafe} or newer on the server, then run alter extension vector update`,

@@ -46,6 +46,10 @@ export interface ReconcileOptions {
 const swapWithinMs = 1000;
 const monitorEveryMs = 500;
 
+/** Before pgvector 0.8.2, a parallel build of an HNSW index can overflow a buffer. */
+const avoidParallelBuildSql = `select set_config('max_parallel_maintenance_workers', '0', $1) from pg_extension e
+  where e.extname = 'vector' and e.extversion ~ '^0[.](7[.]|8[.][01]$)'`;
+
 /** Returns true if it has built an index. */
 export async function reconcileIndexes(
   client: pg.ClientBase,
@@ -61,6 +65,8 @@ export async function reconcileIndexes(
         await run(step);
         continue;
       }
+      if (step.kind === 'reindex' || / using hnsw\b/i.test(step.statement))
+        await client.query(avoidParallelBuildSql, [options.inTransaction === true]);
       try {
         await monitored(client, options.monitor, done, () => run(step));
         hasBuilt = true;
