@@ -94,7 +94,7 @@ const publishedCounter = (registry: Registry): Counter<'origin' | 'format'> =>
 const indexRebuildsCounter = (registry: Registry): Counter<'node' | 'collection'> =>
   new Counter({
     name: 'pgquorum_index_rebuilds_total',
-    help: 'Vector indexes that were rebuilt because they did not reach all rows.',
+    help: 'Graphs of asynchronous vector indexes that were built, and HNSW indexes that were repaired.',
     labelNames: ['node', 'collection'],
     registers: [registry],
   });

@@ -3,7 +3,12 @@ import { z } from 'zod';
 import { attachRequest, detachRequest } from '#core/schema/attach/attach-request.ts';
 import type { AttachPreview } from '#core/schema/attach/attach.pg.ts';
 import { crdtFieldsSchema, strategies } from '#core/collections/conflict-rules.ts';
-import { metricSchema, vectorTypeSchema, type CollectionDefinition } from '#core/collections/definition.ts';
+import {
+  metricSchema,
+  quantizationSchema,
+  vectorTypeSchema,
+  type CollectionDefinition,
+} from '#core/collections/definition.ts';
 import { changeRequest, definitionRequest } from '#core/data/collections/definition-request.ts';
 import { consistencySchema } from '#core/platform/config/levels.ts';
 import { operations } from '../operation.ts';
@@ -78,11 +83,35 @@ export const changedCollection = z
     job: briefJob.optional().describe('The job that builds the indexes, if the change needs any.'),
   })
   .meta({ id: 'ChangedCollection' });
+export const indexStateFields = {
+  node: z.string(),
+  quantization: quantizationSchema
+    .nullable()
+    .describe(
+      'What the index holds of each vector. Null while searches compare all rows, as in a small collection.',
+    ),
+  waiting: z
+    .int()
+    .describe(
+      'About how many rows are not in the graph yet. Searches find them too, but have to read them all.',
+    ),
+  waitingMax: z
+    .int()
+    .nullable()
+    .describe('While this many rows wait, writers insert into the graph themselves, which slows them down.'),
+  buildProgress: z.number().nullable().describe('From 0 to 1 while a new graph is built.'),
+  buildWaits: z.boolean().describe('The build waits for older transactions, such as pg_dump.'),
+  problem: z.string().nullable().describe('Why the last attempt to build or maintain the index has failed.'),
+};
 export const measuredCollection = z
   .object({
     ...fields,
     rows: z.int().describe('Counted on one node. A tenant gets the number of its own rows.'),
     bytes: z.int().describe('A tenant gets 0.'),
+    vectorIndex: z
+      .array(z.object(indexStateFields).meta({ id: 'VectorIndexState' }))
+      .optional()
+      .describe('The index `async` on each node that answers. Absent with other indexes, and for tenants.'),
   })
   .meta({ id: 'MeasuredCollection' });
 

@@ -6,6 +6,7 @@ import { breakerStates } from '#core/cluster/nodes/breaker.ts';
 import { operations } from '../operation.ts';
 import { answer, seesCluster, shortPage, shortPageQuery, shows, time } from '../schemas.ts';
 import { httpOnly } from '../wire.ts';
+import { indexStateFields } from './collections.ts';
 import { localReasons } from '#core/schema/whole/local-tables.ts';
 
 export const node = z
@@ -138,6 +139,12 @@ export const health = shows<Health>()(
         )
         .optional()
         .describe('The tables of attached schemas that are not replicated. Absent if there is none.'),
+      vectorIndexes: z
+        .array(z.object({ collection: z.string(), ...indexStateFields }).meta({ id: 'BusyVectorIndex' }))
+        .optional()
+        .describe(
+          'The indexes `async` that have waiting rows, a build or a problem. Absent if there is none.',
+        ),
       upgrade: z
         .object({
           clusterVersion: z.int(),

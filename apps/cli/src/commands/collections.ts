@@ -9,6 +9,7 @@ import type {
   CollectionRequest,
   ConflictRules,
   PgquorumError,
+  VectorIndexState,
 } from '../../../../libs/client/index.ts';
 import { attachSchemas } from '../attach-schemas.ts';
 import type { Cli } from '../cli.ts';
@@ -107,9 +108,22 @@ const list = command({
     ),
 });
 
+const indexStatesText = (states: readonly VectorIndexState[], cli: Cli): string =>
+  cli.table(states, {
+    NODE: (one) => one.node,
+    QUANTIZATION: (one) => one.quantization ?? 'no graph yet',
+    'WAITING ROWS': (one) => one.waiting,
+    LIMIT: (one) => one.waitingMax,
+    BUILD: ({ buildProgress, buildWaits }) =>
+      buildProgress === null
+        ? null
+        : `${Math.floor(100 * buildProgress)} %${buildWaits ? ', waits for older transactions' : ''}`,
+    PROBLEM: (one) => one.problem,
+  });
+
 const show = command({
   use: 'show <collection>',
-  about: 'Show the definition and the size of a collection',
+  about: 'Show the definition, the size and the vector index of a collection',
   examples: ['pgquorum collections show docs'],
   run: async ({ collection }, cli) => {
     const found = await cli.client.collections.get(collection);
@@ -135,7 +149,8 @@ const show = command({
       attached: one.attached && partsText(one.attached),
       created: found.createdAt,
     });
-    cli.print(found, fields);
+    const states = found.vectorIndex ?? [];
+    cli.print(found, states.length === 0 ? fields : `${fields}\n\n${indexStatesText(states, cli)}`);
   },
 });
 

@@ -18,7 +18,7 @@ import {
   type DefinitionDefaults,
 } from '#core/data/collections/definition-request.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { sizesOf } from '#core/data/collections/sizes.pg.ts';
+import { indexStatesOf, sizesOf } from '#core/data/collections/sizes.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
@@ -154,7 +154,9 @@ export class CollectionsController {
       return { ...viewFor(call, collection), rows, bytes: 0 };
     }
     const found = await this.directory.measure(name, deadline);
-    return { ...view(found), rows: found.rows, bytes: Number(found.bytes) };
+    const measured = { ...view(found), rows: found.rows, bytes: Number(found.bytes) };
+    if (found.definition.index.type !== 'async') return measured;
+    return { ...measured, vectorIndex: await indexStatesOf(this.nodes, found.name) };
   }
 
   @Serves(api.listCollections)

@@ -3,6 +3,7 @@ import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { hasCondition } from '../postgres/sqlstate.ts';
 import { quoteName } from '../postgres/identifier.ts';
+import { generationBytesSql } from './index-state.ts';
 import { locks } from '../postgres/locks.ts';
 import { readWhole } from '../postgres/connect.pg.ts';
 import { type ShardMap } from '../model/shards/entry.ts';
@@ -125,9 +126,9 @@ export async function measureCollection(
     client,
     `select (select count(*) from pgquorum.${quoteName(`version_${table.collection}`)} v where not v.deleted
       and ($3::int[] is null or v.shard = any($3)))::text as rows,
-      (select sum(pg_total_relation_size(t))
+      (select sum(pg_total_relation_size(t)) + ${generationBytesSql('$4')}
         from unnest(pgquorum.tree_of(to_regclass(format('%I.%I', $1::text, $2::text)))) t)::text as bytes`,
-    [table.schema, table.table, shards],
+    [table.schema, table.table, shards, table.collection],
   );
   return { rows: Number(result.rows[0]!.rows), bytes: result.rows[0]!.bytes };
 }

@@ -1,11 +1,11 @@
 /** The definition of a collection, its indexes, and its shards by node. */
 import { Settings2, Trash2, Unlink } from 'lucide-preact';
 import { useState } from 'preact/hooks';
-import type { Collection, Shard } from '#client/index.ts';
+import type { Collection, Shard, VectorIndexState } from '#client/index.ts';
 import { Button } from '../../parts/controls.tsx';
 import { confirm } from '../../parts/dialog.tsx';
 import { Loaded, Notice } from '../../parts/feedback.tsx';
-import { bytesText, countText, plural } from '../../parts/format.ts';
+import { bytesText, countText, dash, plural } from '../../parts/format.ts';
 import { Ago, Card, Facts } from '../../parts/layout.tsx';
 import { Table, type Column } from '../../parts/table.tsx';
 import { toast } from '../../parts/toast.tsx';
@@ -50,6 +50,7 @@ export function Details({ collection }: { readonly collection: Collection }) {
         </Card>
         <Indexes collection={collection} />
       </div>
+      {definition.index.type === 'async' && may('getCollection', name) && <IndexStates name={name} />}
       {may('listShards', name) && <Shards name={name} />}
       {definition.attached && may('detachTable', name) && (
         <Card
@@ -93,6 +94,52 @@ function Indexes({ collection: { definition } }: { readonly collection: Collecti
           <p class="muted">There is no vector index, so searches compare all rows.</p>
         )
       )}
+    </Card>
+  );
+}
+
+const buildText = ({ buildProgress, buildWaits }: VectorIndexState): string =>
+  buildProgress === null
+    ? dash
+    : `${Math.floor(100 * buildProgress)} %${buildWaits ? ', waits for older transactions' : ''}`;
+
+const stateColumns: Column<VectorIndexState>[] = [
+  { title: 'Node', cell: ({ node }) => <strong>{node}</strong> },
+  { title: 'Quantization', wide: true, cell: ({ quantization }) => quantization ?? 'no graph yet' },
+  { title: 'Waiting rows', kind: 'number', cell: ({ waiting }) => countText(waiting) },
+  { title: 'Limit', kind: 'number', wide: true, cell: ({ waitingMax }) => countText(waitingMax) },
+  { title: 'Build', cell: buildText },
+];
+
+function IndexStates({ name }: { readonly name: string }) {
+  const loaded = useLoad((options) => client.collections.get(name, options), [], { everyMs: 15_000 });
+  // An alias may hide this collection, and the answer is then about another one.
+  const states = (loaded.data?.name === name && loaded.data.vectorIndex) || [];
+  if (loaded.data !== undefined && states.length === 0) return null;
+  return (
+    <Card
+      flush
+      title="Vector index by node"
+      description="Searches also find the rows that wait for the graph. At the limit, writes get slower."
+    >
+      {states.map(
+        ({ node, problem }) =>
+          problem !== null && (
+            <Notice key={node} tone="bad">
+              {node} cannot maintain the index: {problem}
+            </Notice>
+          ),
+      )}
+      <Loaded of={loaded}>
+        {() => (
+          <Table
+            label="Vector index by node"
+            columns={stateColumns}
+            rows={states}
+            keyOf={({ node }) => node}
+          />
+        )}
+      </Loaded>
     </Card>
   );
 }

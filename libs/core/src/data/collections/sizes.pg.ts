@@ -6,8 +6,15 @@ import type pg from 'pg';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { onFirst } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import {
+  generationBytesSql,
+  indexStateColumns,
+  type IndexState,
+  type NodeIndexState,
+} from '../../collections/index-state.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { quoteName } from '../../postgres/identifier.ts';
+import { deadlineIn } from '../../postgres/session.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 
 export interface Size {
@@ -25,7 +32,8 @@ const sizesSql = `with free as materialized (
     join pg_class v on v.oid = to_regclass(format('pgquorum.%I', 'version_' || c.name))
     where not exists (select from pg_locks l where l.relation in (c.relation, v.oid) and l.mode = 'AccessExclusiveLock'
       and l.database = (select oid from pg_database where datname = current_database())))
-  select f.name, pg_relation_size(f.versions) > ${countedBytesMax} as estimated, t.rows, t.bytes
+  select f.name, pg_relation_size(f.versions) > ${countedBytesMax} as estimated, t.rows,
+    t.bytes + ${generationBytesSql('f.name')} as bytes
   from free f, lateral (
     select sum(coalesce(nullif(pg_stat_get_live_tuples(r.oid), 0), greatest(r.reltuples, 0)))::float8 as rows,
       sum(pg_total_relation_size(r.oid))::float8 as bytes
@@ -52,6 +60,24 @@ async function sizesOn(client: pg.ClientBase): Promise<Map<string, Size>> {
     for (const name of small) sizes.set(name, { ...sizes.get(name)!, estimated: true });
   }
   return sizes;
+}
+
+/** A node that takes longer is left out, so that it does not hold up the answer. */
+const indexStateWithinMs = 2000;
+
+/** The state of a collection's asynchronous index on each node that answers. */
+export async function indexStatesOf(nodes: Nodes, collection: string): Promise<NodeIndexState[]> {
+  const deadline = deadlineIn(indexStateWithinMs);
+  const sql = `select ${indexStateColumns} from pgquorum.vector_index i where i.collection = $1`;
+  const asked = await Promise.allSettled(
+    nodes.all
+      .filter(({ isUp }) => isUp)
+      .map(async (node) => {
+        const { rows } = await node.run(deadline, (client) => client.query<IndexState>(sql, [collection]));
+        return rows.map((row) => ({ node: node.name, ...row }));
+      }),
+  );
+  return asked.flatMap((one) => (one.status === 'fulfilled' ? one.value : []));
 }
 
 /** The size of one copy of each collection. A collection that could not be measured is missing. */

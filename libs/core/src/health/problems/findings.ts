@@ -7,6 +7,7 @@ import { constraintFindings } from './constraint-problems.ts';
 import { controlFindings } from './control-problems.ts';
 import { edgeFindings, kafkaFindings } from './edge-problems.ts';
 import type { Evidence } from './evidence.ts';
+import { indexFindings, vectorIndexesOf } from './index-problems.ts';
 import { lostWriteFindings, lostWritesOf } from './lost-writes.ts';
 import { dataFindings, nodeFindings } from './node-problems.ts';
 import type { Finding, Health } from './problem.ts';
@@ -30,6 +31,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...edgeFindings(evidence),
     ...constraintFindings(evidence),
     ...dataFindings(evidence),
+    ...indexFindings(evidence),
     ...schemaNodeFindings(evidence),
     ...schemaFindings(evidence.schemas ?? []),
     ...writerFindings(evidence, ofControl),
@@ -101,6 +103,7 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
   const localTables = localTablesOf(
     nodes.map(({ name, details }) => ({ name, local: details?.local ?? [] })),
   );
+  const vectorIndexes = vectorIndexesOf(evidence);
   const upgrade = upgradeOf(joinVersions(nodes.flatMap(({ details }) => details?.versions ?? [])));
   const isUnavailable = problems.some(({ code }) => code === 'no_writable_node');
   return {
@@ -113,6 +116,7 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
     ...(archive && { archive }),
     ...(transactionsInDoubt && { transactionsInDoubt }),
     ...(localTables.length > 0 && { localTables }),
+    ...(vectorIndexes.length > 0 && { vectorIndexes }),
     ...(upgrade && { upgrade }),
   };
 }

@@ -8,6 +8,8 @@ export class HealthMetrics {
   readonly #unavailable: Gauge<'requests'>;
   readonly #unavailableShards: Gauge<'collection' | 'requests'>;
   readonly #lostWrites: Gauge<'collection' | 'tolerated'>;
+  readonly #indexWaiting: Gauge<'node' | 'collection'>;
+  readonly #indexBuild: Gauge<'node' | 'collection'>;
   readonly #archiveLag: Gauge<'backup'>;
   readonly #archiveCompleteLag: Gauge<'backup'>;
   readonly #clusterVersion: Gauge;
@@ -43,6 +45,18 @@ export class HealthMetrics {
       name: 'pgquorum_lost_writes_per_minute',
       help: 'Writes that have lost a conflict, on average over the last 5 minutes. No value if there is none.',
       labelNames: ['collection', 'tolerated'],
+      registers,
+    });
+    this.#indexWaiting = new Gauge({
+      name: 'pgquorum_index_waiting_rows',
+      help: 'Rows that are not in the graph of the asynchronous vector index yet. No value if there is none.',
+      labelNames: ['node', 'collection'],
+      registers,
+    });
+    this.#indexBuild = new Gauge({
+      name: 'pgquorum_index_build_ratio',
+      help: 'How far the build of a graph is, from 0 to 1. No value while none is built.',
+      labelNames: ['node', 'collection'],
       registers,
     });
     this.#archiveLag = new Gauge({
@@ -81,9 +95,19 @@ export class HealthMetrics {
     for (const code of problemCodes)
       this.#problems.set({ code }, health.problems.filter((problem) => problem.code === code).length);
     this.#showUnavailable(health);
+    this.#showIndexes(health);
     this.#lostWrites.reset();
     for (const { collection, tolerated, perMinute } of health.lostWrites ?? [])
       this.#lostWrites.set({ collection, tolerated: String(tolerated) }, perMinute);
+  }
+
+  #showIndexes({ vectorIndexes = [] }: Health): void {
+    this.#indexWaiting.reset();
+    this.#indexBuild.reset();
+    for (const { node, collection, waiting, buildProgress } of vectorIndexes) {
+      this.#indexWaiting.set({ node, collection }, waiting);
+      if (buildProgress !== null) this.#indexBuild.set({ node, collection }, buildProgress);
+    }
   }
 
   #showUnavailable({ unavailable = [] }: Health): void {

@@ -1,5 +1,6 @@
 /** The answer of health: each problem says what is wrong, since when, why, and the next step. Pure. */
 import { offered, type Action, type Advice } from '../../platform/errors/actions.ts';
+import type { NodeIndexState } from '../../collections/index-state.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { InDoubtSummary } from '../status/in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
@@ -48,6 +49,8 @@ export const problemCodes = [
   'schemas_differ',
   'rows_unversioned',
   'index_broken',
+  'index_behind',
+  'index_failed',
   'sequence_near_end',
   'sequence_unchecked',
   'backup_failed',
@@ -155,6 +158,8 @@ export interface Health {
   readonly transactionsInDoubt?: InDoubtSummary | undefined;
   /** The tables of attached schemas that are not replicated. Absent if there is none. They are no problem. */
   readonly localTables?: readonly LocalTable[] | undefined;
+  /** The asynchronous indexes that have waiting rows, a build or a problem. Absent if there is none. */
+  readonly vectorIndexes?: readonly (NodeIndexState & { readonly collection: string })[] | undefined;
   /** Absent unless a process knows a higher version than the cluster has. That is no problem. */
   readonly upgrade?: Upgrade | undefined;
 }

@@ -14,6 +14,7 @@ import { schemaChangesSetting } from '../../cluster/topology/schema-changes.ts';
 import { lastFailureSql } from '../../cluster/transactions/events.pg.ts';
 import { brokenIndexesSql } from '../../collections/broken-index.ts';
 import { changedTablesSql } from '../../collections/changed-table.ts';
+import { indexStateColumns } from '../../collections/index-state.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
@@ -26,6 +27,7 @@ import { foreignKeyColumns, foreignKeysFrom } from '../../collections/foreign-ke
 import { clashColumns, needsDecisionSql } from '../../replication/apply/parking/clash.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import { addReplicaJob, removeReplicaJob } from '../../cluster/topology/replica-request.ts';
+import { indexedRowsMin } from '../../schema/indexes/tail-plan.ts';
 import { localTablesSql } from '../../schema/whole/local-tables.ts';
 import { moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.pg.ts';
 import { lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
@@ -207,6 +209,11 @@ const largeObjectsSql = `select c.name as collection, format('%I.%I', c.table_sc
   from pgquorum.collection c join ${columnsFrom('typeOid')} a on a.relation = c.relation
   where exists (select from pg_largeobject_metadata) and pgquorum.names_large_objects(a."typeOid") order by 1, 3`;
 
+/** The rows of a collection that is too small for a graph do not wait for one. */
+const vectorIndexesSql = `select i.collection, ${indexStateColumns} from pgquorum.vector_index i
+  where i.problem is not null or i.build_progress is not null
+    or i.waiting >= case when i.quantization is null then ${indexedRowsMin} else 1 end order by i.collection`;
+
 const detailsSql = `select pg_is_in_recovery() as "isStandby",
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
   ${absentStandbysSql} as "absentStandbys",
@@ -218,7 +225,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled
     where problem is not null order by collection`)} as behind,
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children, ${localTablesSql} as local,
-  ${rowsSql(largeObjectsSql)} as "largeObjects",
+  ${rowsSql(largeObjectsSql)} as "largeObjects", ${rowsSql(vectorIndexesSql)} as "vectorIndexes",
   ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas, ${rowsSql(lostWritesSql)} as "lostWrites",
   ${rowsSql(`select sequence, problem, ${sinceSql('since')} from pgquorum.sequence_problem order by 1`)} as sequences,
   exists (select from pgquorum.collection c where c.definition #> '{attached,withSchema}' = 'true'

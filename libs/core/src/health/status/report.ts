@@ -9,6 +9,7 @@ import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import type { NodeState } from '../../cluster/nodes/probe.pg.ts';
 import type { BrokenIndex } from '../../collections/broken-index.ts';
 import type { ChangedTable } from '../../collections/changed-table.ts';
+import type { IndexState } from '../../collections/index-state.ts';
 import type { ChildTable } from '../../collections/unversioned-writes.ts';
 import type { BackupRuns, BackupSchedule } from '../../cluster/topology/backup-schedule.ts';
 import type { SchemaChanges } from '../../cluster/topology/schema-changes.ts';
@@ -178,6 +179,8 @@ export interface NodeDetails {
   readonly local?: readonly Omit<LocalTable, 'nodes'>[];
   readonly leased?: readonly LeasedFacts[];
   readonly lostWrites?: readonly LostWritesFacts[];
+  /** The asynchronous vector indexes that have waiting rows, a build or a problem. */
+  readonly vectorIndexes?: readonly (IndexState & { readonly collection: string })[];
   readonly schemas?: {
     readonly setting: SchemaChanges | null;
     /** The last schema change that has run here. */

@@ -1,0 +1,25 @@
+/** What a node reports of its asynchronous vector indexes (vector-index.ts), as SQL text. Pure. */
+import type { Quantization } from './definition.ts';
+
+/** A row of the view pgquorum.vector_index. The comments on its columns explain them. */
+export interface IndexState {
+  readonly quantization: Quantization | null;
+  readonly waiting: number;
+  readonly waitingMax: number | null;
+  readonly buildProgress: number | null;
+  readonly buildWaits: boolean;
+  readonly problem: string | null;
+}
+
+export interface NodeIndexState extends IndexState {
+  readonly node: string;
+}
+
+/** SQL: the columns of `IndexState`, from the view as `i`. */
+export const indexStateColumns = `i.quantization, i.waiting::float8, i.waiting_max::float8 as "waitingMax",
+  round(i.build_progress::numeric, 3)::float8 as "buildProgress", i.build_waits as "buildWaits", i.problem`;
+
+/** SQL: the bytes of the generations of the collection with this name. */
+export const generationBytesSql = (collection: string): string =>
+  `(select coalesce(sum(pg_total_relation_size(to_regclass(format('pgquorum.index_%s_%s', part, g.number)))), 0)
+    from pgquorum.index_generation g, unnest('{graph, tail}'::text[]) part where g.collection = ${collection})`;
