@@ -40,10 +40,19 @@ const metric = choice('The distance (default: cosine)', [
 const strategy = choice('How concurrent writes are decided', ['lww', 'vector-clock', 'crdt', 'custom']);
 
 const changeable = {
-  index: choice('The vector index', ['hnsw', 'ivfflat', 'none']),
-  quantization: choice('Makes the vector index smaller', ['none', 'halfvec', 'binary']),
+  index: choice('The vector index (default: async); plain SQL uses only hnsw and ivfflat', [
+    'async',
+    'hnsw',
+    'ivfflat',
+    'none',
+  ]),
+  quantization: choice('Makes the vector index smaller; with async and none, each node chooses', [
+    'none',
+    'halfvec',
+    'binary',
+  ]),
   textSearch: text('field', 'The field of the metadata that search --text uses'),
-  metadataIndex: flag('Index the metadata, for filters (default for a new collection with HNSW)'),
+  metadataIndex: flag('Index the metadata, for filters (default with async and hnsw)'),
   noMetadataIndex: flag('Do not index the metadata'),
   rangeFields: option('a,b', 'The fields of the metadata that get an index for ranges', (given) =>
     given
@@ -134,7 +143,7 @@ const show = command({
       size: bytesText(found.bytes),
       vectors: `${vectorsText(found)}, ${one.metric}`,
       index: partsText(one.index),
-      quantization: one.quantization,
+      quantization: one.quantization ?? (one.index.type === 'async' ? 'each node chooses' : undefined),
       'metadata index': one.metadataIndex,
       'range fields': one.rangeFields?.join(', '),
       'text search': one.textSearch && partsText(one.textSearch),
@@ -199,6 +208,7 @@ const change = command({
   startsJob: true,
   examples: [
     'pgquorum collections change docs --conflicts vector-clock',
+    'pgquorum collections change docs --index hnsw',
     'pgquorum collections change docs --quantization halfvec',
     `pgquorum collections change docs --range-fields price,year`,
   ],
@@ -407,6 +417,19 @@ export const attach = command({
   },
 });
 
+/** The index `async` is in pgquorum's schema, so the plain table does not have it. */
+async function confirmLossOfIndex(name: string, cli: Cli): Promise<void> {
+  const found = (await cli.client.collections.list()).find((one) => one.name === name);
+  if (found?.definition.index.type !== 'async') return;
+  const remedy =
+    found.definition.attached === undefined
+      ? `pgquorum collections change ${name} --index hnsw`
+      : `pgquorum collections alter ${name} 'create index … using hnsw (…)'`;
+  await cli.confirm(
+    `This removes the vector index async of ${name}. To have the index of pgvector, first run: ${remedy}`,
+  );
+}
+
 export const detach = command({
   use: 'detach <collection>',
   about: 'End the replication of a collection, and leave a plain table on each node',
@@ -418,6 +441,7 @@ export const detach = command({
   destroys: true,
   examples: ['pgquorum detach papers --losers public.papers_losers'],
   run: async ({ collection, losers, wait, force }, cli) => {
+    if (cli.options.yes !== true) await confirmLossOfIndex(collection, cli);
     if (force) await cli.confirm(`Changes of ${collection} that are on their way will never arrive.`);
     await cli.client.collections
       .detach(collection, { losers, waitMs: wait, force, deadlineMs: 3_600_000 })

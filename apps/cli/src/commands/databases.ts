@@ -66,7 +66,10 @@ export const uninstall = command({
       throw usageError('--dry-run, --cancel and --yes exclude each other');
     if (cancel && force) throw usageError('--cancel cannot be forced');
     if (!dryRun && !cancel)
-      await cli.confirm('This ends replication for good. --dry-run shows what would happen.');
+      await cli.confirm(
+        'This ends replication for good, and removes the vector indexes async. --dry-run shows what would happen, ' +
+          'and how to get the index of pgvector first.',
+      );
     return (await import('../direct/uninstall.ts')).uninstallCluster({ dryRun, cancel, force, waitMs }, cli);
   },
 });

@@ -33,7 +33,11 @@ export async function uninstallCluster(given: Given, cli: Cli): Promise<void> {
     return;
   }
   const report = await uninstall(options);
-  print(report, [...describe(report, given.dryRun), ...advice(report, given, settings)]);
+  print(report, [
+    ...describe(report, given.dryRun),
+    ...describeIndexes(report, given.dryRun),
+    ...advice(report, given, settings),
+  ]);
 }
 
 const contents = { losers: 'the losing rows of open conflicts', fields: 'the CRDT fields and models' };
@@ -55,6 +59,16 @@ function describe({ tables, databases, skipped }: UninstallReport, dryRun: boole
     ...(tables.length === 0 ? [] : [`these ${are} plain tables: ${tables.join(', ')}`]),
   ];
 }
+
+const describeIndexes = ({ losingIndex }: UninstallReport, dryRun: boolean): string[] =>
+  losingIndex.map(({ collection, isAttached }) => {
+    if (!dryRun)
+      return `the vector index async of ${collection} is gone: create an index of pgvector with SQL`;
+    const remedy = isAttached
+      ? `pgquorum collections alter ${collection} 'create index … using hnsw (…)'`
+      : `pgquorum collections change ${collection} --index hnsw`;
+    return `${collection} would lose its vector index async; to have that of pgvector, first run: ${remedy}`;
+  });
 
 function advice(
   { written }: UninstallReport,

@@ -233,7 +233,15 @@ function Merge({
   );
 }
 
-export function DetachDialog({ name, onClose }: { readonly name: string; readonly onClose: () => void }) {
+export function DetachDialog({
+  name,
+  losesIndex,
+  onClose,
+}: {
+  readonly name: string;
+  readonly losesIndex: boolean;
+  readonly onClose: () => void;
+}) {
   const [losers, setLosers] = useState('');
   const run = async (): Promise<void> => {
     await client.collections.detach(name, { losers: losers || undefined, ...patiently });
@@ -246,6 +254,12 @@ export function DetachDialog({ name, onClose }: { readonly name: string; readonl
         This waits until all nodes have the same rows. Then each node keeps its table, and later writes are no
         longer replicated.
       </p>
+      {losesIndex && (
+        <Notice tone="warn">
+          The asynchronous vector index is removed. To have an index afterwards, first create one of pgvector
+          on the table.
+        </Notice>
+      )}
       <Field
         label="Table for losers"
         mono

@@ -22,7 +22,7 @@ import { readObject } from './values.ts';
 
 /** The fields for what can be changed later. An empty text leaves the choice to the gateway. */
 function settingsOf(definition?: CollectionDefinition) {
-  const { index = { type: 'hnsw' }, textSearch: text, conflicts } = definition ?? {};
+  const { index = { type: 'async' }, textSearch: text, conflicts } = definition ?? {};
   return {
     index: index.type,
     m: 'm' in index ? String(index.m) : '',
@@ -54,7 +54,7 @@ function requestOf(given: Settings): CollectionChange {
     strategy === 'crdt' ? (readObject('CRDT fields', given.crdt) as ConflictRules['crdt']) : undefined;
   return {
     index: { type, ...{ async: hnsw, hnsw, ivfflat: { lists: numberIn(given.lists) }, none: {} }[type] },
-    quantization: given.quantization || undefined,
+    quantization: (type !== 'none' && given.quantization) || undefined,
     metadataIndex: given.metadataIndex,
     rangeFields: given.rangeFields
       .split(',')
@@ -72,11 +72,14 @@ function requestOf(given: Settings): CollectionChange {
   };
 }
 
-const indexTypes = [
-  { value: 'hnsw', label: 'HNSW' },
-  { value: 'ivfflat', label: 'IVFFlat' },
-  { value: 'none', label: 'None' },
-] as const;
+const indexLabels = { async: 'Async HNSW', hnsw: 'HNSW', ivfflat: 'IVFFlat', none: 'None' } as const;
+
+const indexHints = {
+  async: 'Writes do not wait for it. Plain SQL does not use it.',
+  hnsw: 'On the table, so plain SQL uses it. Writes are slower.',
+  ivfflat: 'On the table. Build it when the rows are there.',
+  none: 'Searches compare all rows.',
+} as const;
 
 const quantizationLabels = { none: 'None', halfvec: 'Half precision', binary: 'Binary' } as const;
 
@@ -92,25 +95,44 @@ export const coordinatorLabels = { nearest: 'Nearest replica', primary: 'Primary
 const optionsOf = <Value extends string>(labels: Readonly<Record<Value, string>>) =>
   (Object.keys(labels) as Value[]).map((value) => ({ value, label: labels[value] }));
 
-const IndexFields = ({ values, field, isNew }: Form<Settings> & { readonly isNew: boolean }) => (
-  <div class="columns thirds">
-    <Select label="Vector index" options={indexTypes} {...field('index')} />
-    {values.index === 'hnsw' && <Field label="m" type="number" placeholder="16" {...field('m')} />}
-    {values.index === 'hnsw' && (
-      <Field label="ef_construction" type="number" placeholder="64" {...field('efConstruction')} />
-    )}
-    {values.index === 'ivfflat' && (
-      <Field label="Lists" type="number" placeholder="by the rows" {...field('lists')} />
-    )}
-    {values.index !== 'none' && (
-      <Select
-        label="Quantization"
-        options={[...(isNew ? byDefault : []), ...optionsOf(quantizationLabels)]}
-        {...field('quantization')}
-      />
-    )}
-  </div>
-);
+function IndexFields({
+  values,
+  field,
+  before,
+}: Form<Settings> & { readonly before: CollectionDefinition | undefined }) {
+  const { index } = values;
+  // Of an attached table, only the index beside it can be added or removed.
+  const isOurs = before?.attached === undefined || index === 'async';
+  const other = before?.index.type === 'async' ? 'none' : before?.index.type;
+  const types = optionsOf(indexLabels).filter(
+    ({ value }) => !before?.attached || value === 'async' || value === other,
+  );
+  const hasGraph = isOurs && (index === 'async' || index === 'hnsw');
+  const quantizations =
+    index === 'async'
+      ? optionsOf({ ...quantizationLabels, none: 'Each node chooses' })
+      : [...(before ? [] : byDefault), ...optionsOf(quantizationLabels)];
+  return (
+    <div class="columns thirds">
+      <Select label="Vector index" hint={indexHints[index]} options={types} {...field('index')} />
+      {hasGraph && <Field label="m" type="number" placeholder="16" {...field('m')} />}
+      {hasGraph && (
+        <Field label="ef_construction" type="number" placeholder="64" {...field('efConstruction')} />
+      )}
+      {index === 'ivfflat' && (
+        <Field label="Lists" type="number" placeholder="by the rows" {...field('lists')} />
+      )}
+      {isOurs && index !== 'none' && (
+        <Select
+          label="Quantization"
+          options={quantizations}
+          {...field('quantization')}
+          value={values.quantization || (index === 'async' ? 'none' : '')}
+        />
+      )}
+    </div>
+  );
+}
 
 const FilterFields = ({ field }: Form<Settings>) => (
   <>
@@ -152,7 +174,7 @@ function SettingsFields({
   const strategies = optionsOf(strategyLabels).slice(0, before?.attached ? 2 : 4);
   return (
     <>
-      {!before?.attached && <IndexFields values={values} field={field} isNew={!before} />}
+      {before?.dimension !== 0 && <IndexFields values={values} field={field} before={before} />}
       <div class="columns thirds">
         <Select<string> label="Text search" options={texts} {...field('textIn')} />
         {values.textIn !== '' && (
@@ -271,6 +293,8 @@ export function ChangeDialog({ collection, onClose }: { collection: Collection; 
   // Each index that a request names is built again, so it names only what differs.
   const run = async (): Promise<void> => {
     const before = new Map(Object.entries(requestOf(first)));
+    // Another type of index may otherwise get another quantization than the form shows.
+    if (form.values.index !== first.index) before.delete('quantization');
     const changed = Object.entries(requestOf(form.values)).filter(
       ([key, value]) => JSON.stringify(value) !== JSON.stringify(before.get(key)),
     );

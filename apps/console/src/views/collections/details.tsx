@@ -77,18 +77,33 @@ export function Details({ collection }: { readonly collection: Collection }) {
         />
       )}
       {dialog === 'change' && <ChangeDialog collection={collection} onClose={close} />}
-      {dialog === 'detach' && <DetachDialog name={name} onClose={close} />}
+      {dialog === 'detach' && (
+        <DetachDialog name={name} losesIndex={definition.index.type === 'async'} onClose={close} />
+      )}
     </>
   );
 }
 
-function Indexes({ collection: { definition } }: { readonly collection: Collection }) {
+function Indexes({ collection: { name, definition } }: { readonly collection: Collection }) {
   const indexes = indexesOf(definition);
   return (
     <Card title="Indexes">
       {indexes.length > 0 && <Facts of={Object.fromEntries(indexes.map((one) => [one.name, one.about]))} />}
+      {definition.index.type === 'async' && (
+        <p class="muted">
+          In SQL, <code>select * from pgquorum.search('{name}', '[…]', 10)</code> uses this index, and returns{' '}
+          <code>id</code> and <code>distance</code>.
+          {!definition.attached && (
+            <>
+              {' '}
+              A plain <code>{'order by embedding <=> …'}</code> is right, but reads all rows. The one option
+              that adds the index of pgvector is <code>--index hnsw</code>, or HNSW under Change.
+            </>
+          )}
+        </p>
+      )}
       {definition.attached ? (
-        <p class="muted">The indexes of an attached table are yours. Manage them with SQL.</p>
+        <p class="muted">The indexes on an attached table are yours. Manage them with SQL.</p>
       ) : (
         definition.index.type === 'none' && (
           <p class="muted">There is no vector index, so searches compare all rows.</p>

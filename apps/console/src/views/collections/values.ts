@@ -21,6 +21,11 @@ export function indexesOf({
   textSearch: text,
 }: CollectionDefinition) {
   const indexes: { name: string; about: string }[] = [];
+  if (index.type === 'async')
+    indexes.push({
+      name: 'Async HNSW',
+      about: `beside the table, m ${index.m}, ef_construction ${index.efConstruction}`,
+    });
   if (index.type === 'hnsw')
     indexes.push({ name: 'HNSW', about: `m ${index.m}, ef_construction ${index.efConstruction}` });
   if (index.type === 'ivfflat')

@@ -65,6 +65,8 @@ export interface UninstalledDatabase {
 export interface UninstallReport {
   /** The tables of the collections, quoted as in SQL. */
   readonly tables: readonly string[];
+  /** The collections with the index `async`, which goes with the schema pgquorum. */
+  readonly losingIndex: readonly { readonly collection: string; readonly isAttached: boolean }[];
   readonly databases: readonly UninstalledDatabase[];
   readonly skipped: Databases['skipped'];
   /** The nodes on which rows were written while this ran. Further writes of their applications stay there. */
@@ -195,7 +197,12 @@ class Uninstall {
     }
     if (!this.#isDecided && this.#options.force !== true) await this.#compare(nodes);
     const tables = this.#tables.map(({ schema, table }) => quoteTable({ schema, name: table }));
-    return { tables, databases, skipped, written: await this.#written(nodes) };
+    const losingIndex = [...this.#found.topology.collections.values()].flatMap(({ name, live }) =>
+      live?.definition.index.type === 'async'
+        ? [{ collection: name, isAttached: live.definition.attached !== undefined }]
+        : [],
+    );
+    return { tables, losingIndex, databases, skipped, written: await this.#written(nodes) };
   }
 
   async #compare(nodes: readonly Open[]): Promise<void> {
