@@ -286,7 +286,7 @@ const collections: ProblemCase[] = [
     'an index of too many dimensions',
     'PUT',
     '/v1/collections/x',
-    { body: { dimension: 2001, quantization: 'none' } },
+    { body: { dimension: 2001, index: { type: 'hnsw' }, quantization: 'none' } },
     400,
     'dimension_not_indexable',
     /2000/,

@@ -244,9 +244,9 @@ test('the largest vectors are written, indexed and found; what is larger is refu
     indices: range(count).map((at) => at * 60),
     values: range(count).map((at) => at + 1),
   });
-  await create('wide', { dimension: 1_000_000, vectorType: 'sparsevec' });
+  await create('wide', { dimension: 1_000_000, vectorType: 'sparsevec', index: { type: 'hnsw' } });
   await create('wide_plain', { dimension: 1_000_000, vectorType: 'sparsevec', index: { type: 'none' } });
-  await create('wide_bits', { dimension: 64_000, vectorType: 'bit' });
+  await create('wide_bits', { dimension: 64_000, vectorType: 'bit', index: { type: 'hnsw' } });
   expect((await upsert('wide', { a: many(1000), b: many(1001) })).results).toMatchObject([
     { id: 'a', version: {} },
     { id: 'b', error: { code: 'invalid_vector', detail: expect.stringContaining('1000') } },

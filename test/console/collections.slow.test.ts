@@ -39,8 +39,8 @@ const papers = Array.from({ length: 60 }, (_, n) => ({
   },
 }));
 
-/** The page may ask for the shards once more while their collection is removed. */
-const goneShards = /status of \d+.*\/shards\//;
+/** The page may ask for a collection and its shards once more while it is removed. */
+const goneShards = /status of \d+.*\/(shards\/|collections\/(hashes|wide)\b)/;
 
 const press = (within: Page | Locator, name: string) =>
   within.getByRole('button', { name, exact: true }).click();
@@ -103,6 +103,8 @@ describeInBrowser('the collections', (open) => {
     await page.getByText('No rows yet').waitFor();
     await page.getByRole('tab', { name: 'Details' }).click();
     await rowsOf(page, 'Shards by node').first().waitFor();
+    await rowsOf(page, 'Vector index by node').first().waitFor();
+    await page.getByRole('region', { name: 'Indexes' }).getByText('--index hnsw').waitFor();
     await press(page, 'Change');
     expect(await labelled(page, 'Index the metadata').isChecked()).toBe(true);
     await labelled(page, 'Fields for ranges').fill('year, price');
@@ -115,6 +117,7 @@ describeInBrowser('the collections', (open) => {
     expect((await client.collections.get('hashes')).definition).toMatchObject({
       vectorType: 'bit',
       metric: 'hamming',
+      index: { type: 'async' },
       shards: 4,
       replicationFactor: 1,
       metadataIndex: true,
@@ -130,7 +133,7 @@ describeInBrowser('the collections', (open) => {
   });
 
   test('the quantization of a collection is changed in its form', async () => {
-    await client.collections.put('wide', { dimension: 3072 });
+    await client.collections.put('wide', { dimension: 3072, index: { type: 'hnsw' } });
     const { page } = await visit('/wide');
     await page.getByRole('tab', { name: 'Details' }).click();
     const indexes = page.getByRole('region', { name: 'Indexes' });

@@ -100,6 +100,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       'crdt_get',
       'fence',
       'own_lease_requests',
+      'search_near',
     ]);
     const unpinned = await client.query(
       `select p.proname from pg_proc p where p.pronamespace = 'pgquorum'::regnamespace

@@ -76,7 +76,9 @@ async function write(): Promise<void> {
 
 beforeAll(async () => {
   gateway = await freshGateway({ count: 2 });
-  const { status } = await gateway.send('PUT', '/v1/collections/docs', { body: { dimension } });
+  const { status } = await gateway.send('PUT', '/v1/collections/docs', {
+    body: { dimension, index: { type: 'hnsw' } },
+  });
   expect(status).toBe(201);
   await write();
 }, withinMs);
@@ -286,7 +288,10 @@ const reachedByGroup = ({ nodes }: TestGateway): Promise<number[]> =>
 test('an index that misses rows is rebuilt, gives way to other work meanwhile, and leaves nothing behind', async () => {
   const env = { PGQUORUM_INDEX_CHECK_INTERVAL_MS: '300' };
   await using few = await freshGateway({ count: 2, env });
-  expect((await few.send('PUT', '/v1/collections/groups', { body: { dimension: 16 } })).status).toBe(201);
+  expect(
+    (await few.send('PUT', '/v1/collections/groups', { body: { dimension: 16, index: { type: 'hnsw' } } }))
+      .status,
+  ).toBe(201);
   await breakIndex(few);
   const all = { embedding: Array.from({ length: 16 }, () => 1), k: 2000, include: [] };
   // No replicator runs yet, so n2 has no rows. The lock keeps it from answering if n1 is slow.

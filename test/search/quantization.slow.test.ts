@@ -246,7 +246,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
       rows.slice(12 * at, 12 * at + length / dimension).flat(),
     );
     const name = `wide_${length}`;
-    const definition = await create(name, { dimension: length }, wide.slice(5));
+    const definition = await create(name, { dimension: length, index: { type: 'hnsw' } }, wide.slice(5));
     expect(definition).toMatchObject({ vectorType: 'vector', index: { type: 'hnsw' }, quantization });
     expect(await measure(name, {}, wide.slice(0, 5))).toEqual({
       recall: 1,

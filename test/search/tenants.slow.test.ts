@@ -71,7 +71,13 @@ async function searched(tenant: string, more: Pick<SearchRequest, 'filter' | 'ex
 
 beforeAll(async () => {
   fresh = await freshNodes({ count: 1 });
-  const definition = { dimension: 3, metric: 'l2', tenant: { field: 'org' }, metadataIndex: true } as const;
+  const definition = {
+    dimension: 3,
+    metric: 'l2',
+    index: { type: 'hnsw' },
+    tenant: { field: 'org' },
+    metadataIndex: true,
+  } as const;
   await withClient(undefined, (client) => client.collections.put('docs', definition));
   const [index] = await sql<{ text: string }>(
     `select pg_get_indexdef('public.docs_embedding'::regclass) as text`,
