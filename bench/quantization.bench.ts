@@ -56,7 +56,7 @@ const base64Of = (vector: readonly number[]): object => ({
   base64: Buffer.from(Float32Array.from(vector).buffer).toString('base64'),
 });
 
-/** Builds the index after the rows, as a large import does. Returns its bytes. */
+/** Builds the index after the rows. Returns its bytes. */
 async function load(name: string, definition: object, rows: readonly number[][]): Promise<number> {
   await ask('PUT', name, definition);
   const index = wantedIndexes((await readCollection(database, name))!, rows.length, ['embedding'])[0]!;

@@ -96,7 +96,27 @@ export interface MeasuredCollection {
   readonly rows: number;
   /** A tenant gets 0. */
   readonly bytes: number;
+  /** The index `async` on each node that answers. Absent with other indexes, and for tenants. */
+  readonly vectorIndex?: readonly VectorIndexState[];
 }
+
+export interface VectorIndexState {
+  readonly node: string;
+  /** What the index holds of each vector. Null while searches compare all rows, as in a small collection. */
+  readonly quantization: Quantization | null;
+  /** About how many rows are not in the graph yet. Searches find them too, but have to read them all. */
+  readonly waiting: number;
+  /** While this many rows wait, writers insert into the graph themselves, which slows them down. */
+  readonly waitingMax: number | null;
+  /** From 0 to 1 while a new graph is built. */
+  readonly buildProgress: number | null;
+  /** The build waits for older transactions, such as pg_dump. */
+  readonly buildWaits: boolean;
+  /** Why the last attempt to build or maintain the index has failed. */
+  readonly problem: string | null;
+}
+
+export type Quantization = 'none' | 'halfvec' | 'binary';
 
 export interface CollectionRequest {
   readonly dimension: number;
@@ -161,8 +181,6 @@ export interface IndexRequest {
   readonly efConstruction?: number;
   readonly lists?: number;
 }
-
-export type Quantization = 'none' | 'halfvec' | 'binary';
 
 /** The text that searches with `text` use: a field of the metadata, or a column. */
 export type TextSearchRequest = { readonly language?: string } & (
@@ -671,10 +689,6 @@ export interface ImportReport {
   readonly token?: string | null;
   /** Estimated, if the request has a `content-length`. */
   readonly secondsLeft?: number;
-  /** The import is large, so this job builds the vector index afterwards. Until then searches compare all rows. */
-  readonly indexJob?: string;
-  /** Why the import is slow, or what would make it faster. */
-  readonly hint?: string;
   /** Why the import ended before the end of its body. */
   readonly error?: Problem;
 }
@@ -1751,6 +1765,8 @@ export interface Health {
   readonly transactionsInDoubt?: InDoubtSummary;
   /** The tables of attached schemas that are not replicated. Absent if there is none. */
   readonly localTables?: readonly LocalTable[];
+  /** The indexes `async` that have waiting rows, a build or a problem. Absent if there is none. */
+  readonly vectorIndexes?: readonly BusyVectorIndex[];
   /** Absent unless a process knows a higher version than the cluster has. */
   readonly upgrade?: Upgrade;
 }
@@ -1813,6 +1829,8 @@ export interface HealthProblem {
     | 'schemas_differ'
     | 'rows_unversioned'
     | 'index_broken'
+    | 'index_behind'
+    | 'index_failed'
     | 'sequence_near_end'
     | 'sequence_unchecked'
     | 'backup_failed'
@@ -1894,6 +1912,23 @@ export interface LocalTable {
   readonly table: string;
   readonly reason: 'no_key' | 'unlogged' | 'materialized' | 'foreign' | 'extension' | 'not_attached';
   readonly nodes: readonly string[];
+}
+
+export interface BusyVectorIndex {
+  readonly collection: string;
+  readonly node: string;
+  /** What the index holds of each vector. Null while searches compare all rows, as in a small collection. */
+  readonly quantization: Quantization | null;
+  /** About how many rows are not in the graph yet. Searches find them too, but have to read them all. */
+  readonly waiting: number;
+  /** While this many rows wait, writers insert into the graph themselves, which slows them down. */
+  readonly waitingMax: number | null;
+  /** From 0 to 1 while a new graph is built. */
+  readonly buildProgress: number | null;
+  /** The build waits for older transactions, such as pg_dump. */
+  readonly buildWaits: boolean;
+  /** Why the last attempt to build or maintain the index has failed. */
+  readonly problem: string | null;
 }
 
 export interface Upgrade {

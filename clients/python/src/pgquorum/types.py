@@ -149,6 +149,26 @@ class SizedCollectionPage(TypedDict):
     nextCursor: NotRequired[str]
 
 
+Quantization: TypeAlias = Literal["none", "halfvec", "binary"]
+
+
+@final
+class VectorIndexState(TypedDict):
+    node: str
+    quantization: Quantization | None
+    """What the index holds of each vector. Null while searches compare all rows, as in a small collection."""
+    waiting: int
+    """About how many rows are not in the graph yet. Searches find them too, but have to read them all."""
+    waitingMax: int | None
+    """While this many rows wait, writers insert into the graph themselves, which slows them down."""
+    buildProgress: float | None
+    """From 0 to 1 while a new graph is built."""
+    buildWaits: bool
+    """The build waits for older transactions, such as pg_dump."""
+    problem: str | None
+    """Why the last attempt to build or maintain the index has failed."""
+
+
 @final
 class MeasuredCollection(TypedDict):
     name: str
@@ -159,6 +179,8 @@ class MeasuredCollection(TypedDict):
     """Counted on one node. A tenant gets the number of its own rows."""
     bytes: int
     """A tenant gets 0."""
+    vectorIndex: NotRequired[Sequence[VectorIndexState]]
+    """The index `async` on each node that answers. Absent with other indexes, and for tenants."""
 
 
 @final
@@ -197,9 +219,6 @@ class IndexRequest(TypedDict):
     m: NotRequired[int]
     efConstruction: NotRequired[int]
     lists: NotRequired[int]
-
-
-Quantization: TypeAlias = Literal["none", "halfvec", "binary"]
 
 
 @final
@@ -879,10 +898,6 @@ class ImportReport(TypedDict):
     """
     secondsLeft: NotRequired[int]
     """Estimated, if the request has a `content-length`."""
-    indexJob: NotRequired[str]
-    """The import is large, so this job builds the vector index afterwards. Until then searches compare all rows."""
-    hint: NotRequired[str]
-    """Why the import is slow, or what would make it faster."""
     error: NotRequired[ItemProblem]
     """Why the import ended before the end of its body."""
 
@@ -2117,8 +2132,8 @@ class HealthProblem(TypedDict):
         "changes_parked", "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters",
         "nodes_differ", "collection_paused", "collection_behind", "shards_without_writer", "transaction_in_doubt",
         "no_schema_node", "node_closed", "table_changed", "table_inherited", "large_objects", "schemas_differ",
-        "rows_unversioned", "index_broken", "sequence_near_end", "sequence_unchecked", "backup_failed",
-        "backup_overdue", "archive_behind", "archive_broken"]
+        "rows_unversioned", "index_broken", "index_behind", "index_failed", "sequence_near_end",
+        "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""
@@ -2181,6 +2196,24 @@ class LocalTable(TypedDict):
 
 
 @final
+class BusyVectorIndex(TypedDict):
+    collection: str
+    node: str
+    quantization: Quantization | None
+    """What the index holds of each vector. Null while searches compare all rows, as in a small collection."""
+    waiting: int
+    """About how many rows are not in the graph yet. Searches find them too, but have to read them all."""
+    waitingMax: int | None
+    """While this many rows wait, writers insert into the graph themselves, which slows them down."""
+    buildProgress: float | None
+    """From 0 to 1 while a new graph is built."""
+    buildWaits: bool
+    """The build waits for older transactions, such as pg_dump."""
+    problem: str | None
+    """Why the last attempt to build or maintain the index has failed."""
+
+
+@final
 class Upgrade(TypedDict):
     clusterVersion: int
     newestVersion: int
@@ -2205,6 +2238,8 @@ class Health(TypedDict):
     """Absent if there is none. They are a problem only after PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS."""
     localTables: NotRequired[Sequence[LocalTable]]
     """The tables of attached schemas that are not replicated. Absent if there is none."""
+    vectorIndexes: NotRequired[Sequence[BusyVectorIndex]]
+    """The indexes `async` that have waiting rows, a build or a problem. Absent if there is none."""
     upgrade: NotRequired[Upgrade]
     """Absent unless a process knows a higher version than the cluster has."""
 

@@ -154,7 +154,7 @@ async function asOwnerOf(
 
 async function scriptOf({ name, source, table }: Creation, from: StageSource): Promise<TableScript> {
   const toc = await tocOf(from, source);
-  // The indexes of the definition are built for the rows of each node. The dump may also lack them, during an import.
+  // The indexes of the definition are built for the rows of each node. The dump may also lack them.
   const ofDefinition = toc.entries
     .map(({ tag }) => tag)
     .filter((tag) => source.definition.attached === undefined && isBuiltSeparately(source.table, tag));
