@@ -290,6 +290,15 @@ test('a table with rows on two nodes is attached after a preview, and detached',
   expect(await text('attach papers --as old --merge all')).toMatch(
     /^public.papers is the collection old now/,
   );
+  await text('collections change old --index async');
+  expect(await text('collections show old')).toMatch(
+    /^quantization +each node chooses$.*^n2 +no graph yet /ms,
+  );
+  expect(await run('detach old --losers public.lost')).toMatchObject({
+    code: 2,
+    stderr: expect.stringMatching(/removes the vector index async of old.*collections\s+alter\s+old/s),
+  });
+  await text('collections change old --index none');
   await text('detach old --losers public.lost');
   expect(await gateway.sql(0, 'select count(*)::int from lost')).toEqual([{ count: 1 }]);
 });

@@ -34,6 +34,9 @@ testWithPsql('psql on a node', async () => {
     ),
   );
   expect(await cluster.shell(cluster.command('pgquorum search docs'))).toMatch(/^a .*first/m);
+  expect(await cluster.shell(n1, cluster.command('-c "select * from pgquorum.search'))).toMatch(
+    /^ a +\| +0$/m,
+  );
 });
 
 testWithPsql('two nodes that change one row at the same time, and the loser restored', async () => {

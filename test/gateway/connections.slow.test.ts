@@ -24,7 +24,8 @@ beforeAll(async () => {
     cluster: fresh.cluster,
     env: { PGQUORUM_CONNECTIONS_PER_NODE: String(most), PGQUORUM_FAN_OUT_SESSIONS: '100' },
   });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1 } });
+  // With this index, writes spread over many connections.
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1, index: { type: 'hnsw' } } });
   for (const place of fresh.nodes.keys())
     await gateway.sql(
       place,

@@ -314,7 +314,9 @@ test('explain says how each node found its matches', async () => {
 });
 
 test('new values of a selective filter need no sample, and a value that many rows have still finds them', async () => {
-  await gateway.send('PUT', '/v1/collections/skewed', { body: { dimension: 2, metric: 'l2' } });
+  await gateway.send('PUT', '/v1/collections/skewed', {
+    body: { dimension: 2, metric: 'l2', index: { type: 'hnsw' } },
+  });
   for (const node of [0, 1])
     await gateway.sql(
       node,

@@ -138,3 +138,12 @@ test('a process that starts afterwards founds no cluster, until the statement of
   }
   expect((await open()).nodes).toHaveLength(2);
 });
+
+test('the dry run names the collections that lose their vector index', async () => {
+  await using other = await foundTestCluster({ count: 1 });
+  await other.create('beside', { index: { type: 'async', m: 16, efConstruction: 64 } });
+  await other.create('on_table', { index: { type: 'hnsw', m: 16, efConstruction: 64 } });
+  const nodes = other.nodes.map(({ address }) => address);
+  const { losingIndex } = await uninstall({ nodes, cluster: other.cluster, dryRun: true });
+  expect(losingIndex).toEqual([{ collection: 'beside', isAttached: false }]);
+});
