@@ -32,10 +32,12 @@ import { orderedWrites, versionedWrites } from './workloads/histories.ts';
 import { keys } from './workloads/keys.ts';
 import { lists } from './workloads/lists.ts';
 import { repeats } from './workloads/repeats.ts';
+import { searches } from './workloads/searches.ts';
 import { shop } from './workloads/shop.ts';
 
 export const workloads: readonly Workload[] = [
   keys,
+  searches,
   // A truncate would wait for a backup, and all writers of its table would wait behind it.
   contended({ truncates: false }),
   shop,
@@ -82,6 +84,7 @@ export const faults: Readonly<Record<string, Fault | undefined>> = {
   'node joins': nodeJoins,
   'node leaves': nodeLeaves,
   'shard moves': shardMoves('single'),
+  'searched shard moves': shardMoves('searched'),
   'writers handed over': writersHandedOver,
 };
 
@@ -102,7 +105,7 @@ export function actsOf({ cluster, choice, founders }: Run, { withSpare = true } 
   const acts: Act[] = [
     { faults: ['region cut off'], place: 0 },
     { faults: ['server frozen'] },
-    { faults: ['gateway frozen', 'replicator frozen'] },
+    { faults: ['searched shard moves', 'gateway frozen', 'replicator frozen'] },
     {
       faults: [...clockFaults, 'sessions ended', 'links afflicted'],
       place: clockPlace,

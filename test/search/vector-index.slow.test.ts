@@ -1,0 +1,231 @@
+/** The asynchronous vector index with real embeddings, with all types, on attached tables, and when it is changed. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { realEmbeddings } from '#testing/real-embeddings.ts';
+import { eventually } from '#testing/wait.ts';
+import type { CollectionChange, CollectionRequest, SearchRequest } from '../../libs/client/index.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { indexOn, linkedOn, notFoundSql, randomVectorSql } from './vector-index.ts';
+
+const real = await realEmbeddings();
+if (real.kind === 'unavailable') process.stderr.write(`skipped: real embeddings (${real.reason})\n`);
+
+let cluster: Cluster;
+beforeAll(async () => {
+  cluster = await startCluster({ count: 2, major: [16, 18] });
+});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
+
+async function linked(name: string) {
+  await cluster.caughtUp();
+  return Promise.all(cluster.places.map((place) => linkedOn(cluster, place, name)));
+}
+
+async function change(name: string, body: CollectionChange): Promise<void> {
+  const { job } = await cluster.client().collections.change(name, body);
+  expect(await cluster.finished(job!.id)).toMatchObject({ state: 'done' });
+}
+
+const idsOf = async (name: string, search: SearchRequest): Promise<string[]> =>
+  (await cluster.client().vectors.search(name, search)).matches.map(({ id }) => id);
+
+const shareOf = (found: readonly string[], best: readonly string[]): number =>
+  best.filter((id) => found.includes(id)).length / best.length;
+
+(real.kind === 'available' ? test : test.skip)(
+  'recall stays at 0.97 on each node after all rows were rewritten three times, and after half were deleted',
+  async () => {
+    const [rows, questionsTotal] = [3000, 60];
+    const halves = real.kind === 'available' ? await real.rows(rows + questionsTotal + 1) : [];
+    const questions = halves
+      .slice(rows + 1)
+      .map(({ embedding }, at) => [...embedding, ...halves[rows + at]!.embedding]);
+    await cluster.client().collections.put('real', { dimension: 768 });
+    await cluster.query(0, 'create table half (n int primary key, embedding vector)');
+    await cluster.query(
+      0,
+      'insert into half select n - 1, e::vector from unnest($1::text[]) with ordinality u(e, n)',
+      [halves.slice(0, rows).map(({ embedding }) => JSON.stringify(embedding))],
+    );
+    const write = (round: number) =>
+      cluster.query(
+        0,
+        `insert into real select a.n, a.embedding || b.embedding, jsonb_build_object('n', a.n % 2)
+         from half a join half b on b.n = (7 * a.n + 1013 * ${round}) % ${rows}
+         on conflict (id) do update set embedding = excluded.embedding`,
+      );
+    const expectRecall = async (): Promise<void> => {
+      await cluster.caughtUp();
+      const sums = { n1: 0, n2: 0, gateway: 0 };
+      for (const embedding of questions) {
+        const best = await idsOf('real', { embedding, exact: true });
+        const sql = `select id from pgquorum.search('real', $1)`;
+        const found = await cluster.everywhere<{ id: string }>(sql, [JSON.stringify(embedding)]);
+        sums.n1 += shareOf(
+          found[0]!.map(({ id }) => id),
+          best,
+        );
+        sums.n2 += shareOf(
+          found[1]!.map(({ id }) => id),
+          best,
+        );
+        sums.gateway += shareOf(await idsOf('real', { embedding }), best);
+      }
+      expect(Object.entries(sums).filter(([, sum]) => sum / questionsTotal < 0.97)).toEqual([]);
+    };
+    await write(1);
+    expect(await linked('real')).toMatchObject([{ quantization: 'binary' }, { quantization: 'binary' }]);
+    await expectRecall();
+    {
+      // No build can end while these snapshots last. So the graphs keep their outdated entries.
+      await using stack = new AsyncDisposableStack();
+      for (const place of cluster.places)
+        await stack
+          .use(await cluster.session(place))
+          .query('begin isolation level repeatable read; select 1');
+      for (const round of [2, 3, 4]) await write(round);
+      await expectRecall();
+    }
+    await linked('real');
+    await expectRecall();
+    await cluster.query(0, `delete from real where metadata ->> 'n' = '0'`);
+    await expectRecall();
+    await linked('real');
+    await cluster.everywhere('vacuum');
+    await expectRecall();
+  },
+);
+
+const dense = (scale: string): string =>
+  `(select array_agg(${scale} * (random() - 0.5 + 0 * i)) from generate_series(1, 8) i where n > 0)::vector`;
+const kinds: readonly [
+  string,
+  Omit<CollectionRequest, 'dimension'> & { dimension: number },
+  string,
+  string,
+][] = [
+  ['values beyond half precision', { dimension: 8, metric: 'l2' }, dense('1e9'), 'none'],
+  ['values below half precision', { dimension: 8, metric: 'cosine' }, dense('1e-10'), 'halfvec'],
+  [
+    'one value beyond half precision',
+    { dimension: 8, metric: 'l1', quantization: 'halfvec' },
+    dense('case n when 7 then 1e9 else 1 end'),
+    'halfvec',
+  ],
+  ['inner products', { dimension: 8, metric: 'inner-product' }, dense('1'), 'halfvec'],
+  ['half vectors', { dimension: 8, vectorType: 'halfvec' }, dense('1'), 'none'],
+  [
+    'bits',
+    { dimension: 60, vectorType: 'bit', metric: 'jaccard' },
+    `hashtextextended(n::text, 0)::bit(60)`,
+    'none',
+  ],
+  ['more dimensions than an index takes', { dimension: 4100 }, randomVectorSql(4100, 'n'), 'binary'],
+  [
+    'sparse vectors with more elements than an index takes',
+    { dimension: 1200, vectorType: 'sparsevec' },
+    `(select array_agg(case when n = 7 or i < 9 then random() - 0.5 else 0 end) from generate_series(1, 1200) i)::vector`,
+    'none',
+  ],
+];
+
+test.each(kinds)('%s are indexed and found', async (_, definition, vector, quantization) => {
+  const name = `kind_${kinds.findIndex((one) => one[1] === definition)}`;
+  await cluster.client().collections.put(name, definition);
+  await cluster.query(0, `insert into ${name} select n, ${vector} from generate_series(1, 520) n`);
+  expect(await linked(name)).toMatchObject([{ quantization }, { quantization }]);
+  await cluster.query(0, `insert into ${name} select 'new', ${vector} from (values (7)) v(n)`);
+  await cluster.caughtUp();
+  for (const id of ['7', 'new']) {
+    const [best] = await idsOf(name, { id, exact: true });
+    const found = await cluster.client().vectors.search(name, { id, explain: true });
+    expect(found).toMatchObject({ matches: { 0: { id: best } }, explain: [{ way: 'nearest' }] });
+    const sql = `select id from pgquorum.search('${name}', (select embedding from ${name} where id = $1), 1)`;
+    expect((await cluster.everywhere(sql, [id])).flat()).toEqual([{ id: best }, { id: best }]);
+  }
+  await cluster.client().collections.drop(name);
+});
+
+test('a collection changes between the two kinds of index, and has one of them all the time', async () => {
+  await cluster.client().collections.put('changed', { dimension: 8, index: { type: 'hnsw' } });
+  await cluster.query(0, `insert into changed select n, ${dense('1')} from generate_series(1, 600) n`);
+  await cluster.caughtUp();
+  const sql = `select to_regclass('changed_embedding') is not null as "onTable",
+    exists (select from pgquorum.serving_generation('changed') where state = 'ready') as beside`;
+  const indexes = async () => (await cluster.everywhere<{ onTable: boolean; beside: boolean }>(sql)).flat();
+  const changeWatched = async (body: CollectionChange, wanted: object): Promise<void> => {
+    const changing = change('changed', body);
+    await eventually('the change is complete', async () => {
+      const now = await indexes();
+      seen.push(...now);
+      expect(now).toEqual([wanted, wanted]);
+      return true;
+    });
+    await changing;
+    expect(await idsOf('changed', { id: '7', k: 1 })).toEqual(['7']);
+  };
+  const seen: object[] = [];
+  await changeWatched({ index: { type: 'async', m: 8 } }, { onTable: false, beside: true });
+  await change('changed', { quantization: 'binary' });
+  expect(await indexOn(cluster, 1, 'changed')).toMatchObject({ quantization: 'binary' });
+  await changeWatched({ index: { type: 'hnsw' } }, { onTable: true, beside: false });
+  expect(seen).not.toContainEqual({ onTable: false, beside: false });
+});
+
+test('an attached table asks for it, with partitions and a key of two columns, and its owner may change it', async () => {
+  await cluster.everywhere(
+    `create table paper (shelf int, name text, "vec$" vector(8), primary key (shelf, name)) partition by hash (shelf);
+     create table paper_0 partition of paper for values with (modulus 2, remainder 0);
+     create table paper_1 partition of paper for values with (modulus 2, remainder 1)`,
+  );
+  const { job } = await cluster.client().collections.attach('paper', { table: 'public.paper' });
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  await cluster.query(0, `insert into paper select n % 9, n, ${dense('1')} from generate_series(1, 2500) n`);
+  await cluster.caughtUp();
+  await change('paper', { index: { type: 'async' } });
+  const [{ generation }] = (await linked('paper')) as [Awaited<ReturnType<typeof indexOn>>];
+  const entries = await cluster.query(
+    0,
+    `select distinct key0, key1 from pgquorum.index_graph_${generation}`,
+  );
+  expect(entries).toHaveLength(2500);
+
+  const [{ shelf }] = (await cluster.query(0, 'select shelf from paper_0 limit 1')) as [{ shelf: number }];
+  await cluster.query(0, `insert into paper_0 select ${shelf}, 'new', ${dense('1')} from (values (1)) v(n)`);
+  await cluster.caughtUp();
+  const rows = `select pgquorum.key_text(shelf::text, name) as id, "vec$" as embedding from paper where name like 'new%'`;
+  expect((await cluster.everywhere(notFoundSql('paper', rows))).flat()).toEqual([]);
+  const id = `["${shelf}","new"]`;
+  expect(await cluster.client().vectors.search('paper', { id, k: 1, explain: true })).toMatchObject({
+    matches: [{ id }],
+    explain: [{ way: 'nearest', quantization: 'halfvec' }],
+  });
+
+  // The triggers cannot make an entry for this row. So the index is built again.
+  await cluster.query(
+    0,
+    `alter table paper rename "vec$" to other; insert into paper select 1, 'newer', ${dense('1')} from (values (1)) v(n);
+     alter table paper rename other to "vec$"`,
+  );
+  await linkedOn(cluster, 0, 'paper', generation!);
+  expect(await cluster.query(0, notFoundSql('paper', rows))).toEqual([]);
+
+  await change('paper', { index: { type: 'none' } });
+  const left = `select from pgquorum.index_generation where relation = 'paper'::regclass`;
+  await eventually('the index is gone', async () => (await cluster.everywhere(left)).flat().length === 0);
+});
+
+test('rows that were written behind the triggers get into a new generation', async () => {
+  await cluster.client().collections.put('loaded', { dimension: 8 });
+  await cluster.query(0, `insert into loaded select n, ${dense('1')} from generate_series(1, 600) n`);
+  const { generation } = await linkedOn(cluster, 0, 'loaded');
+  await cluster.query(
+    0,
+    `alter table loaded disable trigger pgquorum_insert;
+     insert into loaded select 'hidden', ${dense('1')} from (values (1)) v(n);
+     alter table loaded enable always trigger pgquorum_insert`,
+  );
+  await linkedOn(cluster, 0, 'loaded', generation!);
+  expect(await cluster.query(0, notFoundSql('loaded', `select * from loaded where id = 'hidden'`))).toEqual(
+    [],
+  );
+});
