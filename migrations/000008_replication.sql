@@ -13,7 +13,7 @@ create table pgquorum.source (
   publication oid,
   generation text collate "C" not null,
   synced bigint not null default 0,
-  fed text collate "C" not null default '',
+  gap text collate "C" not null default '',
   problem text collate "C",
   problem_since timestamptz,
   seen_at timestamptz,
@@ -29,8 +29,9 @@ comment on column pgquorum.source.generation is
 comment on column pgquorum.source.synced is
   'Counts how often reading began at a new position. Whoever finds a position lost names this count, so that a newer'
   ' position is not given up for it.';
-comment on column pgquorum.source.fed is
-  'With Kafka, the generation of the slot that fills the topic. When it changes, the topic lacks changes.';
+comment on column pgquorum.source.gap is
+  'With Kafka, names the latest gap of the topic by a position in the WAL of the origin. Empty if there was none. The'
+  ' feed puts it into every message, and a reader that finds another one than it has here begins a resync.';
 comment on column pgquorum.source.awaited is
   'After a failover without a resync: a position in the WAL of the origin. The standby may lack changes before it that'
   ' this node had acknowledged. Reads at QUORUM and ALL do not count the node until it has applied them again.';

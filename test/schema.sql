@@ -7776,7 +7776,7 @@ CREATE TABLE pgquorum.source (
     publication oid,
     generation text NOT NULL COLLATE pg_catalog."C",
     synced bigint DEFAULT 0 NOT NULL,
-    fed text DEFAULT ''::text NOT NULL COLLATE pg_catalog."C",
+    gap text DEFAULT ''::text NOT NULL COLLATE pg_catalog."C",
     problem text COLLATE pg_catalog."C",
     problem_since timestamp with time zone,
     seen_at timestamp with time zone,
@@ -7803,10 +7803,10 @@ COMMENT ON COLUMN pgquorum.source.generation IS 'Identifies the slot or topic, t
 COMMENT ON COLUMN pgquorum.source.synced IS 'Counts how often reading began at a new position. Whoever finds a position lost names this count, so that a newer position is not given up for it.';
 
 --
--- Name: COLUMN source.fed; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN source.gap; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.source.fed IS 'With Kafka, the generation of the slot that fills the topic. When it changes, the topic lacks changes.';
+COMMENT ON COLUMN pgquorum.source.gap IS 'With Kafka, names the latest gap of the topic by a position in the WAL of the origin. Empty if there was none. The feed puts it into every message, and a reader that finds another one than it has here begins a resync.';
 
 --
 -- Name: COLUMN source.problem; Type: COMMENT; Schema: pgquorum; Owner: -

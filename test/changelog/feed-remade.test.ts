@@ -1,57 +1,51 @@
-/**
- * With Kafka, if the slot that feeds a topic was recreated, all readers of the topic must copy, including those that
- * never checked the feed before.
- */
+/** With Kafka, if the slot that feeds a topic was created again, the topic has a gap, and all its readers must copy. */
 import { expect, test } from '@jest/globals';
-import type pg from 'pg';
 import { MemoryLog } from '#core/changelog/memory.ts';
-import { FeedCheck } from '#core/replication/resync/copier.pg.ts';
-import { runResyncedFeed } from '#core/replication/resync/resynced-feed.pg.ts';
-import { readSourceState } from '#core/changelog/resync-state.pg.ts';
-import { foundTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { logSlot } from '#core/model/names.ts';
+import { runResyncedFeed } from '#core/replication/resync/resynced-feed.pg.ts';
+import { foundTestCluster, openWal, TestEdge } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
 
-test('who looked before and who never did both copy once the slot of the feed is another one', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'], log: 'kafka' });
-  const origin = cluster.nodes[0]!;
-  const id = { origin: origin.number as number, log: 'kafka' };
-  const look = async (place: number): Promise<{ state: string; reason: string | null } | null> => {
-    const control: pg.Client = await cluster.client(place);
-    const check = new FeedCheck(origin, id);
-    await check.poll(control, await readSourceState(control, id));
-    await check.close();
-    const found = await readSourceState(control, id);
-    return found === null ? null : { state: found.state, reason: found.resync?.reason ?? null };
-  };
-  expect(await look(1)).toEqual({ state: 'ready', reason: null });
-
-  await cluster.query(0, 'select pg_drop_replication_slot($1)', [logSlot(cluster.cluster, origin.number)]);
-  await cluster.query(0, `insert into docs values ('never in the topic', '[1,2,3]')`);
+test('G5: a reader is in resync before it applies a change from beyond the gap, and begins only one', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'], log: 'kafka' });
+  const [origin, target] = [cluster.nodes[0]!, cluster.nodes[1]!];
   const log = new MemoryLog({ origin: origin.number, streams: 1 });
-  const feeding = runResyncedFeed(
-    {
-      cluster: cluster.cluster,
-      origin,
-      openReader: (start) => openWal(origin, start),
-      openWriter: () => Promise.resolve(log.writer()),
-      batchSize: 1,
-      idleProgressMs: 0,
-    },
-    new AbortController().signal,
-  );
-  await expect(feeding).rejects.toMatchObject({ code: 'position_lost' });
-
-  const resync = {
-    state: 'resync',
-    reason: 'the slot that feeds the topic of n1 was created again, or the topic has lost changes',
+  const feed = (signal: AbortSignal): Promise<void> =>
+    runResyncedFeed(
+      {
+        cluster: cluster.cluster,
+        origin,
+        openReader: (start) => openWal(origin, start),
+        openWriter: () => Promise.resolve(log.writer()),
+        batchSize: 1,
+        idleProgressMs: 0,
+      },
+      signal,
+    );
+  /** Returns the state of the edge in the first snapshot that has the row. No copier runs, so a resync stays. */
+  const replicate = async (id: string) => {
+    await cluster.query(0, `insert into docs values ($1, '[1,2,3]')`, [id]);
+    const stop = new AbortController();
+    const feeding = feed(stop.signal);
+    const openReader = () => Promise.resolve(log.reader());
+    const edge = new TestEdge(cluster.cluster, origin, target, { log: 'kafka', openReader });
+    const stateSql = `select s.state, (select r.reason from pgquorum.resync r),
+        (select count(*)::int from pgquorum.event where type = 'resync' and body ->> 'happened' = 'started') as begun
+      from pgquorum.source s, docs d where s.log = 'kafka' and d.id = $1`;
+    try {
+      return await eventually(`${id} arrives`, async () => (await cluster.query(1, stateSql, [id]))[0]);
+    } finally {
+      stop.abort();
+      await Promise.all([feeding, edge.stop()]);
+    }
   };
-  expect(await look(1)).toEqual(resync);
-  expect(await look(2)).toEqual(resync);
-  // The new feed is known now, so a second check finds nothing new.
-  expect(await look(2)).toEqual(resync);
-  const [told] = await cluster.query<{ count: number }>(
-    2,
-    `select count(*)::int as count from pgquorum.event where type = 'resync' and body ->> 'happened' = 'started'`,
-  );
-  expect(told).toEqual({ count: 1 });
+  expect(await replicate('before')).toEqual({ state: 'ready', reason: null, begun: 0 });
+
+  await cluster.dropSlot(0, logSlot(cluster.cluster, origin.number));
+  await cluster.query(0, `insert into docs values ('never in the topic', '[1,2,3]')`);
+  await expect(feed(new AbortController().signal)).rejects.toMatchObject({ code: 'position_lost' });
+
+  const reason = 'the slot that feeds the topic of n1 was created again, or the topic has lost changes';
+  expect(await replicate('after')).toEqual({ state: 'resync', reason, begun: 1 });
+  expect(await replicate('after a restart')).toEqual({ state: 'resync', reason, begun: 1 });
 });

@@ -167,9 +167,9 @@ test('after an append that the log refused no later one moves the position', asy
 test('messages that the log has lost are sent again, and readers learn what the slot no longer has', async () => {
   await withFeed(async ({ client, log, feed, keys }) => {
     const lost: boolean[] = [];
-    const generation = async () =>
-      (await client.query<{ generation: string }>('select generation from pgquorum.source')).rows[0]!
-        .generation;
+    const gap = async () =>
+      (await client.query<{ gap: string }>(`select gap from pgquorum.source where log = 'capture'`)).rows[0]!
+        .gap;
     const run = async (key: string, sent: FeedOptions['sent'] = {}) => {
       const running = feed(undefined, { ...sent, onLost: (lacksMore) => lost.push(lacksMore) });
       await insert(client, key);
@@ -177,14 +177,14 @@ test('messages that the log has lost are sent again, and readers learn what the 
       running.stop();
       expect(await running.ended).toBeNull();
     };
-    const before = await generation();
+    const before = await gap();
     for (const key of ['a', 'b', 'c']) await run(key);
     log.loseEnd(2);
     expect(await keys()).toEqual(['a']);
     await run('d');
     expect(new Set(await keys())).toEqual(new Set(['a', 'b', 'c', 'd']));
     expect(lost).toEqual([false]);
-    expect(await generation()).toBe(before);
+    expect(await gap()).toBe(before);
 
     // The slot removes its WAL immediately, and the log loses everything.
     await run('e', { keepMs: 0 });
@@ -192,7 +192,7 @@ test('messages that the log has lost are sent again, and readers learn what the 
     await run('f');
     expect(await keys()).not.toContain('a');
     expect(lost).toEqual([false, true]);
-    expect(await generation()).not.toBe(before);
+    expect(await gap()).not.toBe(before);
     await run('g');
     expect(lost).toEqual([false, true]);
   });

@@ -107,6 +107,18 @@ describeWithKafka('the topic of an origin', () => {
     );
   });
 
+  test('names its latest gap to the reader of every partition', async () => {
+    const log = await newLog();
+    const writer = await openWriter(log);
+    const before = log.source.heartbeat();
+    await writer.append([before, { ...before, commitLsn: before.commitLsn + 1n, afterGap: '0/1A' }]);
+    const batches = await read(openReader(log), 2 * partitions);
+    const gapsIn = (partition: number) =>
+      batches.filter(({ stream }) => stream === partition).map(({ afterGap }) => afterGap);
+    for (let partition = 0; partition < partitions; partition++)
+      expect(gapsIn(partition)).toEqual([undefined, '0/1A']);
+  });
+
   test.each(codecs.filter((codec) => codec !== 'none'))(
     'may hold messages compressed with %s, as the broker checks them',
     async (codec) => {

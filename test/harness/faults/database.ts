@@ -43,7 +43,6 @@ const withResync =
     return async () => {
       await eventually('a resync is reported', async () => (await lastResyncs()) !== before);
       await cluster.caughtUp();
-      // With Kafka the origin reports first, and the other nodes still count as ready then.
       await eventually('health reports no gap', async () => {
         const { problems } = await cluster.client().cluster.health();
         return !problems.some(({ code }) => code === 'edge_resync');

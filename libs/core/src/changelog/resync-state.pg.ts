@@ -36,7 +36,7 @@ export interface Resync {
 export interface SourceState {
   readonly state: string;
   readonly synced: string;
-  readonly fed: string;
+  readonly gap: string;
   /** The slot keeps its name when a node gets another number. */
   readonly slot: string | null;
   readonly resync: Resync | null;
@@ -53,7 +53,7 @@ export async function readSourceState(
   const { rows } = await client.query<{
     state: string;
     synced: string;
-    fed: string;
+    gap: string;
     slot: string | null;
     phase: Resync['phase'] | null;
     reason: string;
@@ -65,7 +65,7 @@ export async function readSourceState(
     missed: boolean;
   }>({
     name: 'source state',
-    text: `select s.state, s.synced::text, s.fed, s.slot, r.phase, r.reason, r.collection, r.shard, r.after_key,
+    text: `select s.state, s.synced::text, s.gap, s.slot, r.phase, r.reason, r.collection, r.shard, r.after_key,
       r.copied::text, r.started_at::text,
        exists (select from pgquorum.pause p where p.origin = s.origin and p.missed) as missed
      from pgquorum.source s left join pgquorum.resync r on r.origin = s.origin and r.log = s.log and s.state = 'resync'
@@ -77,7 +77,7 @@ export async function readSourceState(
   const {
     state,
     synced,
-    fed,
+    gap,
     slot,
     phase,
     reason,
@@ -91,7 +91,7 @@ export async function readSourceState(
   return {
     state,
     synced,
-    fed,
+    gap,
     slot,
     missed,
     resync:
@@ -161,7 +161,7 @@ export interface MarkedPosition {
   readonly generation: string;
   /** Maps each stream to its position. */
   readonly positions: ReadonlyMap<number, bigint>;
-  readonly fed?: string;
+  readonly gap?: string;
 }
 
 /**
@@ -181,10 +181,10 @@ export async function saveMarkedPosition(
       [origin, log, [...noted.positions.keys()], [...noted.positions.values()].map(String)],
     );
     await client.query(
-      `update pgquorum.source set slot = $3, publication = $4, generation = $5, fed = coalesce($6, fed),
+      `update pgquorum.source set slot = $3, publication = $4, generation = $5, gap = coalesce($6, gap),
         synced = synced + 1, problem = null, problem_since = null
        where origin = $1 and log = $2`,
-      [origin, log, noted.slot, noted.publication, noted.generation, noted.fed ?? null],
+      [origin, log, noted.slot, noted.publication, noted.generation, noted.gap ?? null],
     );
     await client.query(
       `update pgquorum.resync set phase = 'copying', collection = null, shard = null, after_key = null, copied = 0,
@@ -225,14 +225,23 @@ export async function saveCursor(
   return saved.rowCount === 1;
 }
 
-/** Stores which feed writes the topic that is read here, as far as this node knows. */
-export async function saveFeed(client: Client, { origin, log }: SourceId, fed: string): Promise<void> {
-  await client.query('update pgquorum.source set fed = $3 where origin = $1 and log = $2', [
-    origin,
-    log,
-    fed,
-  ]);
-}
+/**
+ * With Kafka: call this before a batch from beyond a gap of the topic is applied. It begins a resync, unless this node
+ * knows the gap already. Returns whether it has begun one.
+ */
+export const resyncForGap = (
+  client: Client,
+  { gap, ...options }: SourceId & { readonly gap: string; readonly reason: string },
+): Promise<boolean> =>
+  transaction(client, async () => {
+    const { rowCount } = await client.query(
+      'update pgquorum.source set gap = $3 where origin = $1 and log = $2 and gap <> $3',
+      [options.origin, options.log, gap],
+    );
+    return (
+      rowCount === 1 && beginResyncWithin(client, { ...options, phase: 'copying', synced: null, again: true })
+    );
+  });
 
 export async function saveTotal(client: Client, { origin, log }: SourceId, total: number): Promise<void> {
   await client.query('update pgquorum.resync set total = $3 where origin = $1 and log = $2', [

@@ -50,6 +50,7 @@ export const header = {
   index: 'tx-index',
   last: 'tx-last',
   rowByRow: 'row-by-row',
+  afterGap: 'after-gap',
 } as const;
 
 /** Encodes changes as messages. The writer of a topic needs nothing else from a format. */
@@ -183,6 +184,7 @@ export class ChangeHeaders {
       [header.commitTime]: new Date(commit.commitTimeMs).toISOString(),
       [header.lsn]: lsnText(commit.commitLsn),
       ...(collection === null ? {} : { [header.collection]: collection }),
+      ...(commit.afterGap === undefined ? {} : { [header.afterGap]: commit.afterGap }),
     };
   }
 }

@@ -3,6 +3,9 @@
  *
  * The position is stored on the origin, and only after the log has everything up to it. It is confirmed to the slot
  * some time later (sent.pg.ts). So if someone recreates the slot, the feed notices.
+ *
+ * After a gap, every message names that gap. So a reader learns of it from the first message beyond it, in whatever
+ * partition, and without asking the origin.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -13,6 +16,7 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { problemText } from '../../postgres/sqlstate.ts';
 import { readStart, setProblem } from '../progress.pg.ts';
+import { readSourceState } from '../resync-state.pg.ts';
 import type { LogBatch } from '../../model/changes/change.ts';
 import type { ChangeLogReader, ChangeLogWriter } from '../port.ts';
 import type { EdgeStart } from '../progress.pg.ts';
@@ -72,6 +76,7 @@ async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: Abort
     reader = options.openReader(start);
     const sent = new SentPositions(control, { ...options.sent, origin: about.origin });
     const from = await sent.begin(writer, start.from.get(0)!);
+    const { gap } = (await readSourceState(control, about))!;
     const feed = new Feed(options, reader, writer, sent);
     let healthy = false;
     for await (const batch of reader.read({ from: new Map([[0, from]]), signal })) {
@@ -80,7 +85,7 @@ async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: Abort
         options.onHealthy?.();
       }
       healthy = true;
-      await feed.take(batch);
+      await feed.take(gap === '' ? batch : { ...batch, afterGap: gap });
     }
     await feed.finish();
   } catch (cause) {

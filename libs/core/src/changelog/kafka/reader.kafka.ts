@@ -381,9 +381,11 @@ export interface FetchedMessage {
   readonly offset: bigint;
   readonly value: Buffer | null;
   readonly contentType: string | undefined;
+  readonly afterGap: string | undefined;
 }
 
 const contentTypeHeader = Buffer.from(header.contentType, 'utf8');
+const afterGapHeader = Buffer.from(header.afterGap, 'utf8');
 
 /** The part of a record batch that is used here. */
 interface BatchOfMessages {
@@ -396,15 +398,21 @@ interface BatchOfMessages {
 }
 
 export const messagesOf = ({ firstOffset, records }: BatchOfMessages): FetchedMessage[] =>
-  records.map(({ offsetDelta, value, headers }) => {
-    const types = headers.filter(([name]) => name !== null && contentTypeHeader.equals(name));
-    return {
-      offset: firstOffset + BigInt(offsetDelta),
-      value,
-      // If the header occurs twice, it is ignored.
-      contentType: types.length === 1 ? types[0]![1]?.toString('utf8') : undefined,
-    };
-  });
+  records.map(({ offsetDelta, value, headers }) => ({
+    offset: firstOffset + BigInt(offsetDelta),
+    value,
+    contentType: headerValue(headers, contentTypeHeader),
+    afterGap: headerValue(headers, afterGapHeader),
+  }));
+
+/** If the header occurs twice, it is ignored. */
+function headerValue(
+  headers: BatchOfMessages['records'][number]['headers'],
+  wanted: Buffer,
+): string | undefined {
+  const found = headers.filter(([name]) => name?.length === wanted.length && wanted.equals(name));
+  return found.length === 1 ? found[0]![1]?.toString('utf8') : undefined;
+}
 
 /** `epoch` is the epoch of the leader that wrote the messages. */
 export function* decoded(
@@ -415,6 +423,7 @@ export function* decoded(
     yield Object.assign(decode(message, stream, codec), {
       position: offsetPosition(message.offset, epoch),
       bytes: message.value!.length,
+      afterGap: message.afterGap,
     });
 }
 

@@ -83,7 +83,7 @@ export class SentPositions {
       );
       if (lacksMore)
         await this.#client.query(
-          `update pgquorum.source set generation = pg_current_wal_insert_lsn()::text, synced = synced + 1
+          `update pgquorum.source set gap = pg_current_wal_insert_lsn()::text, synced = synced + 1
             where origin = $1 and log = 'capture'`,
           [origin],
         );

@@ -33,6 +33,7 @@ export interface TransactionsOptions {
 export interface Message extends DecodedChange {
   readonly position: Position;
   readonly bytes: number;
+  readonly afterGap?: string | undefined;
 }
 
 /** The largest batch. A larger transaction is split into several batches. */
@@ -50,6 +51,7 @@ interface Part {
 class Open {
   readonly commit: Commit;
   rowByRow: RowByRow | undefined;
+  afterGap: string | undefined;
   hasStart = false;
   /** The position of the newest message. */
   position: Position = -1n;
@@ -65,8 +67,9 @@ class Open {
     this.commit = { origin, commitLsn, commitTimeMs };
   }
 
-  add({ change, place, position, bytes }: Message): void {
+  add({ change, place, position, bytes, afterGap }: Message): void {
     this.position = position;
+    this.afterGap = afterGap;
     this.hasStart ||= (place?.index ?? 0) === 0;
     // A size ends the waiting, whatever other reason there was before.
     const reason = place === undefined ? 'partitions' : place.rowByRow;
@@ -149,7 +152,7 @@ export class PartitionTransactions {
 
   /** Returns the first `count` parts. The last of them gets the position. */
   *#batches(open: Open, count: number, position: Position | null = null): Generator<LogBatch, void, void> {
-    const { commit, rowByRow, parts } = open;
+    const { commit, rowByRow, afterGap, parts } = open;
     for (let left = count; left > 0; left -= 1)
       yield {
         ...commit,
@@ -157,6 +160,7 @@ export class PartitionTransactions {
         stream: this.#options.stream,
         position: left === 1 ? position : null,
         ...(rowByRow === undefined ? {} : { rowByRow }),
+        ...(afterGap === undefined ? {} : { afterGap }),
       };
   }
 }

@@ -234,4 +234,9 @@ export interface LogBatch {
   readonly bytes: number;
   /** If set, the transaction is not guaranteed to arrive whole. It then holds for its later batches too. */
   readonly rowByRow?: RowByRow;
+  /**
+   * With Kafka: names the latest gap of the topic before this batch, if there has been one. The slot that feeds the
+   * topic was created again, or the topic has lost changes that the slot no longer had.
+   */
+  readonly afterGap?: string;
 }

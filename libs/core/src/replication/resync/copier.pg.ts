@@ -21,15 +21,12 @@
 import type pg from 'pg';
 import { copyRecords } from '../../changelog/request-records.pg.ts';
 import {
-  beginResync,
   finishResync,
   readSourceState,
   saveCursor,
-  saveFeed,
   saveTotal,
   type Resync,
   type SourceId,
-  type SourceState,
 } from '../../changelog/resync-state.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
@@ -38,10 +35,7 @@ import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether, until } from '../../platform/loops.ts';
-import { monotonicMs } from '../../platform/runtime.ts';
-import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
@@ -85,15 +79,13 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
     answerWithinMs,
   });
   await using checks = WorkChecks.on(target.address);
-  const fed = new FeedCheck(origin, id);
   const missed = new MissedCollections(origin, options.logger);
   try {
     options.onHealthy?.();
     while (!signal.aborted) {
-      if (log === 'kafka' || (await checks.isAny(missesSql(id)))) {
+      if (await checks.isAny(missesSql(id))) {
         const control = await sessions.on(target.name);
-        let state = await readSourceState(control, id);
-        if (log === 'kafka' && (await fed.poll(control, state))) state = await readSourceState(control, id);
+        const state = await readSourceState(control, id);
         options.onResync?.(state?.state === 'resync');
         if (
           state?.resync?.phase === 'copying' ||
@@ -108,8 +100,6 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
     }
   } catch (cause) {
     if (!signal.aborted) throw cause;
-  } finally {
-    await fed.close();
   }
 }
 
@@ -284,76 +274,6 @@ class Copier {
     const keys = rows.reduce((sum, row) => sum + row.keys, 0);
     await saveTotal(this.#control, this.#id, Math.round(keys));
     return rows;
-  }
-}
-
-const feedPollEveryMs = 2000;
-
-/**
- * With Kafka: detects that the slot that feeds an origin's topic was created again, or that the topic has lost changes
- * which the slot no longer has. The topic continues without an error but lacks changes, so all its readers must copy.
- */
-export class FeedCheck {
-  readonly #origin: ClusterNode;
-  readonly #id: SourceId;
-  #client: pg.Client | null = null;
-  #polledMs = -Infinity;
-
-  constructor(origin: ClusterNode, id: SourceId) {
-    this.#origin = origin;
-    this.#id = id;
-  }
-
-  /**
-   * Returns whether the state may have changed. If the origin is unreachable, it is checked again later. Meanwhile it
-   * does not feed the topic.
-   */
-  async poll(control: pg.Client, state: SourceState | null): Promise<boolean> {
-    if (state === null || monotonicMs() - this.#polledMs < feedPollEveryMs) return false;
-    this.#polledMs = monotonicMs();
-    const feed = await this.#feed();
-    if (feed === null || feed.generation === state.fed) return false;
-    // At the first check, changes are missing too if the slot is not the original one.
-    if (state.fed !== '' || feed.remade) {
-      const reason =
-        `the slot that feeds the topic of ${this.#origin.name} was created again, or the topic has lost ` +
-        'changes';
-      const begun = await beginResync(control, {
-        ...this.#id,
-        reason,
-        phase: 'copying',
-        synced: null,
-        again: true,
-      });
-      // An edge that is marking a new position also records which slot feeds the topic.
-      if (!begun) return true;
-    }
-    await saveFeed(control, this.#id, feed.generation);
-    return true;
-  }
-
-  async #feed(): Promise<{ readonly generation: string; readonly remade: boolean } | null> {
-    try {
-      this.#client ??= await connect(this.#origin.address, {
-        application: 'pgquorum resync',
-        patience: 'brief',
-        answerWithinMs: 5000,
-      });
-      const { rows } = await this.#client.query<{ generation: string; remade: boolean }>(
-        `select generation, synced > 0 as remade from pgquorum.source where log = 'capture' and state = 'ready'`,
-      );
-      return rows[0] ?? null;
-    } catch (cause) {
-      await this.close();
-      if (isUnreachable(cause)) return null;
-      throw cause;
-    }
-  }
-
-  async close(): Promise<void> {
-    const client = this.#client;
-    this.#client = null;
-    if (client !== null) await closeClient(client);
   }
 }
 

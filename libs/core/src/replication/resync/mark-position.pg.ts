@@ -73,12 +73,12 @@ export async function markTopicPosition(
   { signal, onWaiting }: MarkOptions,
 ): Promise<MarkedPosition> {
   return onOrigin(origin, signal, async (client) => {
-    const { rows } = await client.query<{ fed: string }>(
-      `select coalesce((select s.generation from pgquorum.source s where s.log = 'capture'), '') as fed`,
+    const { rows } = await client.query<{ gap: string }>(
+      `select coalesce((select s.gap from pgquorum.source s where s.log = 'capture'), '') as gap`,
     );
     const { generation, positions } = await end();
     await waitForRunningTransactions(client, signal, { node: origin, onWaiting });
-    return { slot: null, publication: null, generation, positions, fed: rows[0]!.fed };
+    return { slot: null, publication: null, generation, positions, gap: rows[0]!.gap };
   });
 }
 

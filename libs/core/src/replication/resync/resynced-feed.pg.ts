@@ -1,6 +1,6 @@
 /**
  * A feed that creates a new slot if it loses its own. Changes committed in between never reach the topic. Its readers
- * detect the new slot (copier.pg.ts) and copy.
+ * learn of this gap from the messages after it, and copy.
  */
 import { hasCode } from '../../platform/errors/error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
@@ -63,8 +63,8 @@ async function recreateFeed(
       ]);
       await client.query('delete from pgquorum.sent');
       await client.query(
-        `update pgquorum.source set state = 'ready', publication = $3, generation = $4, synced = synced + 1,
-        problem = null, problem_since = null where origin = $1 and log = $2`,
+        `update pgquorum.source set state = 'ready', publication = $3, generation = $4, gap = $4,
+        synced = synced + 1, problem = null, problem_since = null where origin = $1 and log = $2`,
         [id.origin, id.log, made.publication, made.lsn],
       );
       await emitResyncEvent(client, { origin: id.origin, happened: 'slot remade', reason: lost.reason });

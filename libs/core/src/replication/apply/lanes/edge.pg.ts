@@ -13,6 +13,7 @@
 import type pg from 'pg';
 import type { ChangeLogReader } from '../../../changelog/port.ts';
 import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
+import { resyncForGap } from '../../../changelog/resync-state.pg.ts';
 import { isDataChange, type LogBatch } from '../../../model/changes/change.ts';
 import { originPrefix } from '../../../model/names.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
@@ -128,6 +129,8 @@ class RunningEdge {
   private readonly lanes: Lanes;
   private readonly hard: AbortSignal;
   private readonly ended = new AbortController();
+  /** The gaps of the topic that are recorded. Its partitions pass them at different times. */
+  private readonly topicGaps = new Set<string>();
 
   constructor(options: RunningOptions, start: EdgeStart, reader: ChangeLogReader, hard: AbortSignal) {
     this.options = options;
@@ -173,7 +176,7 @@ class RunningEdge {
     });
   }
 
-  async run(signal: AbortSignal, control: Querying): Promise<void> {
+  async run(signal: AbortSignal, control: EdgeSession): Promise<void> {
     const expedite = (origin?: string): void => {
       if (origin !== this.options.origin.name) return;
       this.reader.expedite?.();
@@ -220,7 +223,7 @@ class RunningEdge {
     ]);
   }
 
-  private async read(signal: AbortSignal, control: Querying, records: RecordsFirst): Promise<void> {
+  private async read(signal: AbortSignal, control: EdgeSession, records: RecordsFirst): Promise<void> {
     const { origin, log } = this.options;
     const stopped = AbortSignal.any([signal, this.hard]);
     await using replay = new SchemaReplay({ ...this.options, start: this.start, control, signal: stopped });
@@ -253,7 +256,8 @@ class RunningEdge {
    * Call this before any lane can pass the position of the batch. The gap reaches the disk before the lanes' progress
    * does, because progress is written later to the same WAL.
    */
-  private async recordGaps({ changes }: LogBatch, control: Querying): Promise<void> {
+  private async recordGaps({ changes, afterGap }: LogBatch, control: EdgeSession): Promise<void> {
+    if (afterGap !== undefined && !this.topicGaps.has(afterGap)) await this.recordTopicGap(afterGap, control);
     for (const change of changes) {
       if (change.kind !== 'gap') continue;
       const { collection, reason } = change;
@@ -263,6 +267,14 @@ class RunningEdge {
           'changes of a collection were missed: its rows will be copied',
         );
     }
+  }
+
+  private async recordTopicGap(gap: string, control: EdgeSession): Promise<void> {
+    const { origin, log, logger } = this.options;
+    const reason = `the slot that feeds the topic of ${origin.name} was created again, or the topic has lost changes`;
+    if (await control.use((client) => resyncForGap(client, { origin: origin.number, log, gap, reason })))
+      logger.warn({ reason }, 'changes were missed: starting a resync');
+    this.topicGaps.add(gap);
   }
 
   private reportQueued(): void {
