@@ -4,6 +4,7 @@
  */
 import { describe, expect, test } from '@jest/globals';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { eventually } from '#testing/wait.ts';
 import { topicName } from '#core/model/names.ts';
 import { arrives, has, written } from '../identity/writers.ts';
 import { allReady, finish, happened, showsAndRepairs, startWithKafka } from './gaps.ts';
@@ -30,6 +31,12 @@ describeKafka('with Kafka as the change log', () => {
     const sizes = broker.logSizes(topicName(cluster.name, 'n1'));
     const cut = await written(writers[0]!);
     await arrives(servers[1]!, cut);
+    // The feed records its position once a second. What comes after that position, it sends again without an event.
+    const [end] = await cluster.query(0, `select (pg_current_wal_insert_lsn() - '0/0')::text as lsn`);
+    await eventually('the feed has recorded that the topic has the write', async () => {
+      const sent = await cluster.query(0, 'select from pgquorum.sent where position >= $1', [end!['lsn']]);
+      return sent.length > 0;
+    });
     await broker.kill9();
     broker.loseSince(sizes);
     await broker.start();

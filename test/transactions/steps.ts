@@ -97,12 +97,18 @@ export class Steps {
   }
 
   /** Resolves when somebody has closed the shards, has opened them again, and waits for the transactions there. */
-  isAwaited(place: number): Promise<unknown> {
-    return this.finds(
+  async isAwaited(place: number): Promise<void> {
+    await this.finds(
       'transactions are waited for',
       place,
       `select from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()
         and query like 'select l.virtualtransaction as id%'`,
+    );
+    // That statement runs for the first time while the gates are still closed.
+    await this.finds(
+      'the gates are open again',
+      place,
+      'select where not exists (select from pgquorum.transaction_gate where closed_until > clock_timestamp())',
     );
   }
 
