@@ -161,7 +161,7 @@ test('rows that were deleted come back with one command, or beside the later wri
 
 test('a restore goes on after its replicator was killed between the commits of the nodes', async () => {
   expect(failpointsOf('restore')).toEqual(['restore-committed']);
-  await cluster.call('DELETE', '/v1/backups/schedule');
+  await cluster.insist('DELETE', '/v1/backups/schedule');
   await cluster.replicator.stop();
   const to = { time: new Date(lost.timeMs).toISOString() };
   const { job } = await cluster.call<{ job: { id: string } }>('POST', '/v1/restores', {
@@ -179,4 +179,21 @@ test('a restore goes on after its replicator was killed between the commits of t
   for (const node of [0, 1, 2]) expect(await lines(node, withFields('again'))).toEqual(lost.rows[0]);
   await cluster.query(2, `insert into again values ('new')`);
   await cluster.converged('again', [0, 1, 2]);
+});
+
+test('the command that drops a collection waits while its table is locked on all nodes, as by a backup', async () => {
+  await cluster.call('PUT', '/v1/collections/dumped', { dimension: 3 });
+  const holders = await Promise.all(cluster.places.map((place) => cluster.session(place)));
+  for (const holder of holders)
+    await eventually('the node has the table', () => holder.query('table dumped; begin; table dumped'));
+  expect(await cluster.gateway.send('DELETE', '/v1/collections/dumped')).toMatchObject({
+    status: 503,
+    body: { code: 'table_busy' },
+  });
+  const dropping = shell('pgquorum collections drop dumped --yes 2> waiting.txt');
+  await eventually('the command says why it waits', () =>
+    /will try again: a backup/.test(readFileSync(join(folder, 'waiting.txt'), 'utf8')),
+  );
+  await cluster.endUsers();
+  expect(await dropping).toContain('collection dumped is dropped');
 });

@@ -1,4 +1,6 @@
 /** The commands that create, change and remove collections. */
+import { backoffMs } from '#core/platform/backoff.ts';
+import { retry } from '#core/platform/loops.ts';
 import type { AttachJob } from '#core/schema/attach/attach-progress.ts';
 import type { Refusal } from '#core/schema/attach/attach-refusals.ts';
 import type { DdlJob } from '#core/schema/ddl/ddl-job.ts';
@@ -217,6 +219,9 @@ const alter = command({
   },
 });
 
+/** Each attempt holds up the users of the table for some seconds. */
+const busyBackoff = { firstMs: 1000, maxMs: 30_000 };
+
 const drop = command({
   use: 'drop <collection>',
   about: 'Drop a collection with its rows',
@@ -231,7 +236,13 @@ const drop = command({
           : `${collection} is an alias of ${name}, and both stay. This drops the collection that the alias hides.`,
       );
     }
-    await cli.client.collections.drop(collection);
+    // A backup locks all tables until it ends, and one begins after a restore has created a collection.
+    await retry(() => cli.client.collections.drop(collection), {
+      on: (error) => (error as PgquorumError).code === 'table_busy',
+      onRetry: (error) => cli.note(`will try again: ${(error as PgquorumError).detail}`),
+      everyMs: (failures) => backoffMs(busyBackoff, failures),
+      signal: cli.signal,
+    });
     cli.print({ dropped: collection }, `collection ${collection} is dropped`);
   },
 });

@@ -114,12 +114,16 @@ export function changeCollection(options: ChangeOptions): Promise<void> {
   });
 }
 
-/** Drops the collection with its table and all its versions. */
+/** Drops the collection with its table and all its versions. After `table_busy` nothing is decided. */
 export function dropCollection(options: CollectionRequest): Promise<void> {
   return changing(options, async (change) => {
     if (change.live.definition.attached !== undefined)
       throw new PgquorumError('collection_attached', `collection ${options.name} is an attached table`);
     await change.drop();
+  }).catch((cause: unknown) => {
+    if (!isKind(cause, 'lock-timeout')) throw cause;
+    const detail = `a backup or another transaction keeps ${options.name} locked on every node that answers`;
+    throw new PgquorumError('table_busy', detail, { cause });
   });
 }
 
