@@ -35,6 +35,7 @@ import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers, type ServersOptions } from '#testing/servers.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { eventually, type WaitOptions } from '#testing/wait.ts';
+import { routes } from '../../libs/client/calls.ts';
 import { PgquorumClient, type ClientOptions } from '../../libs/client/index.ts';
 import { convergedServers } from './checkers/states.ts';
 import { placedExactly } from './checkers/placed.ts';
@@ -301,14 +302,23 @@ export class Cluster implements AsyncDisposable {
 
   /** Sends a request to `gateway`, and returns the body of the answer. */
   async call<T>(method: string, path: string, body?: unknown): Promise<T> {
-    const send = () => this.gateway.send(method, path, body === undefined ? {} : { body });
-    if (method !== 'GET' && method !== 'PUT') return (await send()).body as T;
-    // These requests may be repeated. On a busy machine the gateway may assume that a node is down.
-    const answer = await eventually(`${method} ${path} is answered`, async () => {
-      const found = await send();
-      return found.status === 503 || found.status === 504 ? null : found;
+    if (mayRepeat(method, path)) return (await this.#answered(method, path, body)).body as T;
+    return (await this.gateway.send(method, path, body === undefined ? {} : { body })).body as T;
+  }
+
+  /** For a request that may be repeated, and must succeed. `call` would return an error like any other answer. */
+  async insist(method: string, path: string, body?: unknown): Promise<void> {
+    const answer = await this.#answered(method, path, body);
+    if (answer.status >= 300) throw new Error(`${method} ${path}: ${JSON.stringify(answer.body)}`);
+  }
+
+  /** Repeats the request, because on a busy machine the gateway may assume that a node is down. */
+  #answered(method: string, path: string, body: unknown): Promise<{ status: number; body: unknown }> {
+    return eventually(`${method} ${path} is answered`, async () => {
+      const found = await this.gateway.send(method, path, body === undefined ? {} : { body });
+      if (found.status === 503 || found.status === 504) throw new Error(JSON.stringify(found.body));
+      return found;
     });
-    return answer.body as T;
   }
 
   async job(id: string): Promise<JobBody> {
@@ -456,6 +466,16 @@ export class Cluster implements AsyncDisposable {
     await this.#users.disposeAsync();
   }
 }
+
+const mayRepeat = (method: string, path: string): boolean =>
+  method === 'GET' ||
+  method === 'PUT' ||
+  Object.values(routes).some(
+    (route) =>
+      route.repeatable &&
+      route.method === method &&
+      new RegExp(`^${route.path.replaceAll(/\{\w+\}/g, '[^/]+')}(\\?|$)`).test(path),
+  );
 
 function missing(option: keyof ClusterOptions): never {
   throw new Error(`this needs a cluster with the option "${option}"`);

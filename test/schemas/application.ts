@@ -29,6 +29,16 @@ const rowsSql = `select string_agg(format(
     r.relname, '', r.oid::regclass), ' union all ') || ' order by 1' as sql
   from pg_class r where r.relnamespace = 'public'::regnamespace and r.relkind = 'r'`;
 
+/** One short line that says why a node may differ from the others. */
+const troubleSql = `select concat_ws(', ',
+    n.name || ': change ' || coalesce((select max(number) from pgquorum.schema_change), 0),
+    (select 'schema changes are off' where not exists (select from pgquorum_ddl.replicated_schema)),
+    (select string_agg(concat_ws(' ', log, origin, state, left(problem, 100)), ', ') from pgquorum.source
+      where state <> 'ready' or problem is not null),
+    (select 'paused ' || string_agg(collection || ' ' || left(reason, 100), ', ') from pgquorum.pause),
+    (select 'parked ' || string_agg(distinct collection, ' ') from pgquorum.parked)) as line
+  from pgquorum.node n`;
+
 /** Each node draws other numbers from a sequence. */
 const withoutSteps = (dump: string): string =>
   dump.replaceAll(/^\s+((START WITH|INCREMENT BY|M..VALUE) \d+|NO M..VALUE)\n/gm, '');
@@ -43,7 +53,8 @@ export async function startApplication(options: ClusterOptions = {}): Promise<Cl
   const env = { PGQUORUM_PG_BIN: (await testInstallation(18)).folder!, ...options.env };
   const cluster = stack.use(await startCluster({ originPrivileges: true, ...options, env }));
   for (const node of cluster.nodes) await prepareForMigrations(node);
-  await cluster.call('POST', '/v1/schema-changes', { schemas: ['public'], node: cluster.nodes[0]!.name });
+  // Without this, the tables of a test would stay on one node. The new cluster may have no leader yet.
+  await cluster.insist('POST', '/v1/schema-changes', { schemas: ['public'], node: cluster.nodes[0]!.name });
   stack.move();
   return cluster;
 }
@@ -84,23 +95,31 @@ export async function quietly(
 
 /** Waits until all nodes have the same schema changes and rows, and compares what pg_dump prints. */
 export async function schemasConverged(cluster: Cluster): Promise<void> {
-  const stateOf = async (node: TestNode) => ({
-    last: await query(node, 'select max(number) from pgquorum.schema_change'),
-    waiting: await query(
-      node,
-      'select collection from pgquorum.parked union select collection from pgquorum.pause',
-    ),
-    tables: await query(node, (await query<{ sql: string }>(node, rowsSql))[0]!.sql),
-  });
+  const stateOf = async (node: TestNode) => {
+    const { sql } = (await query<{ sql: string | null }>(node, rowsSql))[0]!;
+    return {
+      last: await query(node, 'select max(number) from pgquorum.schema_change'),
+      waiting: await query(
+        node,
+        'select collection from pgquorum.parked union select collection from pgquorum.pause',
+      ),
+      tables: sql === null ? 'none' : await query(node, sql),
+    };
+  };
   await eventually(
     'the nodes are equal',
     async () => {
       const states = await Promise.all(cluster.members.map(stateOf));
       expect(states).toEqual(states.map(() => ({ ...states[0], waiting: [] })));
+      expect(states[0]!.tables).not.toBe('none');
       return true;
     },
     { everyMs: 250 },
-  );
+  ).catch(async (error: Error) => {
+    const lineOf = async (node: TestNode) => (await query<{ line: string }>(node, troubleSql))[0]?.line;
+    const lines = await Promise.all(cluster.members.map((node) => lineOf(node).catch(String)));
+    throw new Error(`${error.message}; ${lines.join('; ')}`, { cause: error.cause });
+  });
   const dumps = (await dumpSchemas({ servers: cluster.members })).map(withoutSteps).map(withoutCasts);
   for (const dump of dumps) expect(dump).toBe(dumps[0]);
   expect((await cluster.everywhere('table pgquorum.dead_letter')).flat()).toEqual([]);

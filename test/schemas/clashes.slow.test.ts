@@ -288,10 +288,14 @@ test('a node that joins gets the rows that have lost a clash as open conflicts',
       `insert into tag values (${id}, '${name}'); insert into tagged values (${id}0, ${id})`;
     await atOnce(kafka, tag(1, 'red'), tag(2, 'red'));
     const { next } = await untilProblem(kafka.gateway, { code: 'unique_clash', collection: 'tag' });
-    await kafka.call('POST', `/v1/clashes/${/clashes show (\w+)/.exec(next)![1]}/resolve`, { keep: '1' });
+    const path = `/v1/clashes/${/clashes show (\w+)/.exec(next)![1]}/resolve`;
+    await eventually('the call is answered', async () => {
+      const { status } = await kafka.gateway.send('POST', path, { body: { keep: '1' } });
+      return status !== 503 && status !== 504;
+    });
     await schemasConverged(kafka);
 
-    await kafka.call('PATCH', '/v1/collections/tag', { conflicts: { clashes: 'merge' } });
+    await kafka.insist('PATCH', '/v1/collections/tag', { conflicts: { clashes: 'merge' } });
     await atOnce(kafka, tag(3, 'blue'), tag(4, 'blue'));
     await schemasConverged(kafka);
     expect(await asApp(kafka, 2, 'table tagged order by id')).toEqual([

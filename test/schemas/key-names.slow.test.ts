@@ -275,7 +275,7 @@ test('a backup and its archive restore rows, and a table that was dropped', asyn
   const before = await everything();
   const time = new Date().toISOString();
   await archivedKeys(cluster, folder, backup);
-  await cluster.call('DELETE', '/v1/backups/schedule');
+  await cluster.insist('DELETE', '/v1/backups/schedule');
   await cluster.query(1, `delete from route; delete from own.board; update own.wide set note = 'lost'`);
   await quietly(cluster, () => asApp(cluster, 0, 'drop table tally'));
   await schemasConverged(cluster);
@@ -312,7 +312,7 @@ test('detach and uninstall keep losers and models under the names of the user', 
     status: 204,
   });
   expect(await textsOf(2, 'select counter from own.losers')).toEqual(['(400)']);
-  await cluster.call('DELETE', '/v1/schema-changes');
+  await cluster.insist('DELETE', '/v1/schema-changes');
   await uninstall({ cluster: cluster.name, nodes: cluster.addresses(), waitMs: 120_000 });
   expect(await textsOf(2, 'select origin, crdt, model, __crdt from own.wide_fields')).toEqual([
     '(a,a,a,{})',

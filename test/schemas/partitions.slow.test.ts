@@ -186,11 +186,11 @@ test('a node that is behind follows a table that is built, attached, renamed and
 
 test('a read-only collection keeps its partitions', async () => {
   await known('visit');
-  await cluster.call('PATCH', '/v1/collections/visit', { readOnly: true });
+  await cluster.insist('PATCH', '/v1/collections/visit', { readOnly: true });
   await quietly(cluster, () =>
     expect(asApp(cluster, 0, 'drop table stay_2')).rejects.toMatchObject({ code: 'PQ015' }),
   );
-  await cluster.call('PATCH', '/v1/collections/visit', { readOnly: false });
+  await cluster.insist('PATCH', '/v1/collections/visit', { readOnly: false });
 });
 
 test('partitioned tables are attached with their rows, alone and with their schema', async () => {
@@ -308,7 +308,7 @@ test('G5: a publication that names partitions instead of their table is correcte
 });
 
 test('siblings stay open when their partition is dropped', async () => {
-  await cluster.call('PATCH', '/v1/collections/visit', { conflicts: { strategy: 'vector-clock' } });
+  await cluster.insist('PATCH', '/v1/collections/visit', { conflicts: { strategy: 'vector-clock' } });
   await whileStopped(async () => {
     await asApp(cluster, 0, 'delete from stay where id = 1');
     await asApp(cluster, 1, 'update stay set id = 1 where id = 1');

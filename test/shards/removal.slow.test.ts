@@ -44,7 +44,7 @@ test('a shard is not moved to a node that is being removed', async () => {
   await cluster.call('PUT', '/v1/collections/docs', { ...definition, replicationFactor: 1 });
   await cluster.call('PUT', '/v1/collections/whole', definition);
   const vectors = [{ id: 'a', embedding: [1, 2, 3] }];
-  await cluster.call('POST', '/v1/collections/docs/vectors', { vectors });
+  await cluster.insist('POST', '/v1/collections/docs/vectors', { vectors });
   const [from] = await replicasOf(cluster);
   const leaving = cluster.nodes.find(({ name }) => name !== from && name !== 'n1')!;
   const asked = await removing(cluster, leaving, () =>
@@ -60,7 +60,7 @@ test('a node that is removed while it still takes its share leaves nothing behin
   await cluster.call('PUT', '/v1/collections/docs', { ...definition, shards: 12, replicationFactor: 1 });
   await cluster.call('PUT', '/v1/collections/whole', definition);
   const vectors = Array.from({ length: 1000 }, (_, at) => ({ id: `k${at}`, embedding: [at + 1, 1, 1] }));
-  await cluster.call('POST', '/v1/collections/docs/vectors', { vectors });
+  await cluster.insist('POST', '/v1/collections/docs/vectors', { vectors });
   const added = cluster.nodes[3]!;
   const { job } = await cluster.call<Asked>('POST', '/v1/replication/replicas', {
     name: added.name,

@@ -21,8 +21,10 @@ beforeAll(async () => {
     ['docs', {}],
     ['spread', { replicationFactor: 2, shards: 8 }],
   ] as const)
-    await gateways[0]!.send('PUT', `/v1/collections/${name}`, {
-      body: { dimension: 3, index: { type: 'none' }, coordinator: 'primary', ...extra },
+    await eventually(`${name} is created`, async () => {
+      const body = { dimension: 3, index: { type: 'none' }, coordinator: 'primary', ...extra };
+      expect((await gateways[0]!.send('PUT', `/v1/collections/${name}`, { body })).status).toBeLessThan(300);
+      return true;
     });
 });
 
