@@ -2,14 +2,28 @@
 import { Gauge, type Registry } from '../../platform/observability/metrics.ts';
 import { healthStatuses, problemCodes, requestKinds, type Health } from './problem.ts';
 
+const indexGauges = (registry: Registry): Record<'waiting' | 'build', Gauge<'node' | 'collection'>> => ({
+  waiting: new Gauge({
+    name: 'pgquorum_index_waiting_rows',
+    help: 'Rows that are not in the graph of the asynchronous vector index yet. No value if there is none.',
+    labelNames: ['node', 'collection'],
+    registers: [registry],
+  }),
+  build: new Gauge({
+    name: 'pgquorum_index_build_ratio',
+    help: 'How far the build of a graph is, from 0 to 1. No value while none is built.',
+    labelNames: ['node', 'collection'],
+    registers: [registry],
+  }),
+});
+
 export class HealthMetrics {
   readonly #health: Gauge<'status'>;
   readonly #problems: Gauge<'code'>;
   readonly #unavailable: Gauge<'requests'>;
   readonly #unavailableShards: Gauge<'collection' | 'requests'>;
   readonly #lostWrites: Gauge<'collection' | 'tolerated'>;
-  readonly #indexWaiting: Gauge<'node' | 'collection'>;
-  readonly #indexBuild: Gauge<'node' | 'collection'>;
+  readonly #indexes: ReturnType<typeof indexGauges>;
   readonly #archiveLag: Gauge<'backup'>;
   readonly #archiveCompleteLag: Gauge<'backup'>;
   readonly #clusterVersion: Gauge;
@@ -47,18 +61,7 @@ export class HealthMetrics {
       labelNames: ['collection', 'tolerated'],
       registers,
     });
-    this.#indexWaiting = new Gauge({
-      name: 'pgquorum_index_waiting_rows',
-      help: 'Rows that are not in the graph of the asynchronous vector index yet. No value if there is none.',
-      labelNames: ['node', 'collection'],
-      registers,
-    });
-    this.#indexBuild = new Gauge({
-      name: 'pgquorum_index_build_ratio',
-      help: 'How far the build of a graph is, from 0 to 1. No value while none is built.',
-      labelNames: ['node', 'collection'],
-      registers,
-    });
+    this.#indexes = indexGauges(registry);
     this.#archiveLag = new Gauge({
       name: 'pgquorum_archive_lag_seconds',
       help: 'The age of the newest moment that can be restored. No value while no archive runs.',
@@ -102,11 +105,11 @@ export class HealthMetrics {
   }
 
   #showIndexes({ vectorIndexes = [] }: Health): void {
-    this.#indexWaiting.reset();
-    this.#indexBuild.reset();
+    this.#indexes.waiting.reset();
+    this.#indexes.build.reset();
     for (const { node, collection, waiting, buildProgress } of vectorIndexes) {
-      this.#indexWaiting.set({ node, collection }, waiting);
-      if (buildProgress !== null) this.#indexBuild.set({ node, collection }, buildProgress);
+      this.#indexes.waiting.set({ node, collection }, waiting);
+      if (buildProgress !== null) this.#indexes.build.set({ node, collection }, buildProgress);
     }
   }
 
