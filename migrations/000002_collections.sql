@@ -87,7 +87,8 @@ declare
   target regclass := rows::regclass;
   -- The role that logged in, or that it became by "set role". The owner, who runs this, is neither.
   caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
-  allowed boolean := has_table_privilege(caller, target, 'select')
+  -- Another relation may have taken the name. Its owner must not get to run code as pgquorum's role.
+  allowed boolean := target = of_collection.relation and has_table_privilege(caller, target, 'select')
     and (not writes or has_table_privilege(caller, target, 'update'));
 begin
   if allowed and (select c.relrowsecurity from pg_class c where c.oid = target) then

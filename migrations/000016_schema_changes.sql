@@ -132,7 +132,7 @@ begin
   while pg_sequence_last_value('pgquorum.closed') > 0 loop
     perform pg_stat_clear_snapshot();
     exit when exists (select from pg_stat_activity a where a.usename = current_user and a.wait_event_type = 'Lock'
-      and a.application_name like 'pgquorum%' and pg_backend_pid() = any (pg_blocking_pids(a.pid)));
+      and a.application_name ~ '^pgquorum(?! index build)' and pg_backend_pid() = any (pg_blocking_pids(a.pid)));
     perform pg_sleep(0.05);
   end loop;
   if coalesce(pg_sequence_last_value('pgquorum.closed'), 0) = 0 then

@@ -11,7 +11,6 @@ create table pgquorum.index_generation (
   collection text collate "C",
   relation regclass not null,
   vectors jsonb not null,
-  column_type text collate "C" not null,
   source text collate "C" not null,
   quantization text collate "C" not null,
   candidates integer not null,
@@ -78,15 +77,19 @@ comment on function pgquorum.index_source(pgquorum.collection) is
   ' without a trigger.';
 
 -- Declared immutable for the same reason as has_its_key.
-create function pgquorum.column_type(of_table regclass, column_name name) returns text
-  language plpgsql immutable set search_path = pg_catalog, pg_temp set quote_all_identifiers = off as $$
+create function pgquorum.has_vectors(of_table regclass, vectors jsonb) returns boolean
+  language plpgsql immutable set search_path = pg_catalog, pg_temp as $$
 begin
-  return (select format_type(a.atttypid, a.atttypmod) from pg_attribute a
-    where a.attrelid = of_table and a.attname = column_name);
+  -- The column may have a domain as its type.
+  return exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid
+    where a.attrelid = of_table and a.attname = (vectors ->> 'column')::name
+      and greatest(a.atttypmod, t.typtypmod) = (vectors ->> 'dimension')::integer
+      and (vectors ->> 'vectorType')::name = case t.typtype
+        when 'd' then (select b.typname from pg_type b where b.oid = pgquorum.base_type(t.oid)) else t.typname end);
 end
 $$;
-comment on function pgquorum.column_type(regclass, name) is
-  'The type of a column, or null. With it the triggers keep working when the column of the vectors is changed.';
+comment on function pgquorum.has_vectors(regclass, jsonb) is
+  'Whether the table has the column that indexed_vectors describes. If its owner has changed it, the index is not used.';
 
 create function pgquorum.table_activity(c pgquorum.collection, out writes bigint, out rows bigint)
   returns setof record language sql stable
@@ -137,6 +140,7 @@ create function pgquorum.serving_generation(of_collection text) returns setof pg
 begin atomic
   select g.* from pgquorum.index_generation g join pgquorum.collection c on c.name = g.collection
   where g.collection = of_collection and g.state <> 'filling' and g.vectors = pgquorum.indexed_vectors(c.definition)
+    and pgquorum.has_vectors(c.relation, g.vectors)
   order by g.state = 'ready' desc limit 1;
 end;
 comment on function pgquorum.serving_generation(text) is 'The generation that searches read. No row if there is none.';
@@ -186,8 +190,8 @@ declare
   times integer;
   ids text[];
   distances double precision[];
-  ef_search text;
-  iterative_scan text;
+  settings text[] := '{hnsw.ef_search, hnsw.iterative_scan, hnsw.max_scan_tuples, hnsw.scan_mem_multiplier}';
+  before text[];
 begin
   select * into c from pgquorum.collection l where l.name = search_near.collection;
   if not found then
@@ -204,24 +208,27 @@ begin
   target := format(case vectors ->> 'vectorType' when 'bit' then '%L::pg_catalog.%I' else '%L::public.%I' end,
     near, vectors ->> 'vectorType');
   select format('pgquorum.key_text(%s) as id, t.%I operator(public.%s) %s as distance',
-      string_agg(format('t.%I::text', n.name), ', ' order by n.place), vectors ->> 'column',
+      string_agg(format(case pgquorum.base_type(a.atttypid)::regtype::text when 'numeric' then 'trim_scale(t.%I)::text'
+        when 'real' then '(t.%I + 0::real)::text' when 'double precision' then '(t.%I + 0::real)::text'
+        else 't.%I::text' end, n.name), ', ' order by n.place), vectors ->> 'column',
       '{"cosine": "<=>", "l2": "<->", "inner-product": "<#>", "l1": "<+>", "hamming": "<~>", "jaccard": "<%>"}'::jsonb
         ->> (vectors ->> 'metric'), target),
     string_agg(format('t.%I = e.key%s', n.name, n.place - 1), ' and ')
-    into shown, has_key from unnest(c.key_columns) with ordinality n(name, place);
-  -- The snapshot of the caller may name a generation that was dropped since.
+    into shown, has_key from unnest(c.key_columns) with ordinality n(name, place)
+    join pg_attribute a on a.attrelid = c.relation and a.attname = n.name;
+  -- An old snapshot may name a generation that was retired since. That lacks the caller's own rows, or is dropped.
   select * into g from pgquorum.serving_generation(c.name) s
-    where to_regclass('pgquorum.index_graph_' || s.number) is not null;
+    where strpos(pg_get_functiondef(to_regproc(format('pgquorum.%I', 'bump_insert_' || c.name))),
+      format('index_graph_%s ', s.number)) > 0;
   if found then
     -- The gateway searches in the same way (libs/core/src/data/search/entries.ts).
     candidates := case g.quantization when 'binary' then ceil(g.candidates * (greatest(k, 10) / 10.0) ^ 0.75) end;
     candidates := greatest(candidates, ceil(1.2 * k) + 4);
     -- This also loads pgvector, whose settings are unknown before.
     execute 'select ' || target;
-    ef_search := current_setting('hnsw.ef_search', true);
-    iterative_scan := current_setting('hnsw.iterative_scan', true);
-    perform set_config('hnsw.ef_search', least(1000, greatest(candidates, 128))::text, true),
-      set_config('hnsw.iterative_scan', 'relaxed_order', true);
+    before := array(select current_setting(s, true) from unnest(settings) s);
+    perform set_config(s, value, true) from unnest(settings,
+      array[least(1000, greatest(candidates, 128))::text, 'relaxed_order', '200000', '12']) v(s, value);
     foreach times in array '{1, 4}'::integer[] loop
       execute format('select array_agg(f.id), array_agg(f.distance) from (select distinct * from (
           select %1$s from pgquorum.index_nearest_%2$s(%3$s, %4$s) e,
@@ -233,7 +240,7 @@ begin
       exit when cardinality(ids) >= greatest(k, 0.7 * candidates);
       ids := null;
     end loop;
-    perform set_config('hnsw.ef_search', ef_search, true), set_config('hnsw.iterative_scan', iterative_scan, true);
+    perform set_config(s, value, true) from unnest(settings, before) v(s, value);
   end if;
   if ids is not null then
     return query select f.id, f.distance from unnest(ids, distances) f(id, distance) where f.distance <> 'NaN'

@@ -4,7 +4,7 @@ import { realEmbeddings } from '#testing/real-embeddings.ts';
 import { eventually } from '#testing/wait.ts';
 import type { CollectionChange, CollectionRequest, SearchRequest } from '../../libs/client/index.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
-import { indexOn, linkedOn, notFoundSql, randomVectorSql } from './vector-index.ts';
+import { indexOn, linkedOn, notFoundSql, randomVectorSql, type IndexOnNode } from './vector-index.ts';
 
 const real = await realEmbeddings();
 if (real.kind === 'unavailable') process.stderr.write(`skipped: real embeddings (${real.reason})\n`);
@@ -182,7 +182,7 @@ test('an attached table asks for it, with partitions and a key of two columns, a
   await cluster.query(0, `insert into paper select n % 9, n, ${dense('1')} from generate_series(1, 2500) n`);
   await cluster.caughtUp();
   await change('paper', { index: { type: 'async' } });
-  const [{ generation }] = (await linked('paper')) as [Awaited<ReturnType<typeof indexOn>>];
+  const [{ generation }] = (await linked('paper')) as [IndexOnNode];
   const entries = await cluster.query(
     0,
     `select distinct key0, key1 from pgquorum.index_graph_${generation}`,
@@ -228,4 +228,48 @@ test('rows that were written behind the triggers get into a new generation', asy
   expect(await cluster.query(0, notFoundSql('loaded', `select * from loaded where id = 'hidden'`))).toEqual(
     [],
   );
+});
+
+test('far rows in the tail do not stand in for nearer ones in the graph that pass a filter', async () => {
+  await cluster.client().collections.put('far', { dimension: 8, metric: 'l2', metadataIndex: false });
+  const insert = (prefix: string, count: number, distance: number, passes: boolean) =>
+    cluster.query(
+      0,
+      `insert into far select '${prefix}' || n, ${dense('1')} + array_fill(${distance}, '{8}')::vector,
+       '{"passes": ${passes}}' from generate_series(1, ${count}) n`,
+    );
+  await insert('near', 1500, 0, false);
+  await insert('middle', 1500, 2, true);
+  await linked('far');
+  await cluster.replicator.stop();
+  try {
+    await insert('tail', 50, 10, true);
+    const search = { embedding: Array.from({ length: 8 }, () => 0), filter: { passes: true } };
+    await cluster.query(
+      1,
+      `insert into far select 'there' || n, array_fill(10 + n, '{8}'), '{"passes": true}' from generate_series(1, 50) n`,
+    );
+    expect(await idsOf('far', search)).toEqual(await idsOf('far', { ...search, exact: true }));
+  } finally {
+    await cluster.replicator.start();
+  }
+});
+
+test('writes go on when the column gets another dimension, and a damaged index is replaced', async () => {
+  await cluster.client().collections.put('hurt', { dimension: 8 });
+  await cluster.query(0, `insert into hurt select n, ${dense('1')} from generate_series(1, 600) n`);
+  const [{ generation }] = (await linked('hurt')) as [IndexOnNode];
+  await cluster.query(0, `alter table pgquorum.index_graph_${generation} add check (false) not valid`);
+  await cluster.query(0, `insert into hurt select 'new', ${dense('1')} from (values (1)) v(n)`);
+  await eventually('the failure is shown', async () => (await indexOn(cluster, 0, 'hurt')).problem);
+  await linkedOn(cluster, 0, 'hurt', generation!);
+
+  await cluster.caughtUp();
+  await cluster.everywhere('alter table hurt alter embedding type vector(3) using null');
+  await eventually('the change is shown', async () => {
+    const problem = 'the table has no column embedding of type vector(8) any more';
+    expect(await indexOn(cluster, 0, 'hurt')).toMatchObject({ generation: null, problem });
+    return true;
+  });
+  await cluster.query(0, `insert into hurt values ('short', '[1,2,3]')`);
 });

@@ -43,7 +43,7 @@ export const searches: Workload = async (run) => {
   async function throughGateway({ api, choice }: Client): Promise<boolean> {
     const item = { id: `new ${written++}`, embedding: vectorOf(choice), metadata: { at: Date.now() } };
     const { token } = await upsert(api, name, item, { consistency: 'one' });
-    const { matches } = await api.vectors.search(name, { embedding: item.embedding, token });
+    const { matches } = await api.vectors.search(name, { embedding: item.embedding, token: token! });
     expect(matches.map(({ id }) => id)).toContain(item.id);
     return true;
   }

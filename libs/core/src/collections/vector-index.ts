@@ -32,13 +32,11 @@ export type Vectors = Pick<CollectionDefinition, 'vectorType' | 'dimension' | 'm
 export interface Generation {
   readonly number: number;
   readonly vectors: Vectors & { readonly column: string };
-  /** The result of pgquorum.column_type for the column of the vectors. */
-  readonly columnType: string;
 }
 
 /** SQL: the generations of the collection with this name, as one JSON value. */
 export const generationsSql = (collection: string): string =>
-  `(select coalesce(json_agg(json_build_object('number', g.number, 'vectors', g.vectors, 'columnType', g.column_type)
+  `(select coalesce(json_agg(json_build_object('number', g.number, 'vectors', g.vectors)
     order by g.number), '[]') from pgquorum.index_generation g where g.collection = ${collection})`;
 
 export const graphTableName = (number: number): TableName => ({
@@ -87,12 +85,12 @@ export const fetchedSql = ({ vectorType, dimension }: Vectors, column: string): 
 const progressSql = (number: number, value: string): string =>
   `(select ${value} from pgquorum.index_progress p where p.generation = ${number} order by p.round desc limit 1)`;
 
-/** Creates the tables and the functions of a generation. The graph gets its index later. */
-export function createGenerationStatements(
+/** Creates the tables and the functions of a generation. The graph gets its index later. Needs the collections lock. */
+export function createGenerationSql(
   table: CollectionTable,
-  { number, vectors }: Pick<Generation, 'number' | 'vectors'>,
+  { number, vectors }: Generation,
   quantization: Quantization,
-): string[] {
+): string {
   const [graph, tail, code] = [graphTable(number), tailTable(number), codeFunction(number)];
   const vectorType = typeSql[vectors.vectorType];
   const codeType = `${typeSql[indexedAs(vectors, quantization).vectorType]}(${vectors.dimension})`;
@@ -107,29 +105,31 @@ export function createGenerationStatements(
   return [
     `create table ${graph} (${columns}) with (${options}, vacuum_index_cleanup = off)`,
     `create table ${tail} (number bigint generated always as identity (sequence name ${tail}_number) primary key,
-      ${columns}) with (${options})`,
+      ${columns}) with (${options}, vacuum_truncate = off)`,
     ...[graph, tail].map((one) => `alter table ${one} alter code set statistics 0`),
     `comment on table ${graph} is 'The entries in the graph of ${about}'`,
     `comment on table ${tail} is 'The entries that wait for the graph of ${about}'`,
     `create function ${code}(${vectorType}) returns ${codeType} language sql immutable parallel safe
       as ${quoteText(`select ${codeSql(vectors, quantization, '$1')}`)}`,
     // Postgres inlines this, and merges the two sorted parts. So a caller reads only as much of the graph as it needs.
+    // Without the last limit, far entries of the tail would follow the last one that was read from the graph.
     `create function ${nearestFunction(number)}(near ${vectorType}, wanted integer) returns table (${columns})
       language sql stable as ${quoteText(
         `select ${entry} from (${nearestOf(graph)}
-          union all ${nearestOf(`${tail} where number > ${progressSql(number, 'p.watermark')}`)} order by distance) e
+          union all ${nearestOf(`${tail} where number > ${progressSql(number, 'p.watermark')}`)}
+          order by distance limit wanted) e
         where exists (select from pgquorum.index_generation g
           where g.number = ${number} and g.collection is not null and g.state <> 'filling')`,
       )}`,
     `revoke execute on function ${code}, ${nearestFunction(number)} from public`,
-  ];
+    'select pgquorum.reconcile_dump_rights()',
+  ].join(';\n');
 }
 
-export const dropGenerationStatements = (number: number): string[] => [
-  `drop function if exists ${nearestFunction(number)}, ${codeFunction(number)}`,
-  `drop table if exists ${graphTable(number)}, ${tailTable(number)}`,
-  `delete from pgquorum.index_generation where number = ${number}`,
-];
+export const dropGenerationSql = (number: number): string =>
+  `drop function if exists ${nearestFunction(number)}, ${codeFunction(number)};
+   drop table if exists ${graphTable(number)}, ${tailTable(number)};
+   delete from pgquorum.index_generation where number = ${number}`;
 
 /** For a transaction that also replaces or drops the trigger functions. */
 export const retireGenerationsSql = (collection: string): string =>
@@ -155,15 +155,14 @@ export function appendStatements(
   generation: Generation,
   event: 'insert' | 'update',
 ): string {
-  const { number, vectors, columnType } = generation;
+  const { number, vectors } = generation;
   const entries =
     entriesOfSql(table, generation, 'new_rows') +
     (event === 'update' ? ` except ${entriesOfSql(table, generation, 'old_rows')}` : '');
   const into = (target: string): string =>
     `insert into ${target} (${entryColumnsSql(table.key.length)}) ${entries};`;
   const relation = `${quoteTextInBody(quoteTable(tableNameOf(table)))}::regclass`;
-  return `  if pgquorum.column_type(${relation}, ${quoteTextInBody(vectors.column)})
-    = ${quoteTextInBody(columnType)} then
+  return `  if pgquorum.has_vectors(${relation}, ${quoteTextInBody(JSON.stringify(vectors))}) then
     if ${progressSql(number, 'p.linked + p.waiting_max')}
       > coalesce(pg_sequence_last_value('${tailTable(number)}_number'), 0) then
       ${into(tailTable(number))}

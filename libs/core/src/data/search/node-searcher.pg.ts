@@ -18,7 +18,7 @@ import type { Deadline } from '../../postgres/deadline.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { forUsers, remainingMs } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { hasCondition } from '../../postgres/sqlstate.ts';
+import { isStatementError, isTemporary } from '../../postgres/classify.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
 import { isReached } from '../reads/token-reached.pg.ts';
@@ -240,7 +240,7 @@ interface Finding {
   /** Sent after the last search: checks that the node still holds the shards. */
   readonly held: () => Promise<void>;
   readonly explain: (search: Search, how: Omit<Explanation, 'node'>) => void;
-  /** An earlier attempt has named a generation that was dropped. */
+  /** An earlier attempt has failed on its generation. */
   readonly hasMissed?: true;
 }
 
@@ -264,9 +264,9 @@ async function findNearest(client: pg.PoolClient, searches: Searches, finding: F
   const { node, indexes } = finding;
   const index = indexes.of(node, searches.collection);
   const found = await findWith(client, searches, { ...finding, index }).catch((cause: unknown) => {
-    const isDropped =
-      typeof index !== 'string' && hasCondition(cause, 'undefined_function', 'undefined_table');
-    if (!isDropped || finding.hasMissed) throw cause;
+    // The generation may be dropped. Or the node was replaced, and has other vectors under that number.
+    const mayBeGone = typeof index !== 'string' && isStatementError(cause) && !isTemporary(cause);
+    if (!mayBeGone || finding.hasMissed) throw cause;
     return { other: 'none', hasMissed: true } as const;
   });
   if (!('other' in found)) return found;

@@ -77,6 +77,8 @@ const takenPerMatch = 1.2;
  */
 const readPerExpected = 2;
 const readMore = 20;
+/** An index scan has no memory for many more rows. */
+const readMax = 100_000;
 /** Reading one row through a vector index costs as much as filtering this many rows in a scan of the table. */
 const filteredPerRead = 10;
 /** Reading one row through a vector index costs as much as comparing this many rows that another index has found. */
@@ -94,7 +96,7 @@ export function planFilteredSearch(
   const compared = isFilterIndexed
     ? passing / foundPerRead + ((found ?? passing) - passing) / filteredPerRead
     : rows / filteredPerRead;
-  return read < compared / share ? { kind: 'index', read, wanted } : all;
+  return read < Math.min(readMax, compared / share) ? { kind: 'index', read, wanted } : all;
 }
 
 /** The rows of the whole table that indexes find for the filter. */

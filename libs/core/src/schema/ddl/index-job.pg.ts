@@ -85,7 +85,7 @@ export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
   });
 };
 
-/** The job keeps its turn only briefly, so that other jobs can run during a long build. */
+/** Waits for ten seconds. Then the job lets others run, and comes back later. */
 async function awaitIndexer(
   { name: node, client }: OpenNode,
   collection: string,
@@ -94,7 +94,8 @@ async function awaitIndexer(
   const isBuilt = async (): Promise<boolean> => {
     const found = await readIndexProgress(client, collection);
     if (found.isBuilt) return true;
-    if (found.problem !== null) throw jobWaits(`${node}: the vector index cannot be built: ${found.problem}`);
+    if (found.problem !== null)
+      throw jobWaits(`${node}: its replicator tries again to build the vector index: ${found.problem}`);
     await report(Math.round(1000 * found.share) / 1000);
     return false;
   };

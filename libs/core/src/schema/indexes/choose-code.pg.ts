@@ -25,7 +25,7 @@ export interface Code {
 
 const questions = 24;
 /** Of a larger table only a sample is read, and the result is scaled. */
-const rowsMax = 200_000;
+const rowsMax = 50_000;
 /** The share of the nearest rows that must be among the candidates. */
 const recall = 0.98;
 /** The graph misses some codes too, and the table grows until the next measurement. */

@@ -13,7 +13,7 @@ import { opclassOf } from '../../collections/indexes.ts';
 import { keyColumnsSql } from '../../collections/key-sql.ts';
 import { replaceTriggerFunctions } from '../../collections/renew-triggers.pg.ts';
 import {
-  createGenerationStatements,
+  createGenerationSql,
   entriesOfSql,
   entryColumnsSql,
   graphIndexName,
@@ -24,7 +24,6 @@ import {
 } from '../../collections/vector-index.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
-import { runAll } from '../tables/own-tables.pg.ts';
 import { chooseCode, type Code } from './choose-code.pg.ts';
 import { reconcileIndexes, type BuildMonitor } from './reconcile.pg.ts';
 import { codeBytes, indexedRowsMin, waitingMaxOf } from './tail-plan.ts';
@@ -57,6 +56,8 @@ export interface Indexed {
   readonly definition: CollectionDefinition;
   readonly keyLength: number;
   readonly vectors: Generation['vectors'];
+  /** False if the owner of the table has changed the column. */
+  readonly hasVectors: boolean;
   readonly source: string;
   readonly writes: number;
   readonly estimatedRows: number;
@@ -83,13 +84,14 @@ export const hasIndexWorkSql = `(exists (
 
 const listSql = `select c.name, c.definition, cardinality(c.key_columns) as "keyLength",
     pgquorum.indexed_vectors(c.definition) as vectors, pgquorum.index_source(c) as source, a.writes::float8,
+    pgquorum.has_vectors(c.relation, pgquorum.indexed_vectors(c.definition)) as "hasVectors",
     a.rows::float8 as "estimatedRows", c.index_problem as problem, ${isWantedSql} as "isWanted",
     not ${isWantedSql} and (c.definition ? 'attached' or c.definition #>> '{index,type}' = 'none' or exists (
       select from pg_index i join pg_class r on r.oid = i.indexrelid join pg_am m on m.oid = r.relam
       where i.indrelid = c.relation and i.indisvalid and i.indpred is null and m.amname in ('hnsw', 'ivfflat'))
     ) as "isReplaced",
     pg_size_bytes(current_setting('maintenance_work_mem'))::float8 as "buildBytes",
-    (select coalesce(json_agg(json_build_object('number', s.number, 'vectors', s.vectors, 'columnType', s.column_type,
+    (select coalesce(json_agg(json_build_object('number', s.number, 'vectors', s.vectors,
       'quantization', s.quantization, 'candidates', s.candidates, 'state', s.state, 'source', s.source,
       'filledTo', s.filled_to, 'measuredRows', s.measured_rows, 'rows', s.rows, 'entries', s.entries,
       'watermark', s.watermark, 'linked', s.linked, 'waitingMax', s.waiting_max, 'appended', s.appended,
@@ -154,10 +156,9 @@ export async function beginGeneration(
   return withTriggers(client, name, async () => {
     const made = await client.query<{ number: number }>(
       `with made as (
-         insert into pgquorum.index_generation (number, collection, relation, vectors, column_type, source,
+         insert into pgquorum.index_generation (number, collection, relation, vectors, source,
            quantization, candidates, measured_rows, rows, writes)
-         select nextval('pgquorum.index_number'), c.name, c.relation, $3::jsonb,
-           pgquorum.column_type(c.relation, ($3::jsonb ->> 'column')::name), $2, $4, $5, $6, $6, $7
+         select nextval('pgquorum.index_number'), c.name, c.relation, $3, $2, $4, $5, $6, $6, $7
          from pgquorum.collection c where c.name = $1 and pgquorum.index_source(c) = $2 returning number)
        insert into pgquorum.index_progress (generation, round, watermark, linked, waiting_max)
        select number, 0, 0, 0, 0 from made returning generation as number`,
@@ -165,10 +166,7 @@ export async function beginGeneration(
     );
     if (made.rows[0] === undefined) return false;
     const { table } = (await readCollection(client, name))!;
-    await runAll(client, [
-      ...createGenerationStatements(table, { ...made.rows[0], vectors }, quantization),
-      'select pgquorum.reconcile_dump_rights()',
-    ]);
+    await client.query(createGenerationSql(table, { ...made.rows[0], vectors }, quantization));
     return true;
   });
 }
@@ -207,7 +205,7 @@ export async function fillBatch(
   const given = table.key.map(({ type }, at) => `($1::jsonb ->> ${at})::${type}`).join(', ');
   const isNext = filledTo === null ? `$1::jsonb = 'null'` : `(${keys.join(', ')}) > (${given})`;
   return locally(client, async () => {
-    const filled = await client.query<Pick<State, 'filledTo'>>(
+    const filled = await client.query<Pick<State, 'filledTo'> & { isFull: boolean }>(
       `with batch as materialized (
          select ${keyColumnsSql(table, 'n.')}, n.${quoteName(vectors.column)} from ${quoteTable(tableNameOf(table))} n
          where ${isNext} order by ${keys.join(', ')} limit ${fillRows}
@@ -217,10 +215,12 @@ export async function fillBatch(
        ) update pgquorum.index_generation set entries = entries + (select count(*) from added),
          filled_to = (select jsonb_build_array(${keys.map((key) => `${key}::text`).join(', ')}) from batch n
            order by ${keys.map((key) => `${key} desc`).join(', ')} limit 1)
-       where number = ${number} and exists (select from batch) returning filled_to as "filledTo"`,
+       where number = ${number}
+       returning filled_to as "filledTo", (select count(*) from batch) = ${fillRows} as "isFull"`,
       [JSON.stringify(filledTo)],
     );
-    if (filled.rows[0] !== undefined) return { ...generation, ...filled.rows[0] };
+    // With rising keys, no batch might ever be empty.
+    if (filled.rows[0]?.isFull === true) return { ...generation, filledTo: filled.rows[0].filledTo };
     const waitingMax = waitingMaxOf({ rows, codeBytes: codeBytes(vectors, quantization) });
     await client.query(`update pgquorum.index_generation set state = 'building' where number = $1`, [number]);
     await client.query(saveProgressSql, [number, 0, 0, waitingMax]);
@@ -303,7 +303,10 @@ export async function linkBatch(
   return rowCount! < linkRows;
 }
 
-/** Counts the rows and the entries. Returns the generation as it is afterwards. */
+/**
+ * Counts the rows and the entries. Returns the generation as it is afterwards. If entries are missing, rows were written
+ * behind the triggers. The generation then loses its source, and is replaced.
+ */
 export async function recount(
   client: pg.Client,
   { name, writes }: Indexed,
@@ -320,7 +323,8 @@ export async function recount(
       (await countIn(client, tailTable(number), 'code')),
   }));
   await client.query(
-    'update pgquorum.index_generation set rows = $2, entries = $3, writes = $4 where number = $1',
+    `update pgquorum.index_generation set rows = $2, entries = $3, writes = $4,
+       source = case when $3::bigint < 0.9 * $2::bigint then '' else source end where number = $1`,
     [number, rows, entries, writes],
   );
   return { ...generation, rows, entries };
@@ -366,12 +370,21 @@ async function countIn(client: pg.Client, table: string, column: string): Promis
   return rows[0]!.count;
 }
 
-/** Whether the collection is large enough for a generation. */
-export async function hasManyRows(client: pg.Client, name: string): Promise<boolean> {
+/**
+ * Whether the collection is large enough for a generation. The indexer goes by the statistics, which are lost in a
+ * crash. So this renews them if they are wrong.
+ */
+export async function checkLarge(client: pg.Client, name: string): Promise<boolean> {
   const table = (await readCollection(client, name))?.table;
   if (table === undefined) return false;
-  const sql = `select from ${quoteTable(tableNameOf(table))} offset ${indexedRowsMin - 1} limit 1`;
-  return (await client.query(sql)).rows.length > 0;
+  const target = quoteTable(tableNameOf(table));
+  const { rows } = await client.query<{ isKnown: boolean }>(
+    `select a.rows >= ${indexedRowsMin} as "isKnown" from pgquorum.collection c, pgquorum.table_activity(c) a
+     where c.name = $1 and exists (select from ${target} offset ${indexedRowsMin - 1})`,
+    [name],
+  );
+  if (rows[0]?.isKnown === false) await client.query(`analyze (skip_locked) ${target}`);
+  return rows.length > 0;
 }
 
 export interface IndexProgress {
@@ -393,5 +406,5 @@ export async function readIndexProgress(client: pg.Client, name: string): Promis
     [name],
   );
   if (rows[0] === undefined) return { isBuilt: true, share: 1, problem: null };
-  return { ...rows[0], isBuilt: rows[0].isBuilt ?? !(await hasManyRows(client, name)) };
+  return { ...rows[0], isBuilt: rows[0].isBuilt ?? !(await checkLarge(client, name)) };
 }

@@ -13,24 +13,24 @@
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
-import { dropGenerationStatements, tailTable } from '../../collections/vector-index.ts';
+import { dropGenerationSql, tailTable } from '../../collections/vector-index.ts';
+import { backoffMs } from '../../platform/backoff.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every, until, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
+import { isKind, isLockConflict, isStatementError, isTemporary } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { runAll } from '../tables/own-tables.pg.ts';
 import {
   beginGeneration,
   buildGraph,
   fillBatch,
   hasIndexWorkSql,
-  hasManyRows,
+  checkLarge,
   linkBatch,
   listIndexed,
   listRetired,
@@ -51,7 +51,7 @@ const lockWithinMs = 100;
 const turn = { everyMs: 0, withinMs: 500 };
 const busyRowsPerS = 100;
 const searchedForMs = 60_000;
-const afterProblemMs = 30_000;
+const afterFailures = { firstMs: 10_000, maxMs: 1_800_000 };
 
 export interface IndexerOptions {
   readonly node: NodeAddress;
@@ -111,14 +111,19 @@ class Indexer implements AsyncDisposable {
   readonly #uses = new Map<number, Use>();
   /** `<step> <generation>` -> the writers that it waits for, and the last number that was drawn before. */
   readonly #awaited = new Map<string, { readonly writers: readonly string[]; readonly appended: number }>();
-  /** Collection -> the earliest time for a new generation, after a failure. */
-  readonly #retryAtMs = new Map<string, number>();
-  /** Collections that were found small. The statistics are lost in a crash, so they do not show every large one. */
-  #small = new Set<string>();
+  /** Collection -> how often it has failed since its last new graph, and when it may begin a generation again. */
+  readonly #failures = new Map<
+    string,
+    { readonly count: number; readonly retryAtMs: number; readonly source: string }
+  >();
+  /** Retired generations whose failure was logged. */
+  readonly #undropped = new Set<number>();
   readonly #ended = new AbortController();
   #build: Build | null = null;
   #client!: pg.Client;
+  /** Until a round has met no lock, the sizes of the tables are checked too. */
   #isFirst = true;
+  #metLock = false;
 
   constructor(options: IndexerOptions, lock: NodeLock) {
     this.#options = options;
@@ -142,74 +147,105 @@ class Indexer implements AsyncDisposable {
       build.cancel.abort();
       if (build.outcome !== undefined) this.#build = null;
     }
-    let goesOn = false;
-    for (const indexed of all) goesOn = (await this.#guarded(indexed)) || goesOn;
+    // This comes first, because it frees space.
     await this.#dropRetired();
-    this.#small = new Set(all.map(({ name }) => name).filter((name) => this.#small.has(name)));
-    this.#isFirst = false;
+    let goesOn = false;
+    this.#metLock = false;
+    for (const indexed of all) goesOn = (await this.#turn(indexed)) || goesOn;
+    this.#isFirst &&= this.#metLock;
     return goesOn;
   }
 
-  /** An error of one collection does not hold up the others. */
-  async #guarded(indexed: Indexed): Promise<boolean> {
-    const { name, problem, generations } = indexed;
-    const unfinished = generations.filter(({ state }) => state !== 'ready');
-    const setProblem = (text: string | null): Promise<unknown> =>
-      this.#client
-        .query('update pgquorum.collection set index_problem = $2 where name = $1', [name, text])
-        .catch(unlessLocked);
-    try {
-      const goesOn = await this.#turn(indexed);
-      if (problem !== null && this.#mayBegin(name) && unfinished.length === 0 && !goesOn)
-        await setProblem(null);
-      return goesOn;
-    } catch (cause) {
-      if (isLockConflict(cause)) return false;
-      if (!isStatementError(cause)) throw cause;
-      // The collection may have been dropped or changed during its turn.
-      const now = (await listIndexed(this.#client)).find((one) => one.name === name);
-      if (now?.source !== indexed.source) return false;
-      const { message } = cause as Error;
-      if (message !== problem)
-        this.#options.logger.error({ collection: name, err: cause }, 'a vector index cannot be maintained');
-      this.#retryAtMs.set(name, monotonicMs() + afterProblemMs);
-      // An unfinished generation may be what fills the disk, and every write pays for it.
-      if (unfinished.length > 0) await retireGenerations(this.#client, name, unfinished).catch(unlessLocked);
-      if (message !== problem) await setProblem(message);
+  async #turn(indexed: Indexed): Promise<boolean> {
+    const { name, generations, isWanted, isReplaced, hasVectors, vectors, problem } = indexed;
+    const obsolete = generations.filter(
+      (one) =>
+        isReplaced ||
+        !hasVectors ||
+        (!isWanted && one.state !== 'ready') ||
+        JSON.stringify(one.vectors) !== JSON.stringify(vectors),
+    );
+    if (obsolete.length > 0)
+      return (
+        (await this.#guarded(indexed, [], () => retireGenerations(this.#client, name, obsolete))) ?? false
+      );
+    if (!hasVectors) {
+      const { column, vectorType, dimension } = vectors;
+      await this.#setProblem(
+        indexed,
+        `the table has no column ${column} of type ${vectorType}(${dimension}) any more`,
+      );
       return false;
+    }
+    const serving = generations.find(({ state }) => state === 'ready');
+    const next = generations.find(({ state }) => state !== 'ready');
+    const tended =
+      serving === undefined
+        ? { goesOn: false, rebuilds: false }
+        : await this.#guarded(indexed, [serving], () => this.#tend(indexed, serving, next));
+    const hasMoved = await this.#guarded(indexed, [], async () => {
+      if (next !== undefined)
+        return next.state === 'filling' ? this.#fill(indexed, next) : this.#finishBuild(indexed, next);
+      if (!isWanted || !this.#mayBegin(indexed)) return false;
+      const isDue =
+        serving === undefined
+          ? await this.#isLarge(indexed)
+          : tended?.rebuilds === true || serving.source !== indexed.source;
+      if (isDue) return beginGeneration(this.#client, indexed);
+      if (problem !== null && tended !== null) await this.#setProblem(indexed, null);
+      return false;
+    });
+    return hasMoved === true || tended?.goesOn === true;
+  }
+
+  /**
+   * An error of one collection does not hold up the others. Returns null after one. An unfinished generation is then
+   * retired, because it may be what fills the disk. So are those in `used`, unless the error will pass: writers would
+   * soon fail on them too.
+   */
+  async #guarded<T>(indexed: Indexed, used: readonly State[], work: () => Promise<T>): Promise<T | null> {
+    const { name, problem, generations, source } = indexed;
+    try {
+      return await work();
+    } catch (cause) {
+      if (!isStatementError(cause)) throw cause;
+      this.#metLock ||= isLockConflict(cause);
+      if (isLockConflict(cause)) return null;
+      // The collection may have been dropped or changed during its turn.
+      if ((await listIndexed(this.#client)).find((one) => one.name === name)?.source !== source) return null;
+      const { message } = cause as Error;
+      if (this.#mayBegin(indexed)) {
+        const count = this.#failures.get(name)?.count ?? 0;
+        this.#failures.set(name, {
+          count: count + 1,
+          retryAtMs: monotonicMs() + backoffMs(afterFailures, count),
+          source,
+        });
+        if (message !== problem)
+          this.#options.logger.error({ collection: name, err: cause }, 'a vector index cannot be maintained');
+      }
+      const passes = isTemporary(cause) || isKind(cause, 'unwritable');
+      const retired = [...generations.filter(({ state }) => state !== 'ready'), ...(passes ? [] : used)];
+      if (retired.length > 0) await retireGenerations(this.#client, name, retired).catch(unlessRefused);
+      await this.#setProblem(indexed, message);
+      return null;
     }
   }
 
-  #mayBegin(name: string): boolean {
-    if (monotonicMs() >= (this.#retryAtMs.get(name) ?? 0)) this.#retryAtMs.delete(name);
-    return !this.#retryAtMs.has(name);
+  async #setProblem({ name, problem }: Indexed, text: string | null): Promise<void> {
+    if (text === problem) return;
+    const sql = 'update pgquorum.collection set index_problem = $2 where name = $1';
+    await this.#client.query(sql, [name, text]).catch(unlessRefused);
   }
 
-  async #turn(indexed: Indexed): Promise<boolean> {
-    const { name, generations, isWanted, isReplaced, source } = indexed;
-    const obsolete = generations.filter(
-      ({ state, vectors }) =>
-        isReplaced ||
-        (!isWanted && state !== 'ready') ||
-        JSON.stringify(vectors) !== JSON.stringify(indexed.vectors),
-    );
-    if (obsolete.length > 0) return retireGenerations(this.#client, name, obsolete);
-    const serving = generations.find(({ state }) => state === 'ready');
-    const next = generations.find(({ state }) => state !== 'ready');
-    const { goesOn, rebuilds } =
-      serving === undefined
-        ? { goesOn: false, rebuilds: next === undefined && (await this.#isLarge(indexed)) }
-        : await this.#tend(indexed, serving, next);
-    if (next?.state === 'filling') return (await this.#fill(indexed, next)) || goesOn;
-    if (next !== undefined) return (await this.#finishBuild(indexed, next)) || goesOn;
-    const begins = isWanted && (rebuilds || (serving?.source ?? source) !== source) && this.#mayBegin(name);
-    return (begins && (await beginGeneration(this.#client, indexed))) || goesOn;
+  /** After a change of the options, the next attempt comes at once. */
+  #mayBegin({ name, source }: Indexed): boolean {
+    const failed = this.#failures.get(name);
+    return failed?.source !== source || monotonicMs() >= failed.retryAtMs;
   }
 
   async #isLarge({ name, estimatedRows }: Indexed): Promise<boolean> {
-    if (estimatedRows >= indexedRowsMin) return true;
-    if (!this.#small.has(name) && !(await hasManyRows(this.#client, name))) this.#small.add(name);
-    return !this.#small.has(name);
+    return estimatedRows >= indexedRowsMin || (this.#isFirst && checkLarge(this.#client, name));
   }
 
   /**
@@ -248,13 +284,17 @@ class Indexer implements AsyncDisposable {
     if (this.#build.number !== number || outcome === undefined) return false;
     if (outcome !== 'built') {
       this.#build = null;
-      // The build has given way to somebody who waited for its table.
-      if (hasCondition(outcome.failure, 'query_canceled')) return false;
-      throw outcome.failure;
+      if (!hasCondition(outcome.failure, 'query_canceled')) throw outcome.failure;
+      this.#options.logger.warn(
+        { collection: name },
+        'the build of a vector index gave way to a statement that waited for it, and begins again',
+      );
+      return false;
     }
     const older = generations.filter((one) => one !== generation);
     if (!(await retireGenerations(this.#client, name, older, generation))) return false;
     this.#build = null;
+    this.#failures.delete(name);
     this.#options.logger.info({ collection: name, rows, quantization }, 'built a vector index');
     this.#options.onBuilt?.(name);
     return true;
@@ -306,11 +346,11 @@ class Indexer implements AsyncDisposable {
   }
 
   #describe(indexed: Indexed, generation: State, next: State | undefined): Omit<Tail, 'waiting'> {
-    const { name, definition, buildBytes, isWanted } = indexed;
+    const { definition, buildBytes, isWanted } = indexed;
     const { isBusy, searchedAtMs } = this.#useOf(generation);
     const bytes = codeBytes(generation.vectors, generation.quantization);
     const links = 'm' in definition.index ? definition.index.m : 16;
-    const isStalled = next === undefined ? !isWanted || !this.#mayBegin(name) : this.#isStalled(next);
+    const isStalled = next === undefined ? !isWanted || !this.#mayBegin(indexed) : this.#isStalled(next);
     return {
       rows: generation.rows,
       entries: generation.entries,
@@ -344,7 +384,15 @@ class Indexer implements AsyncDisposable {
   async #dropRetired(): Promise<void> {
     for (const { number, relation } of await listRetired(this.#client)) {
       if ((await this.#afterWriters(`drop ${number}`, relation)) === null) continue;
-      await runAll(this.#client, dropGenerationStatements(number)).catch(unlessLocked);
+      await this.#client.query(dropGenerationSql(number)).catch((cause: unknown) => {
+        unlessRefused(cause);
+        if (isLockConflict(cause) || this.#undropped.has(number)) return;
+        this.#undropped.add(number);
+        this.#options.logger.warn(
+          { err: cause, generation: number },
+          'an old vector index cannot be dropped',
+        );
+      });
       this.#uses.delete(number);
       for (const step of ['fill', 'link']) this.#awaited.delete(`${step} ${number}`);
     }
@@ -356,7 +404,7 @@ class Indexer implements AsyncDisposable {
   }
 }
 
-/** The next round tries again. */
-function unlessLocked(cause: unknown): void {
-  if (!isLockConflict(cause)) throw cause;
+/** The server may be locked, full or read-only. A later round tries again. */
+function unlessRefused(cause: unknown): void {
+  if (!isStatementError(cause)) throw cause;
 }
