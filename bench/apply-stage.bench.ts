@@ -10,8 +10,9 @@ import { finish, full, median, rounds, say, show, size, title, whole } from './s
 import { drain, makeLink, type Drained } from './setup/link.ts';
 import { settle, startPair, type Pair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
-import { byIndex, index } from './setup/vector-index.ts';
+import { byIndex, indexOnTable } from './setup/vector-index.ts';
 
+const index = indexOnTable();
 const rows = size('ROWS', byIndex(full ? 10_000 : 3000, full ? 100_000 : 50_000));
 const transactionRows = 100;
 const goal = 1;

@@ -27,8 +27,9 @@ import {
 import { addresses, makePlainTable, settle, startPair, type Pair } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, smallRows, upsertMany } from './setup/rows.ts';
-import { byIndex, index } from './setup/vector-index.ts';
+import { byIndex, indexOnTable } from './setup/vector-index.ts';
 
+const index = indexOnTable();
 const rows = size('ROWS', full ? 1_000_000 : byIndex(20_000, 100_000));
 const transactionRows = 500;
 const memoryMax = 512;

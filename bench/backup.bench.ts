@@ -35,8 +35,9 @@ import {
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, smallRows, upsertMany, wideRows } from './setup/rows.ts';
 import { addresses, clusterName, makeCollection, settle, startBenchServers } from './setup/servers.ts';
-import { byIndex, index } from './setup/vector-index.ts';
+import { byIndex, indexOnTable } from './setup/vector-index.ts';
 
+const index = indexOnTable();
 const variants = {
   small: { shape: smallRows, rows: size('SMALL_ROWS', full ? 1_000_000 : byIndex(20_000, 100_000)) },
   wide: { shape: wideRows, rows: size('WIDE_ROWS', full ? 100_000 : byIndex(5000, 10_000)) },

@@ -49,8 +49,9 @@ import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, smallRows, upsertMany, wideRows, type RowShape } from './setup/rows.ts';
 import { writeOnSchedule } from './setup/scheduled-writes.ts';
 import { TopicClock } from './setup/topic-clock.ts';
-import { byIndex, index } from './setup/vector-index.ts';
+import { byIndex, indexOnTable } from './setup/vector-index.ts';
 
+const index = indexOnTable();
 const shapes = {
   '768': {
     shape: wideRows,

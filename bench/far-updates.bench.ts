@@ -22,8 +22,9 @@ import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
 import { writeOnSchedule, type Write } from './setup/scheduled-writes.ts';
 import { addresses, makeCollection, settle, startPair, type Pair } from './setup/servers.ts';
-import { index } from './setup/vector-index.ts';
+import { indexOnTable } from './setup/vector-index.ts';
 
+const index = indexOnTable();
 const roundTripMs = size('ROUND_TRIP_MS', 150);
 const seconds = size('SECONDS', full ? 60 : 4);
 const steady = { count: 200 * seconds, writesPerSecond: 200 };

@@ -39,11 +39,12 @@ import {
   whole,
 } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
+import { awaitGraphs } from './setup/indexer.ts';
 import { dimension, rowId, RowSource, upsertMany, upsertOne, vectorText } from './setup/rows.ts';
 import { addresses, clusterName, makePlainTable, settle, startBenchServers } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { startNative, startWeaviate } from './setup/write-rivals.ts';
-import { byIndex, index } from './setup/vector-index.ts';
+import { byIndex, index, labelPlainTables } from './setup/vector-index.ts';
 
 const seconds = size('SECONDS', 4);
 const rows = size('ROWS', byIndex(5000, 100_000));
@@ -133,6 +134,7 @@ async function load(
   };
 }
 
+labelPlainTables();
 title(`single upserts, ${dimension} dimensions, ${whole(rows)} rows, ${seconds} s each`);
 await using servers = await startBenchServers(3);
 await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
@@ -171,6 +173,7 @@ for (const { url, name } of servers.nodes) {
   );
   await client.end();
 }
+await awaitGraphs(servers.nodes, 'docs');
 await settle(servers.nodes);
 await using native = ways.includes('native') ? await startNative({ rows, clients: baseClients }) : null;
 await using weaviate = ways.includes('weaviate') ? await startWeaviate(weaviateUrls!) : null;

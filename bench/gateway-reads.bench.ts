@@ -1,7 +1,7 @@
 /**
  * Measures reads through the gateway from a collection that is spread over three nodes. The baseline is a single
- * database with all rows. The reads are searches for the k nearest rows with an HNSW index, and reads of a row by its
- * id. One client sends one request after the other, so the latency is compared.
+ * database with all rows. The reads are searches for the k nearest rows, and reads of a row by its id. One client sends
+ * one request after the other, so the latency is compared. The index is `hnsw`, because the baselines use plain SQL.
  *
  * A minimal server, which only sends the statements to the databases (for a search, to all three nodes), shows the best
  * possible result over HTTP on this machine. Two more cases measure the cost of authentication and of validation: a
@@ -30,7 +30,7 @@ const vectors = Array.from({ length: rows }, () =>
 );
 const idOf = (at: number): string => `row ${at}`;
 
-title(`reads of ${whole(rows)} rows of ${dimension} dimensions, held by three nodes in parts`);
+title(`reads of ${whole(rows)} rows of ${dimension} dimensions, held by three nodes in parts (index: hnsw)`);
 await using servers = await startBenchServers(3);
 await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });

@@ -12,6 +12,7 @@ import { Readable } from 'node:stream';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { chosen, finish, median, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
+import { startIndexers } from './setup/indexer.ts';
 import { addresses, clusterName, startBenchServers } from './setup/servers.ts';
 import { byIndex, index } from './setup/vector-index.ts';
 
@@ -82,6 +83,7 @@ await using servers = await startBenchServers(3);
 await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 // Each dropped collection would write a line to the audit log.
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
+await using _indexers = startIndexers(servers.nodes);
 const definition = JSON.stringify({ dimension, index });
 for (const form of ['base64', 'numbers'] as const) {
   const found = new Map<Way, number[]>();

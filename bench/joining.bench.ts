@@ -39,7 +39,9 @@ import {
 } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, smallRows, upsertMany, wideRows, type RowShape } from './setup/rows.ts';
-import { index } from './setup/vector-index.ts';
+import { indexOnTable } from './setup/vector-index.ts';
+
+const index = indexOnTable();
 
 interface Variant {
   readonly shape: RowShape;

@@ -25,8 +25,9 @@ import {
 import { countAtPeer, makeLink, type Link, type LinkKind } from './setup/link.ts';
 import { settle, startPair, type Pair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
-import { byIndex, index } from './setup/vector-index.ts';
+import { byIndex, indexOnTable } from './setup/vector-index.ts';
 
+const index = indexOnTable();
 const rows = size('ROWS', full ? 300_000 : byIndex(20_000, 60_000));
 const times = full ? 1 : byIndex(1, rounds);
 const memoryMax = 400;

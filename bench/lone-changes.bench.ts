@@ -16,7 +16,9 @@ import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { finish, median, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { makeCollection, makePlainTable, removeCollection, settle, startPair } from './setup/servers.ts';
 import { RowSource, rowId, upsertMany, upsertOne } from './setup/rows.ts';
-import { index } from './setup/vector-index.ts';
+import { indexOnTable } from './setup/vector-index.ts';
+
+const index = indexOnTable();
 
 type Way = 'short' | 'long';
 

@@ -3,16 +3,26 @@
  * differ only in these indexes, in turns. The figure is the processor time of the writing backend alone. With the
  * gateway and replication the share of the indexes is smaller.
  *
- *     npx node dist/bench/metadata-index.bench.js [hnsw] [none]
+ *     npx node dist/bench/metadata-index.bench.js [async] [hnsw] [none]
  */
 import { readFileSync } from 'node:fs';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
+import { indexedRowsMin } from '#core/schema/indexes/tail-plan.ts';
 import { embeddingDimension, realEmbeddings, type RealRow } from '#testing/real-embeddings.ts';
 import { chosen, finish, quantile, show, size, title, whole } from './setup/figures.ts';
-import { addresses, clusterName, definition, hnsw, noIndex, startBenchServers } from './setup/servers.ts';
+import { buildGraphs, startIndexers } from './setup/indexer.ts';
+import {
+  addresses,
+  asyncIndex,
+  clusterName,
+  definition,
+  hnsw,
+  noIndex,
+  startBenchServers,
+} from './setup/servers.ts';
 
 const real = await realEmbeddings();
 if (real.kind === 'unavailable') throw new Error(real.reason);
@@ -101,11 +111,24 @@ const works: readonly Work[] = [
   },
 ];
 
-for (const kind of chosen(['hnsw', 'none'])) {
+/** The default index begins only when a collection has some rows. Without it, a write would cost less. */
+async function startGraphs(): Promise<AsyncDisposable> {
+  const names = Object.keys(variants).map((name) => `async_${name}`);
+  const first = valuesOf(count(2 * indexedRowsMin, rows.length), 1);
+  for (const name of names) await client.query(upsert(`public.${name}`), first);
+  await buildGraphs(servers.nodes, ...names);
+  return startIndexers(servers.nodes);
+}
+
+for (const kind of chosen(['async', 'hnsw', 'none'])) {
   title(`${whole(rows.length)} rows of ${embeddingDimension} dimensions, vector index: ${kind}`);
-  const { metadataIndex: _, ...base } = definition(kind === 'hnsw' ? hnsw : noIndex, embeddingDimension);
+  const { metadataIndex: _, ...base } = definition(
+    { async: asyncIndex, hnsw, none: noIndex }[kind],
+    embeddingDimension,
+  );
   for (const [name, more] of Object.entries(variants))
     await createCollection({ nodes, name: `${kind}_${name}`, definition: { ...base, ...more } });
+  await using _indexers = kind === 'async' ? await startGraphs() : null;
   for (const { name: work, sql, statements, hasGoal } of works) {
     const took = new Map(Object.keys(variants).map((name) => [name, [] as number[]]));
     for (const [at, values] of statements.entries())

@@ -13,8 +13,9 @@ import { chosen, finish, full, median, rounds, say, show, size, title, whole } f
 import { drain, makeLink, type Drained, type LinkKind } from './setup/link.ts';
 import { settle, startPair, type Pair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
-import { byIndex, index } from './setup/vector-index.ts';
+import { byIndex, indexOnTable } from './setup/vector-index.ts';
 
+const index = indexOnTable();
 const rows = size('ROWS', byIndex(full ? 10_000 : 3000, 50_000));
 const memoryMax = 512;
 const goals = { wal: byIndex(1.7, 0.6), kafka: byIndex(1.7, 0.25) };

@@ -1,10 +1,14 @@
 /**
- * Measures searches through the gateway against hand-written SQL in the same database and table. Filters keep different
- * parts of the rows, and the metadata has its default index or none (`plain`). For each case, the SQL is the fastest
- * of several statements that reach at least the same recall. A bare server passes the same statement on: no gateway can
- * be faster. The gateway is also measured with 100 matches instead of 10.
+ * `async` compares the default vector index with `hnsw` on the same rows, through the gateway, for every case: at
+ * default settings and at equal recall.
  *
- *     npx node dist/bench/search.bench.js [default] [few] [plain]
+ * The other variants have the index `hnsw`, because plain SQL can use no other. They measure searches through the
+ * gateway against hand-written SQL in the same database and table. Filters keep different parts of the rows, and the
+ * metadata has its default index or none (`plain`). For each case, the SQL is the fastest of several statements that
+ * reach at least the same recall. A bare server passes the same statement on: no gateway can be faster. The gateway is
+ * also measured with 100 matches instead of 10.
+ *
+ *     npx node dist/bench/search.bench.js [async] [hnsw] [few] [plain]
  *
  * `few` has only filters that few rows pass, also ranges and `$or`, and compares only with Weaviate.
  *
@@ -16,9 +20,11 @@ import { readCollection } from '#core/collections/catalog.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
+import { compareSearches, type Effort, type Searched } from './setup/equal-recall.ts';
 import { chosen, finish, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { HttpSender } from './setup/http-sender.ts';
+import { buildGraphs, readIndexState } from './setup/indexer.ts';
 import { addresses, clusterName, hnsw, settle, startBenchServers } from './setup/servers.ts';
 import {
   cases,
@@ -45,8 +51,7 @@ const batch = 1000;
 const recallMargin = 0.01;
 const efOfWeaviate = [32, 64, 100, 150, 250, 400, 800];
 
-title(`searches of ${whole(rows)} rows of ${dimension} dimensions in groups`);
-await using servers = await startBenchServers(1);
+await using servers = await startBenchServers(1, { maintenance_work_mem: '1GB' });
 await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 const database = await connect(servers.nodes[0]!, { application: 'bench' });
@@ -72,7 +77,7 @@ async function load(): Promise<void> {
     JSON.stringify({ dimension, index: hnsw, metadataIndex: false }),
   );
   if (made !== 201) throw new Error(`the collection was not made: ${made}`);
-  await database.query(`drop index public.docs_embedding; set maintenance_work_mem = '1GB'`);
+  await database.query('drop index public.docs_embedding');
   await weaviate?.make();
   let part: Row[] = [];
   const flush = async (): Promise<void> => {
@@ -91,9 +96,9 @@ const bodyOf = ({ vector, condition, k }: Question): object => ({
   ...(condition === null ? {} : { filter: filterOf(condition) }),
 });
 
-async function askGateway(question: Question): Promise<string[]> {
-  const path = '/v1/collections/docs/search';
-  const { status, text } = await sender.ask('POST', path, JSON.stringify(bodyOf(question)));
+async function askGateway(question: Question, collection = 'docs', effort: Effort = {}): Promise<string[]> {
+  const path = `/v1/collections/${collection}/search`;
+  const { status, text } = await sender.ask('POST', path, JSON.stringify({ ...bodyOf(question), ...effort }));
   if (status !== 200) throw new Error(`the gateway answered ${status}: ${text}`);
   return (JSON.parse(text) as { matches: { id: string }[] }).matches.map(({ id }) => id);
 }
@@ -239,9 +244,40 @@ async function indexFilters(change: object): Promise<void> {
   await settle(servers.nodes);
 }
 
-for (const variant of chosen(['default', 'few', 'plain'])) {
+async function compareIndexes(): Promise<void> {
+  const name = 'docs_async';
+  const made = await gateway.send('PUT', `/v1/collections/${name}`, JSON.stringify({ dimension }));
+  if (made !== 201) throw new Error(`the collection was not made: ${made}`);
+  await database.query(`insert into public.${name} select id, embedding, metadata from public.docs`);
+  await buildGraphs(servers.nodes, name);
+  await settle(servers.nodes);
+  const { quantization } = (await readIndexState(database, name))!;
+  say(`async has chosen the quantization ${quantization}`);
+  for (const one of cases) {
+    const questions = Array.from({ length: searches * rounds }, () => questionOf(one, rows));
+    const truth: string[][] = [];
+    for (const question of questions) truth.push(await askBySql(exact, question, true));
+    const indexOf = (kind: string, collection: string): Searched => ({
+      name: kind,
+      isBinary: kind === 'async' && quantization === 'binary',
+      hasGoal: kind === 'async',
+      truth,
+      ask: (at, effort) => askGateway(questions[at]!, collection, effort),
+    });
+    const isFiltered = questions[0]!.condition !== null;
+    await compareSearches(one.name, [indexOf('hnsw', 'docs'), indexOf('async', name)], { isFiltered });
+  }
+}
+
+for (const variant of chosen(['async', 'hnsw', 'few', 'plain'])) {
+  const index = variant === 'async' ? 'default index, against hnsw' : 'index: hnsw';
+  title(`searches of ${whole(rows)} rows of ${dimension} dimensions in groups (${index})`);
   const isIndexed = variant !== 'plain';
   await indexFilters({ metadataIndex: isIndexed, rangeFields: variant === 'few' ? ['n'] : [] });
+  if (variant === 'async') {
+    await compareIndexes();
+    continue;
+  }
   for (const one of variant === 'few' ? fewCases : cases) {
     const questions = Array.from({ length: searches * rounds }, () => questionOf(one, rows));
     if (variant === 'few') await compareFew(one.name, questions);

@@ -26,10 +26,11 @@ import type { Servers, TestServer } from '#testing/servers.pg.ts';
 import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { chosen, finish, rate, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
+import { awaitGraphs } from './setup/indexer.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
 import { RowSource, rowId, smallRows, upsertMany } from './setup/rows.ts';
 import { addresses, clusterName, makePlainTable, startBenchServers } from './setup/servers.ts';
-import { byIndex, index } from './setup/vector-index.ts';
+import { index, labelPlainTables } from './setup/vector-index.ts';
 
 const rows = size('ROWS', 100_000);
 const collection = 'docs';
@@ -132,9 +133,6 @@ async function numberOf(client: pg.Client, sql: string): Promise<number> {
 }
 
 const insertedSql = `pg_stat_get_tuples_inserted('pgquorum.version_${collection}'::regclass)`;
-const indexedSql = `select count(*) from pg_index
-  where indexrelid = to_regclass('public.${collection}_embedding') and indisvalid`;
-
 async function load(): Promise<void> {
   await using servers = await startBenchServers(3, { autovacuum: 'on' });
   const [first, second, third] = servers.nodes as [TestServer, TestServer, TestServer];
@@ -161,9 +159,8 @@ async function load(): Promise<void> {
     for (const node of nodes)
       await withClient(node.superUrl, async (client) => {
         while ((await numberOf(client, `select count(*) from public.${collection}`)) < rows) await delay(500);
-        // A large import builds the index afterwards.
-        while ((await numberOf(client, indexedSql)) < byIndex(1, 0)) await delay(500);
       });
+    await awaitGraphs(nodes, collection);
     say(`  every node had all rows and indexes ${whole(performance.now() - beganAt)} ms later`);
   }
   {
@@ -249,6 +246,7 @@ async function attach(): Promise<void> {
 }
 
 for (const variant of chosen(['load', 'attach'])) {
+  labelPlainTables();
   title(`${whole(rows)} rows of ${smallRows.dimension} dimensions: ${variant}`);
   await (variant === 'load' ? load() : attach());
 }

@@ -5,13 +5,12 @@
  *
  *     npx node dist/bench/tenants.bench.js
  */
-import { readCollection } from '#core/collections/catalog.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { finish, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { HttpSender } from './setup/http-sender.ts';
+import { buildGraphs } from './setup/indexer.ts';
 import { dimension, recallOf, rowsOf, write } from './setup/search-cases.ts';
 import { addresses, clusterName, settle, startBenchServers } from './setup/servers.ts';
 
@@ -24,14 +23,11 @@ const sizes = Array.from({ length: tenants }, (_, at) => measured[at] ?? usualRo
 const total = sizes.reduce((sum, rows) => sum + rows, 0);
 
 title(`searches of one tenant among ${whole(tenants)}, in ${whole(total)} rows of ${dimension} dimensions`);
-await using servers = await startBenchServers(1);
+await using servers = await startBenchServers(1, { maintenance_work_mem: '1GB' });
 await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 const database = await connect(servers.nodes[0]!, { application: 'bench' });
 const sender = new HttpSender(gateway.port);
-
-const indexOf = async (name: string): Promise<string> =>
-  wantedIndexes((await readCollection(database, name))!, total, ['embedding'])[0]!.statement;
 
 let seed = 1;
 /** A few words are in most texts, and most words in few, as in a language. */
@@ -41,7 +37,7 @@ const textOf = (words: number): string =>
     return `w${Math.floor(20_000 ** (seed / 2 ** 32))}`;
   }).join(' ');
 
-/** Builds the vector index after the rows are there, which is faster. */
+/** Builds the default vector index after the rows are there, which is faster. */
 async function create(name: string, definition: object, fill: () => Promise<unknown>): Promise<void> {
   const made = await gateway.send(
     'PUT',
@@ -49,9 +45,8 @@ async function create(name: string, definition: object, fill: () => Promise<unkn
     JSON.stringify({ dimension, textSearch: { field: 'text' }, ...definition }),
   );
   if (made !== 201) throw new Error(`the collection was not made: ${made}`);
-  await database.query(`drop index public.${name}_embedding`);
   await fill();
-  await database.query(await indexOf(name));
+  await buildGraphs(servers.nodes, name);
 }
 
 async function fillShared(): Promise<void> {
@@ -105,7 +100,6 @@ async function measure(at: number, label: string, more: () => object = () => ({}
   });
 }
 
-await database.query(`set maintenance_work_mem = '1GB'`);
 await create('shared', { tenant: { field: 'org' } }, fillShared);
 for (const at of measured.keys())
   await create(`alone_${at}`, {}, () =>
@@ -121,7 +115,7 @@ for (const at of measured.keys()) {
 
 say('with an index of its own:');
 for (const at of [3, 4]) {
-  const index = (await indexOf('shared')).replace('shared_embedding', `shared_t${at}`);
+  const index = `create index shared_t${at} on public.shared using hnsw (embedding public.vector_cosine_ops)`;
   await database.query(`${index} where id >= 't${at}/' and id < 't${at}0'`);
 }
 // The gateway notices new indexes within some seconds.

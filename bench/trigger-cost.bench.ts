@@ -22,8 +22,9 @@ import {
   startBenchServers,
 } from './setup/servers.ts';
 import { RowSource, rowId, upsertMany, upsertOne, type Batch } from './setup/rows.ts';
-import { byIndex, index } from './setup/vector-index.ts';
+import { byIndex, indexOnTable } from './setup/vector-index.ts';
 
+const index = indexOnTable();
 const tables = ['plain', 'versioned', 'baseless'] as const;
 type Table = (typeof tables)[number];
 

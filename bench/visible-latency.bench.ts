@@ -18,8 +18,9 @@ import { drain, makeLink, type LinkKind } from './setup/link.ts';
 import { settle, startPair, type Pair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
 import { writeOnSchedule, type Write } from './setup/scheduled-writes.ts';
-import { index } from './setup/vector-index.ts';
+import { indexOnTable } from './setup/vector-index.ts';
 
+const index = indexOnTable();
 const seconds = size('SECONDS', full ? 60 : 10);
 const warmUpSeconds = 2;
 const variants = {

@@ -14,7 +14,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { processCpuMs } from './cpu.ts';
 import { dropOriginIndex, type Link } from './link.ts';
 import { clusterName, makeCollection, removeCollection, type Pair } from './servers.ts';
-import { index } from './vector-index.ts';
+import { indexOnTable } from './vector-index.ts';
 
 export interface ApplyLink extends Link {
   /** Reads up to this many changes from the slot into memory. */
@@ -26,6 +26,7 @@ const { applyLanes, batchSize, syncIntervalMs, transactionBytesMax, wholeTransac
 );
 
 export async function makeApplyLink(pair: Pair, table: string): Promise<ApplyLink> {
+  const index = indexOnTable();
   await makeCollection(pair.servers.nodes, table, index);
   await dropOriginIndex(pair, table, index);
   const [origin, target] = pair.cluster as [ClusterNode, ClusterNode];

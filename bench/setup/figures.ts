@@ -79,3 +79,14 @@ export function chosen<T extends string>(all: readonly T[]): readonly T[] {
   if (unknown.length > 0) throw new Error(`there is no ${unknown.join(', ')}; there are ${all.join(', ')}`);
   return named.length > 0 ? all.filter((name) => named.includes(name)) : all;
 }
+
+/** Like `chosen`, for two lists from which the command line chooses independently. */
+export function chosenOf<A extends string, B extends string>(
+  first: readonly A[],
+  second: readonly B[],
+): [readonly A[], readonly B[]] {
+  const named: readonly string[] = chosen<string>([...first, ...second]);
+  const among = <T extends string>(all: readonly T[]): readonly T[] =>
+    all.some((name) => named.includes(name)) ? all.filter((name) => named.includes(name)) : all;
+  return [among(first), among(second)];
+}

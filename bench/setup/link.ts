@@ -61,13 +61,13 @@ export async function makeLink({ kind, pair, table, index, kafkaBrokers }: LinkO
   };
 }
 
-/** Drops the index on the origin, because only its cost on the peer is measured. */
+/** Drops pgvector's index on the origin, because only its cost on the peer is measured. */
 export async function dropOriginIndex(
   pair: Pair,
   table: string,
   index: CollectionDefinition['index'],
 ): Promise<void> {
-  if (index.type !== 'none') await pair.atOrigin.query(`drop index public.${table}_embedding`);
+  if (index.type === 'hnsw') await pair.atOrigin.query(`drop index public.${table}_embedding`);
 }
 
 export async function countAtPeer(pair: Pair, table: string): Promise<number> {

@@ -85,10 +85,20 @@ export const definition = (
   conflicts: { strategy: 'lww' },
   index,
   // As in a collection that the gateway creates.
-  ...(index.type === 'hnsw' ? { metadataIndex: true } : {}),
+  ...(index.type === 'async' || index.type === 'hnsw' ? { metadataIndex: true } : {}),
 });
 export const noIndex: CollectionDefinition['index'] = { type: 'none' };
 export const hnsw: CollectionDefinition['index'] = { type: 'hnsw', m: 16, efConstruction: 64 };
+/** The default. Only a replicator builds it, or else indexer.ts. */
+export const asyncIndex: CollectionDefinition['index'] = { type: 'async', m: 16, efConstruction: 64 };
+
+/** For benchmarks that compare vector indexes: what a request for a collection says. All have the metadata index. */
+export const indexRequests = {
+  async: {},
+  hnsw: { index: hnsw },
+  binary: { index: hnsw, quantization: 'binary' },
+  none: { index: noIndex, metadataIndex: true },
+} as const;
 
 export async function makeCollection(
   nodes: readonly TestServer[],
@@ -103,14 +113,18 @@ export async function removeCollection(nodes: readonly TestServer[], name: strin
   await dropCollection({ nodes: addresses(nodes), name });
 }
 
-/** Creates the same table without versions, as for users who replicate natively or not at all. */
+/**
+ * Creates the same table without versions, as for users who replicate natively or not at all. They cannot have the
+ * index `async`, so the table gets `hnsw` in its place.
+ */
 export async function makePlainTable(
   client: pg.Client,
   name: string,
   index: CollectionDefinition['index'],
   ofDimension = dimension,
 ): Promise<void> {
-  const collection = { table: ownTable(name, { shards: 1 }), definition: definition(index, ofDimension) };
+  const onTable = index.type === 'async' ? hnsw : index;
+  const collection = { table: ownTable(name, { shards: 1 }), definition: definition(onTable, ofDimension) };
   const indexes = wantedIndexes(collection, 0).map(({ statement }) => statement);
   for (const statement of [...createTableStatements(collection.table, collection.definition), ...indexes])
     await client.query(statement);
