@@ -1,6 +1,6 @@
 /**
  * Compares the default vector index `async` with pgvector's index on the table (`hnsw`), and with that index over
- * binary codes (`binary`). There is one node, a gateway and the indexer. The rows are real embeddings of 768 dimensions.
+ * binary codes (`binary`). It runs one node, a gateway and the indexer, on real embeddings of 768 dimensions.
  *
  *     npx node dist/bench/vector-index.bench.js [hnsw] [binary] [async] [search] [write] [dump] [load] [patch] [churn]
  *
@@ -168,7 +168,8 @@ async function collectionsOf(wanted: readonly Kind[], count: number): Promise<Co
   const nameOf = (kind: Kind): string => `${kind}_${count}`;
   const missing = wanted.filter((kind) => !collections.has(nameOf(kind)));
   if (missing.length > 0) {
-    title(`indexes of ${whole(count)} rows of ${pairedDimension} dimensions`);
+    if (missing.some((kind) => kind !== 'none'))
+      title(`indexes of ${whole(count)} rows of ${pairedDimension} dimensions`);
     for (const kind of missing) collections.set(nameOf(kind), await create(kind, nameOf(kind), count));
     await withClient(node.superUrl, (client) => client.query('checkpoint'));
   }
