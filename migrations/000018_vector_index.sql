@@ -52,7 +52,8 @@ create table pgquorum.index_progress (
   constraint index_progress_generation foreign key (generation) references pgquorum.index_generation (number)
     on delete cascade
 );
-comment on table pgquorum.index_progress is 'How far the entries of a generation have moved from its tail to its graph.';
+comment on table pgquorum.index_progress is
+  'How far the entries of a generation have moved from its tail to its graph.';
 comment on column pgquorum.index_progress.watermark is
   'The tail has no entry up to this number, and no running transaction can add one.';
 comment on column pgquorum.index_progress.linked is 'How many of the numbers drawn so far are not in the tail.';
@@ -89,7 +90,7 @@ begin
 end
 $$;
 comment on function pgquorum.has_vectors(regclass, jsonb) is
-  'Whether the table has the column that indexed_vectors describes. If its owner has changed it, the index is not used.';
+  'Whether the table has the column that indexed_vectors describes. Otherwise the index is not used.';
 
 create function pgquorum.table_activity(c pgquorum.collection, out writes bigint, out rows bigint)
   returns setof record language sql stable

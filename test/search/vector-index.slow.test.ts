@@ -123,7 +123,8 @@ const kinds: readonly [
   [
     'sparse vectors with more elements than an index takes',
     { dimension: 1200, vectorType: 'sparsevec' },
-    `(select array_agg(case when n = 7 or i < 9 then random() - 0.5 else 0 end) from generate_series(1, 1200) i)::vector`,
+    `(select array_agg(case when n = 7 or i < 9 then random() - 0.5 else 0 end)
+      from generate_series(1, 1200) i)::vector`,
     'none',
   ],
 ];
@@ -171,7 +172,7 @@ test('a collection changes between the two kinds of index, and has one of them a
   expect(seen).not.toContainEqual({ onTable: false, beside: false });
 });
 
-test('an attached table asks for it, with partitions and a key of two columns, and its owner may change it', async () => {
+test('an attached table with partitions and two key columns asks for it, and its owner may change it', async () => {
   await cluster.everywhere(
     `create table paper (shelf int, name text, "vec$" vector(8), primary key (shelf, name)) partition by hash (shelf);
      create table paper_0 partition of paper for values with (modulus 2, remainder 0);
@@ -192,7 +193,8 @@ test('an attached table asks for it, with partitions and a key of two columns, a
   const [{ shelf }] = (await cluster.query(0, 'select shelf from paper_0 limit 1')) as [{ shelf: number }];
   await cluster.query(0, `insert into paper_0 select ${shelf}, 'new', ${dense('1')} from (values (1)) v(n)`);
   await cluster.caughtUp();
-  const rows = `select pgquorum.key_text(shelf::text, name) as id, "vec$" as embedding from paper where name like 'new%'`;
+  const rows = `select pgquorum.key_text(shelf::text, name) as id, "vec$" as embedding
+    from paper where name like 'new%'`;
   expect((await cluster.everywhere(notFoundSql('paper', rows))).flat()).toEqual([]);
   const id = `["${shelf}","new"]`;
   expect(await cluster.client().vectors.search('paper', { id, k: 1, explain: true })).toMatchObject({
@@ -203,7 +205,8 @@ test('an attached table asks for it, with partitions and a key of two columns, a
   // The triggers cannot make an entry for this row. So the index is built again.
   await cluster.query(
     0,
-    `alter table paper rename "vec$" to other; insert into paper select 1, 'newer', ${dense('1')} from (values (1)) v(n);
+    `alter table paper rename "vec$" to other;
+     insert into paper select 1, 'newer', ${dense('1')} from (values (1)) v(n);
      alter table paper rename other to "vec$"`,
   );
   await linkedOn(cluster, 0, 'paper', generation!);
@@ -247,7 +250,8 @@ test('far rows in the tail do not stand in for nearer ones in the graph that pas
     const search = { embedding: Array.from({ length: 8 }, () => 0), filter: { passes: true } };
     await cluster.query(
       1,
-      `insert into far select 'there' || n, array_fill(10 + n, '{8}'), '{"passes": true}' from generate_series(1, 50) n`,
+      `insert into far select 'there' || n, array_fill(10 + n, '{8}'), '{"passes": true}'
+       from generate_series(1, 50) n`,
     );
     expect(await idsOf('far', search)).toEqual(await idsOf('far', { ...search, exact: true }));
   } finally {

@@ -64,7 +64,8 @@ test('a small collection is searched exactly, and each node builds an index when
   for (const place of cluster.places) expect(await notFound(place, 'grown', `id ~ '^[ac]'`)).toEqual([]);
 
   await cluster.client().collections.drop('grown');
-  const left = `select from pg_class where relname ~ '^index_(graph|tail)_' union all select from pgquorum.index_generation`;
+  const left = `select from pg_class where relname ~ '^index_(graph|tail)_'
+    union all select from pgquorum.index_generation`;
   await eventually(
     'its tables are dropped',
     async () => (await cluster.everywhere(left)).flat().length === 0,
@@ -82,7 +83,8 @@ test('without a replicator each write is found, and the tail stops growing at it
       0,
       `update alone set embedding = ${randomVectorSql(dimension, 'id')} where id = 'k1';
        update alone set id = 'renamed' where id = 'k2'; update alone set embedding = null where id = 'k3';
-       with gone as (delete from alone where id = 'k4' returning *) insert into alone select 'again', embedding from gone`,
+       with gone as (delete from alone where id = 'k4' returning *)
+       insert into alone select 'again', embedding from gone`,
     );
     expect(await countOf(tail)).toBe(3);
     expect(await notFound(0, 'alone', `id in ('k1', 'renamed', 'again')`)).toEqual([]);
@@ -91,7 +93,8 @@ test('without a replicator each write is found, and the tail stops growing at it
     // Numbers count, so a transaction that was rolled back takes its room in the tail too.
     await cluster.query(
       0,
-      `select setval('${tail}_number', (select linked + ${waitingMax} from pgquorum.index_state where number = ${generation}) - 1)`,
+      `select setval('${tail}_number',
+        (select linked + ${waitingMax} from pgquorum.index_state where number = ${generation}) - 1)`,
     );
     for (const prefix of ['last', 'beyond', 'further']) await cluster.query(0, insertSql('alone', prefix, 5));
     expect(await countOf(tail)).toBe(8);

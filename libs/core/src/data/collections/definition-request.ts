@@ -94,8 +94,8 @@ const rangesOf = (fields: readonly string[] = []): Pick<CollectionDefinition, 'r
   fields.length === 0 ? {} : { rangeFields: [...new Set(fields)].toSorted() };
 
 const quantizationRequest = quantizationSchema.describe(
-  'Makes the vector index smaller. Searches rank its candidates by the whole vectors. Default: with the index `async` ' +
-    'each node measures what suffices, otherwise the most precise one that can index the dimension.',
+  'Makes the vector index smaller. Searches rank its candidates by the whole vectors. Default: with the index ' +
+    '`async` each node measures what suffices, otherwise the most precise one that can index the dimension.',
 );
 
 const writesRequest = choice(['any', 'leased']).describe('`leased`: each shard has one node that writes it.');

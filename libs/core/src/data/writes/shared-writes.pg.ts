@@ -87,8 +87,8 @@ const groupStatementMs = 1000;
 /** If a group begins later than this by the node's clock, the node was frozen or its clock was set. */
 const groupBeginsWithinMs = 1000;
 /**
- * Without a vector index on the table, a transaction costs more than its rows, and more sessions would only mean smaller groups. A
- * second one helps only if a group takes long, because the node is far away or its disk is slow.
+ * Without a vector index on the table, a transaction costs more than its rows, and more sessions would only mean
+ * smaller groups. A second one helps only if a group takes long, because the node is far away or its disk is slow.
  */
 export const cheapGroups = { groupsMax: 2, apartMs: 10 };
 

@@ -304,8 +304,8 @@ export async function linkBatch(
 }
 
 /**
- * Counts the rows and the entries. Returns the generation as it is afterwards. If entries are missing, rows were written
- * behind the triggers. The generation then loses its source, and is replaced.
+ * Counts the rows and the entries. Returns the generation as it is afterwards. If entries are missing, rows were
+ * written behind the triggers. The generation then loses its source, and is replaced.
  */
 export async function recount(
   client: pg.Client,
