@@ -30,7 +30,16 @@ const rowsMax = 50_000;
 const recall = 0.98;
 /** The graph misses some codes too, and the table grows until the next measurement. */
 const margin = 1.5;
-const candidates = { min: 60, max: 500 };
+/** Ranks beyond this are not told apart. */
+const rankMax = 1000;
+/** The candidates that a search needs grow with this power of the rows. */
+const candidatesPower = 0.3;
+/**
+ * A row is an easy question, because it often has very near neighbours. So a search takes at least as many candidates
+ * as real questions need among text embeddings (bench/vector-index.bench.ts).
+ */
+const usualCandidates = (rows: number): number =>
+  Math.ceil(Math.max(60, 100 * (rows / 10_000) ** candidatesPower));
 /** With fewer dimensions, a binary code saves little. */
 const binaryDimensionMin = 64;
 /** Half precision may change the order of a few rows. */
@@ -56,10 +65,11 @@ export async function chooseCode(client: pg.Client, measured: Measured): Promise
   const [mostPrecise] = possible;
   if (possible.includes('binary')) {
     const needed = Math.ceil(margin * (await rankOf(client, measured, 'binary')));
+    const usual = usualCandidates(rows);
     // In a small table any code finds the nearest rows among a few hundred candidates.
-    const affordable = Math.min(candidates.max, Math.max(candidates.min, rows / 10));
+    const affordable = Math.min(3 * usual, Math.max(usual, rows / 10));
     if (needed <= affordable || mostPrecise === 'binary')
-      return { quantization: 'binary', candidates: Math.max(candidates.min, needed) };
+      return { quantization: 'binary', candidates: Math.max(usual, needed) };
   }
   // Half precision fails only for values that are very large or very small, and cosine codes are normalized.
   const isHalfEnough =
@@ -86,7 +96,7 @@ async function rankOf(
       `select q.vector::text from (select ${column} as vector from ${sampleSql(10_000 / Math.max(1, rows))}
         order by random() limit ${questions}) q`,
     );
-    if (asked.rows.length === 0) return candidates.max;
+    if (asked.rows.length === 0) return rankMax;
     const near = asked.rows.map((_, at) => `$${at + 1}::${typeSql[vectors.vectorType]}`);
     const exact = near.map((one) => `vector ${codeOperator(vectors, 'none')} ${one}`);
     const coded = near.map(
@@ -99,11 +109,11 @@ async function rankOf(
            from (select ${fetchedSql(vectors, column)} as vector from ${sampleSql(share)} offset 0) t offset 0) t)
        select percentile_disc(${recall}) within group (order by width_bucket(n.coded, b.coded)) as rank
        from generate_series(1, ${near.length}) q,
-         lateral (select array(select d.coded[q] from distances d order by 1 limit ${2 * candidates.max}) as coded
+         lateral (select array(select d.coded[q] from distances d order by 1 limit ${rankMax}) as coded
            offset 0) b,
          lateral (select d.coded[q] as coded from distances d order by d.exact[q] offset 1 limit 10) n`,
       asked.rows.map(({ vector }) => vector),
     );
-    return (found[0]!.rank ?? 0) / (quantization === 'binary' ? share ** 0.3 : 1);
+    return (found[0]!.rank ?? 0) / (quantization === 'binary' ? share ** candidatesPower : 1);
   });
 }
