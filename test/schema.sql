@@ -652,27 +652,6 @@ CREATE FUNCTION pgquorum.clock_join(a jsonb, b jsonb) RETURNS jsonb
 COMMENT ON FUNCTION pgquorum.clock_join(a jsonb, b jsonb) IS 'The clock that has seen what either of the two has seen.';
 
 --
--- Name: column_type(regclass, name); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.column_type(of_table regclass, column_name name) RETURNS text
-    LANGUAGE plpgsql IMMUTABLE
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET quote_all_identifiers TO 'off'
-    AS $$
-begin
-  return (select format_type(a.atttypid, a.atttypmod) from pg_attribute a
-    where a.attrelid = of_table and a.attname = column_name);
-end
-$$;
-
---
--- Name: FUNCTION column_type(of_table regclass, column_name name); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.column_type(of_table regclass, column_name name) IS 'The type of a column, or null. With it the triggers keep working when the column of the vectors is changed.';
-
---
 -- Name: columns_mark(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2553,6 +2532,30 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.has_rows(of_table regclass) IS 'Whether a table has a row on this node.';
+
+--
+-- Name: has_vectors(regclass, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.has_vectors(of_table regclass, vectors jsonb) RETURNS boolean
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  -- The column may have a domain as its type.
+  return exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid
+    where a.attrelid = of_table and a.attname = (vectors ->> 'column')::name
+      and greatest(a.atttypmod, t.typtypmod) = (vectors ->> 'dimension')::integer
+      and (vectors ->> 'vectorType')::name = case t.typtype
+        when 'd' then (select b.typname from pg_type b where b.oid = pgquorum.base_type(t.oid)) else t.typname end);
+end
+$$;
+
+--
+-- Name: FUNCTION has_vectors(of_table regclass, vectors jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.has_vectors(of_table regclass, vectors jsonb) IS 'Whether the table has the column that indexed_vectors describes. Otherwise the index is not used.';
 
 --
 -- Name: hold_shards(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4482,7 +4485,8 @@ declare
   target regclass := rows::regclass;
   -- The role that logged in, or that it became by "set role". The owner, who runs this, is neither.
   caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
-  allowed boolean := has_table_privilege(caller, target, 'select')
+  -- Another relation may have taken the name. Its owner must not get to run code as pgquorum's role.
+  allowed boolean := target = of_collection.relation and has_table_privilege(caller, target, 'select')
     and (not writes or has_table_privilege(caller, target, 'update'));
 begin
   if allowed and (select c.relrowsecurity from pg_class c where c.oid = target) then
@@ -4697,8 +4701,8 @@ declare
   times integer;
   ids text[];
   distances double precision[];
-  ef_search text;
-  iterative_scan text;
+  settings text[] := '{hnsw.ef_search, hnsw.iterative_scan, hnsw.max_scan_tuples, hnsw.scan_mem_multiplier}';
+  before text[];
 begin
   select * into c from pgquorum.collection l where l.name = search_near.collection;
   if not found then
@@ -4715,24 +4719,27 @@ begin
   target := format(case vectors ->> 'vectorType' when 'bit' then '%L::pg_catalog.%I' else '%L::public.%I' end,
     near, vectors ->> 'vectorType');
   select format('pgquorum.key_text(%s) as id, t.%I operator(public.%s) %s as distance',
-      string_agg(format('t.%I::text', n.name), ', ' order by n.place), vectors ->> 'column',
+      string_agg(format(case pgquorum.base_type(a.atttypid)::regtype::text when 'numeric' then 'trim_scale(t.%I)::text'
+        when 'real' then '(t.%I + 0::real)::text' when 'double precision' then '(t.%I + 0::real)::text'
+        else 't.%I::text' end, n.name), ', ' order by n.place), vectors ->> 'column',
       '{"cosine": "<=>", "l2": "<->", "inner-product": "<#>", "l1": "<+>", "hamming": "<~>", "jaccard": "<%>"}'::jsonb
         ->> (vectors ->> 'metric'), target),
     string_agg(format('t.%I = e.key%s', n.name, n.place - 1), ' and ')
-    into shown, has_key from unnest(c.key_columns) with ordinality n(name, place);
-  -- The snapshot of the caller may name a generation that was dropped since.
+    into shown, has_key from unnest(c.key_columns) with ordinality n(name, place)
+    join pg_attribute a on a.attrelid = c.relation and a.attname = n.name;
+  -- An old snapshot may name a generation that was retired since. That lacks the caller's own rows, or is dropped.
   select * into g from pgquorum.serving_generation(c.name) s
-    where to_regclass('pgquorum.index_graph_' || s.number) is not null;
+    where strpos(pg_get_functiondef(to_regproc(format('pgquorum.%I', 'bump_insert_' || c.name))),
+      format('index_graph_%s ', s.number)) > 0;
   if found then
     -- The gateway searches in the same way (libs/core/src/data/search/entries.ts).
     candidates := case g.quantization when 'binary' then ceil(g.candidates * (greatest(k, 10) / 10.0) ^ 0.75) end;
     candidates := greatest(candidates, ceil(1.2 * k) + 4);
     -- This also loads pgvector, whose settings are unknown before.
     execute 'select ' || target;
-    ef_search := current_setting('hnsw.ef_search', true);
-    iterative_scan := current_setting('hnsw.iterative_scan', true);
-    perform set_config('hnsw.ef_search', least(1000, greatest(candidates, 128))::text, true),
-      set_config('hnsw.iterative_scan', 'relaxed_order', true);
+    before := array(select current_setting(s, true) from unnest(settings) s);
+    perform set_config(s, value, true) from unnest(settings,
+      array[least(1000, greatest(candidates, 128))::text, 'relaxed_order', '200000', '12']) v(s, value);
     foreach times in array '{1, 4}'::integer[] loop
       execute format('select array_agg(f.id), array_agg(f.distance) from (select distinct * from (
           select %1$s from pgquorum.index_nearest_%2$s(%3$s, %4$s) e,
@@ -4744,7 +4751,7 @@ begin
       exit when cardinality(ids) >= greatest(k, 0.7 * candidates);
       ids := null;
     end loop;
-    perform set_config('hnsw.ef_search', ef_search, true), set_config('hnsw.iterative_scan', iterative_scan, true);
+    perform set_config(s, value, true) from unnest(settings, before) v(s, value);
   end if;
   if ids is not null then
     return query select f.id, f.distance from unnest(ids, distances) f(id, distance) where f.distance <> 'NaN'
@@ -4967,7 +4974,6 @@ CREATE TABLE pgquorum.index_generation (
     collection text COLLATE pg_catalog."C",
     relation regclass NOT NULL,
     vectors jsonb NOT NULL,
-    column_type text NOT NULL COLLATE pg_catalog."C",
     source text NOT NULL COLLATE pg_catalog."C",
     quantization text NOT NULL COLLATE pg_catalog."C",
     candidates integer NOT NULL,
@@ -5051,7 +5057,6 @@ CREATE FUNCTION pgquorum.serving_generation(of_collection text) RETURNS SETOF pg
      g.collection,
      g.relation,
      g.vectors,
-     g.column_type,
      g.source,
      g.quantization,
      g.candidates,
@@ -5063,7 +5068,7 @@ CREATE FUNCTION pgquorum.serving_generation(of_collection text) RETURNS SETOF pg
      g.writes
     FROM (pgquorum.index_generation g
       JOIN pgquorum.collection c ON ((c.name = g.collection)))
-   WHERE ((g.collection = serving_generation.of_collection) AND (g.state <> 'filling'::text) AND (g.vectors = pgquorum.indexed_vectors(c.definition)))
+   WHERE ((g.collection = serving_generation.of_collection) AND (g.state <> 'filling'::text) AND (g.vectors = pgquorum.indexed_vectors(c.definition)) AND pgquorum.has_vectors(c.relation, g.vectors))
    ORDER BY (g.state = 'ready'::text) DESC
   LIMIT 1;
 END;
@@ -5800,7 +5805,7 @@ begin
   while pg_sequence_last_value('pgquorum.closed') > 0 loop
     perform pg_stat_clear_snapshot();
     exit when exists (select from pg_stat_activity a where a.usename = current_user and a.wait_event_type = 'Lock'
-      and a.application_name like 'pgquorum%' and pg_backend_pid() = any (pg_blocking_pids(a.pid)));
+      and a.application_name ~ '^pgquorum(?! index build)' and pg_backend_pid() = any (pg_blocking_pids(a.pid)));
     perform pg_sleep(0.05);
   end loop;
   if coalesce(pg_sequence_last_value('pgquorum.closed'), 0) = 0 then
@@ -7116,7 +7121,6 @@ CREATE VIEW pgquorum.index_state AS
     g.collection,
     g.relation,
     g.vectors,
-    g.column_type,
     g.source,
     g.quantization,
     g.candidates,
@@ -8760,7 +8764,7 @@ CREATE VIEW pgquorum.vector_index AS
    FROM (((pgquorum.collection c
      CROSS JOIN LATERAL pgquorum.table_activity(c.*) a(writes, rows))
      LEFT JOIN pgquorum.index_state s ON ((s.number = ( SELECT g.number
-           FROM pgquorum.serving_generation(c.name) g(number, collection, relation, vectors, column_type, source, quantization, candidates, measured_rows, state, filled_to, rows, entries, writes)))))
+           FROM pgquorum.serving_generation(c.name) g(number, collection, relation, vectors, source, quantization, candidates, measured_rows, state, filled_to, rows, entries, writes)))))
      LEFT JOIN pgquorum.index_state n ON (((n.collection = c.name) AND (n.state <> 'ready'::text))))
   WHERE ((c.definition #>> '{index,type}'::text[]) = 'async'::text);
 

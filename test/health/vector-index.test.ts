@@ -125,20 +125,17 @@ test('without a replicator the rows wait, and at their limit health says that wr
 
 test('health names the error that keeps an index from being built', async () => {
   await create('blocked');
-  const [next] = await gateway.sql<{ name: string }>(
-    0,
-    `select 'index_graph_' || nextval('pgquorum.index_number') + 1 as name`,
-  );
-  await gateway.sql(0, `create table pgquorum.${next!.name} ()`);
+  // Each attempt fails, until the sequence has numbers again.
+  await gateway.sql(0, `select setval('pgquorum.index_number', 2147483647)`);
   await insert('blocked', 600);
   await followAdvice(
     gateway,
     { code: 'index_failed', node: 'n1', collection: 'blocked' },
     async ({ what, says }) => {
-      expect(what).toContain(`"${next!.name}" already exists`);
-      await untilIndex('blocked', { problem: expect.stringContaining('already exists') });
+      expect(what).toContain('reached maximum value');
+      await untilIndex('blocked', { problem: expect.stringContaining('reached maximum value') });
       says(/remove the cause on node n1/);
-      await gateway.sql(0, `drop table pgquorum.${next!.name}`);
+      await gateway.sql(0, `select setval('pgquorum.index_number', 1000)`);
       // Otherwise the next attempt comes only after half a minute.
       await replicator.close();
       await replicate();

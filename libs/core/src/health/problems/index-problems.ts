@@ -25,7 +25,7 @@ function failed({ name: node }: ExaminedNode, { collection, problem }: Index): F
     explain(problem, node) ??
     otherwise(
       `a statement of the replicator has failed on node ${node}; searches stay right, but get slower`,
-      advise`remove the cause on node ${node}, and its replicator tries again within a minute;
+      advise`remove the cause on node ${node}, and its replicator tries again, within half an hour at most;
         ${actions.collection(collection)} shows the state of the index`,
     );
   const what = `node ${node} cannot maintain the vector index of ${collection}: ${problem}`;
