@@ -233,8 +233,9 @@ function throwIfOver(signal: AbortSignal, deadline: AbortSignal, last: PgquorumE
   throw localError('deadline_exceeded', `the call has timed out; the last error was: ${last.message}`, last);
 }
 
-function mayRepeat({ repeatable }: Request, { status, code, cause }: PgquorumError): boolean {
-  if (status === 429) return true;
+function mayRepeat({ repeatable, method }: Request, { status, code, cause }: PgquorumError): boolean {
+  // After these answers nothing has happened.
+  if (status === 429 || (code === 'table_busy' && method === 'DELETE')) return true;
   if (code === 'connection_failed') return repeatable || neverReached(cause);
   return repeatable && (status === 502 || status === 503 || status === 504);
 }

@@ -1,6 +1,4 @@
 /** The commands that create, change and remove collections. */
-import { backoffMs } from '#core/platform/backoff.ts';
-import { retry } from '#core/platform/loops.ts';
 import type { AttachJob } from '#core/schema/attach/attach-progress.ts';
 import type { Refusal } from '#core/schema/attach/attach-refusals.ts';
 import type { DdlJob } from '#core/schema/ddl/ddl-job.ts';
@@ -42,17 +40,8 @@ const metric = choice('The distance (default: cosine)', [
 const strategy = choice('How concurrent writes are decided', ['lww', 'vector-clock', 'crdt', 'custom']);
 
 const changeable = {
-  index: choice('The vector index (default: async); plain SQL uses only hnsw and ivfflat', [
-    'async',
-    'hnsw',
-    'ivfflat',
-    'none',
-  ]),
-  quantization: choice('Makes the vector index smaller; with async and none, each node chooses', [
-    'none',
-    'halfvec',
-    'binary',
-  ]),
+  index: choice('Default: async. Plain SQL uses only hnsw and ivfflat', ['async', 'hnsw', 'ivfflat', 'none']),
+  quantization: choice('Makes the vector index smaller', ['none', 'halfvec', 'binary']),
   textSearch: text('field', 'The field of the metadata that search --text uses'),
   metadataIndex: flag('Index the metadata, for filters (default with async and hnsw)'),
   noMetadataIndex: flag('Do not index the metadata'),
@@ -244,8 +233,8 @@ const alter = command({
   },
 });
 
-/** Each attempt holds up the users of the table for some seconds. */
-const busyBackoff = { firstMs: 1000, maxMs: 30_000 };
+/** A backup may take hours. */
+const whileBusy = { retries: Infinity, deadlineMs: 24 * 3_600_000 };
 
 const drop = command({
   use: 'drop <collection>',
@@ -262,11 +251,10 @@ const drop = command({
       );
     }
     // A backup locks all tables until it ends, and one begins after a restore has created a collection.
-    await retry(() => cli.client.collections.drop(collection), {
-      on: (error) => (error as PgquorumError).code === 'table_busy',
-      onRetry: (error) => cli.note(`will try again: ${(error as PgquorumError).detail}`),
-      everyMs: (failures) => backoffMs(busyBackoff, failures),
-      signal: cli.signal,
+    await cli.client.collections.drop(collection, { retries: 0 }).catch((error: PgquorumError) => {
+      if (error.code !== 'table_busy') throw error;
+      cli.note(`will try again: ${error.detail}`);
+      return cli.client.collections.drop(collection, whileBusy);
     });
     cli.print({ dropped: collection }, `collection ${collection} is dropped`);
   },
