@@ -39,7 +39,8 @@ const shareOf = (found: readonly string[], best: readonly string[]): number =>
     const questions = halves
       .slice(rows + 1)
       .map(({ embedding }, at) => [...embedding, ...halves[rows + at]!.embedding]);
-    await cluster.client().collections.put('real', { dimension: 768 });
+    // In so few rows the nodes might choose half precision, which is the easy case.
+    await cluster.client().collections.put('real', { dimension: 768, quantization: 'binary' });
     await cluster.query(0, 'create table half (n int primary key, embedding vector)');
     await cluster.query(
       0,
@@ -73,7 +74,7 @@ const shareOf = (found: readonly string[], best: readonly string[]): number =>
       expect(Object.entries(sums).filter(([, sum]) => sum / questionsTotal < 0.97)).toEqual([]);
     };
     await write(1);
-    expect(await linked('real')).toMatchObject([{ quantization: 'binary' }, { quantization: 'binary' }]);
+    await linked('real');
     await expectRecall();
     {
       // No build can end while these snapshots last. So the graphs keep their outdated entries.
@@ -109,6 +110,18 @@ const kinds: readonly [
     'one value beyond half precision',
     { dimension: 8, metric: 'l1', quantization: 'halfvec' },
     dense('case n when 7 then 1e9 else 1 end'),
+    'halfvec',
+  ],
+  [
+    'vectors whose signs tell their neighbours',
+    { dimension: 128 },
+    `(select array_agg(sign(hashtext(n / 13 || ' ' || i)) + random() / 2) from generate_series(1, 128) i)::vector`,
+    'binary',
+  ],
+  [
+    'vectors whose signs tell nothing',
+    { dimension: 128 },
+    `(select array_agg(random()) from generate_series(1, 128) where n > 0)::vector`,
     'halfvec',
   ],
   ['inner products', { dimension: 8, metric: 'inner-product' }, dense('1'), 'halfvec'],
@@ -276,4 +289,31 @@ test('writes go on when the column gets another dimension, and a damaged index i
     return true;
   });
   await cluster.query(0, `insert into hurt values ('short', '[1,2,3]')`);
+});
+
+test('an update of large vectors gets entries, also if it only copies them, and a patch gets none', async () => {
+  await cluster.client().collections.put('wide', { dimension: 600 });
+  await cluster.query(
+    0,
+    `insert into wide select n, ${randomVectorSql(600, 'n')} from generate_series(1, 520) n`,
+  );
+  const indexes = await linked('wide');
+  await cluster.replicator.stop();
+  try {
+    for (const [place, { generation }] of indexes.entries()) {
+      const entries = () =>
+        cluster.query(place, `select key0 from pgquorum.index_tail_${generation} order by 1`);
+      await cluster.query(place, `update wide set metadata = '{"page": 2}' where id like '1%'`);
+      expect(await entries()).toEqual([]);
+      await cluster.query(
+        place,
+        `update wide set embedding = (select embedding from wide where id = '2') where id = '1';
+         update wide set embedding = case id when '3' then ${randomVectorSql(600, 'id')} else embedding end;
+         update wide set id = 'renamed' where id = '4'`,
+      );
+      expect(await entries()).toEqual([{ key0: '1' }, { key0: '3' }, { key0: 'renamed' }]);
+    }
+  } finally {
+    await cluster.replicator.start();
+  }
 });

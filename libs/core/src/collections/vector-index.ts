@@ -55,6 +55,13 @@ export const generationTablePattern = '^index_(graph|tail)_[0-9]+$';
 export const entryColumnsSql = (keyLength: number): string =>
   [...Array.from({ length: keyLength }, (_, at) => `key${at}`), 'code'].join(', ');
 
+/** About how large a code is. */
+export function codeBytes(vectors: Vectors, quantization: Quantization): number {
+  const { dimension } = vectors;
+  const bytes = { vector: 4 * dimension, halfvec: 2 * dimension, bit: dimension / 8, sparsevec: 1000 };
+  return bytes[indexedAs(vectors, quantization).vectorType];
+}
+
 const halfMax = 65_504;
 /** The most nonzero elements that a sparse vector may have in an HNSW index. */
 const sparseElementsMax = 1000;
@@ -162,12 +169,32 @@ export function appendStatements(
   const into = (target: string): string =>
     `insert into ${target} (${entryColumnsSql(table.key.length)}) ${entries};`;
   const relation = `${quoteTextInBody(quoteTable(tableNameOf(table)))}::regclass`;
-  return `  if pgquorum.has_vectors(${relation}, ${quoteTextInBody(JSON.stringify(vectors))}) then
-    if ${progressSql(number, 'p.linked + p.waiting_max')}
+  const append = `if ${progressSql(number, 'p.linked + p.waiting_max')}
       > coalesce(pg_sequence_last_value('${tailTable(number)}_number'), 0) then
       ${into(tailTable(number))}
     else
       ${into(graphTable(number))}
-    end if;
+    end if;`;
+  const isToasted = event === 'update' && codeBytes(vectors, 'none') > toastedBytes;
+  return `  if pgquorum.has_vectors(${relation}, ${quoteTextInBody(JSON.stringify(vectors))}) then
+    ${isToasted ? unlessSameToast(table, generation, append) : append}
   end if;\n`;
+}
+
+/** Postgres stores a larger value outside its row. */
+const toastedBytes = 2000;
+
+/**
+ * An update of other columns keeps the pointer to such a vector. From Postgres 17 on that can be seen without reading
+ * the vector twice.
+ */
+function unlessSameToast(table: CollectionTable, { vectors }: Generation, statements: string): string {
+  const pointer = `pg_column_toast_chunk_id(n.${quoteNameInBody(vectors.column)})`;
+  const of = (rows: string): string => `select ${keyColumnsSql(table, 'n.')}, ${pointer} from ${rows} n`;
+  return `<<appending>> begin
+    if current_setting('server_version_num')::integer >= 170000 then
+      exit appending when not exists (${of('new_rows')} except ${of('old_rows')} where ${pointer} is not null);
+    end if;
+    ${statements}
+    end;`;
 }

@@ -73,9 +73,16 @@ export function parseIndex(text: string): NodeIndex {
   return { quantization, generation: Number(generation), candidates: Number(candidates) };
 }
 
-/** SQL: describes the node's index. A generation that has no graph yet is only better than no index. */
-export function indexOfNodeSql(table: CollectionTable, definition: CollectionDefinition): string {
-  const ofTable = quantizationOfTableSql(table, definition);
+/**
+ * SQL: describes the node's index. A generation that has no graph yet is only better than no index. A search that
+ * expects a generation does not look at the indexes of the table, because even an unused subquery takes time.
+ */
+export function indexOfNodeSql(
+  table: CollectionTable,
+  definition: CollectionDefinition,
+  expected: NodeIndex,
+): string {
+  const ofTable = typeof expected === 'string' ? quantizationOfTableSql(table, definition) : 'null';
   return `(select case g.state when 'ready' then d.text else coalesce(${ofTable}, d.text, 'none') end
     from (select) one left join pgquorum.serving_generation(${quoteText(table.collection)}) g on true,
       lateral (select g.quantization || ' ' || g.number || ' ' || g.candidates as text) d)`;

@@ -112,7 +112,7 @@ export function searchStatement(
       ...(way.kind === 'text' ? textSettings : []),
       ...('ifSmallTenant' in way ? smallTenantSettings(search.request.filter) : []),
       ...(readsVectorIndex(way) && !('isTenantIndexed' in way)
-        ? [{ name: indexSetting, sql: indexOfNodeSql(table, definition) }]
+        ? [{ name: indexSetting, sql: indexOfNodeSql(table, definition, index) }]
         : []),
     ],
     ...searchSql(collection, search, { shards, way, index }),

@@ -67,7 +67,7 @@ export async function chooseCode(client: pg.Client, measured: Measured): Promise
     const needed = Math.ceil(margin * (await rankOf(client, measured, 'binary')));
     const usual = usualCandidates(rows);
     // In a small table any code finds the nearest rows among a few hundred candidates.
-    const affordable = Math.min(3 * usual, Math.max(usual, rows / 10));
+    const affordable = Math.min(4 * usual, Math.max(usual, rows / 10));
     if (needed <= affordable || mostPrecise === 'binary')
       return { quantization: 'binary', candidates: Math.max(usual, needed) };
   }

@@ -13,6 +13,7 @@ import { opclassOf } from '../../collections/indexes.ts';
 import { keyColumnsSql } from '../../collections/key-sql.ts';
 import { replaceTriggerFunctions } from '../../collections/renew-triggers.pg.ts';
 import {
+  codeBytes,
   createGenerationSql,
   entriesOfSql,
   entryColumnsSql,
@@ -26,7 +27,7 @@ import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
 import { chooseCode, type Code } from './choose-code.pg.ts';
 import { reconcileIndexes, type BuildMonitor } from './reconcile.pg.ts';
-import { codeBytes, indexedRowsMin, waitingMaxOf } from './tail-plan.ts';
+import { indexedRowsMin, waitingMaxOf } from './tail-plan.ts';
 
 /** A row of pgquorum.index_progress. */
 export interface Progress {

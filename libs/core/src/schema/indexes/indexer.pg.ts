@@ -13,7 +13,7 @@
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
-import { dropGenerationSql, tailTable } from '../../collections/vector-index.ts';
+import { codeBytes, dropGenerationSql, tailTable } from '../../collections/vector-index.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every, until, type Schedule } from '../../platform/loops.ts';
@@ -43,7 +43,7 @@ import {
   type Indexed,
   type State,
 } from './generations.pg.ts';
-import { codeBytes, indexedRowsMin, planTail, type Tail } from './tail-plan.ts';
+import { indexedRowsMin, planTail, type Tail } from './tail-plan.ts';
 
 /** Users have to wait behind a lock request that waits. This is also shorter than the search for deadlocks. */
 const lockWithinMs = 100;

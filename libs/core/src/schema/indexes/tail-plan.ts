@@ -4,9 +4,6 @@
  * Linking an entry costs several times as much as its share of a build in memory. So a large tail gets a new
  * generation, and a load that nobody searches is left alone until it ends.
  */
-import type { Quantization } from '../../collections/definition.ts';
-import { indexedAs } from '../../collections/indexes.ts';
-import type { Vectors } from '../../collections/vector-index.ts';
 
 /** A smaller collection has no generation. Comparing all its rows takes no longer than a search through a graph. */
 export const indexedRowsMin = 500;
@@ -17,12 +14,6 @@ const linkPerBuild = 4;
 const tailBytes = 4_000_000;
 /** A build begins when there are this many entries for each row. */
 const entriesPerRowMax = 4 / 3;
-
-export function codeBytes(vectors: Vectors, quantization: Quantization): number {
-  const { dimension } = vectors;
-  const bytes = { vector: 4 * dimension, halfvec: 2 * dimension, bit: dimension / 8, sparsevec: 1000 };
-  return bytes[indexedAs(vectors, quantization).vectorType];
-}
 
 export interface Tail {
   readonly waiting: number;
