@@ -38,7 +38,7 @@ export function entryCandidates(
 ): number {
   if (asked !== null) return Math.max(k, asked);
   if (quantization !== 'binary') return share < 1 ? k : Math.ceil(1.2 * k) + 4;
-  return Math.ceil(Math.max(2 * k, candidates * (Math.max(k, 10) / 10) ** 0.75 * share ** 0.3));
+  return Math.ceil(Math.max(2 * k, candidates * (Math.max(k, 10) / 10) ** 0.75 * share ** 0.25));
 }
 
 export interface EntryScan {

@@ -33,13 +33,13 @@ const margin = 1.5;
 /** Ranks beyond this are not told apart. */
 const rankMax = 1000;
 /** The candidates that a search needs grow with this power of the rows. */
-const candidatesPower = 0.3;
+const candidatesPower = 0.25;
 /**
  * A row is an easy question, because it often has very near neighbours. So a search takes at least as many candidates
  * as real questions need among text embeddings (bench/vector-index.bench.ts).
  */
 const usualCandidates = (rows: number): number =>
-  Math.ceil(Math.max(60, 100 * (rows / 10_000) ** candidatesPower));
+  Math.ceil(Math.max(60, 150 * (rows / 10_000) ** candidatesPower));
 /** With fewer dimensions, a binary code saves little. */
 const binaryDimensionMin = 64;
 /** Half precision may change the order of a few rows. */
@@ -67,7 +67,7 @@ export async function chooseCode(client: pg.Client, measured: Measured): Promise
     const needed = Math.ceil(margin * (await rankOf(client, measured, 'binary')));
     const usual = usualCandidates(rows);
     // In a small table any code finds the nearest rows among a few hundred candidates.
-    const affordable = Math.min(4 * usual, Math.max(usual, rows / 10));
+    const affordable = Math.min(3 * usual, Math.max(usual, rows / 10));
     if (needed <= affordable || mostPrecise === 'binary')
       return { quantization: 'binary', candidates: Math.max(usual, needed) };
   }
