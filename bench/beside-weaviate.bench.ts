@@ -3,10 +3,10 @@
  * JSON over HTTP, and real embeddings of 768 dimensions. Both graphs have the same options. Each turn starts a new
  * cluster and stops it, so the two never run at the same time.
  *
- *     BENCH_WEAVIATE_BIN=<path of weaviate-server> npx node dist/bench/beside-weaviate.bench.js [async] [hnsw]
+ *     BENCH_WEAVIATE_BIN=<path of weaviate-server> npx node dist/bench/beside-weaviate.bench.js [async] [hnsw] [none]
  *
- * The arguments name our index. Without one it is the default, `async`. Sizes: BENCH_ROWS (15,000), and BENCH_SECONDS
- * (10) for each rate.
+ * The arguments name our index. Without one it is the default, `async`. With `none`, writes show the bound that no
+ * index can beat. Sizes: BENCH_ROWS (15,000), and BENCH_SECONDS (10) for each rate.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { until } from '#core/platform/loops.ts';
@@ -20,7 +20,7 @@ import { recallOf } from './setup/search-cases.ts';
 import { indexRequests } from './setup/servers.ts';
 import { startWeaviateCluster } from './setup/weaviate-cluster.ts';
 
-const kinds = process.argv.length > 2 ? chosen(['async', 'hnsw']) : (['async'] as const);
+const kinds = process.argv.length > 2 ? chosen(['async', 'hnsw', 'none']) : (['async'] as const);
 const program = process.env['BENCH_WEAVIATE_BIN'];
 const rows = size('ROWS', 15_000);
 const phaseMs = 1000 * size('SECONDS', 10);
@@ -33,7 +33,7 @@ interface System extends AsyncDisposable {
   /** The id of a row is the number of its vector. */
   write(ids: readonly number[]): Promise<unknown>;
   search(vector: string, effort: Effort): Promise<string[]>;
-  /** The first that reaches the recall is used. */
+  /** The first that reaches the recall is measured beside the default. */
   readonly efforts: readonly Effort[];
   awaitGraphs(): Promise<unknown>;
   /** Of all its processes, including those that have ended. */
@@ -51,7 +51,7 @@ function clientOf(port: number, stack: AsyncDisposableStack) {
   };
 }
 
-async function startOurs(kind: 'async' | 'hnsw'): Promise<System> {
+async function startOurs(kind: (typeof kinds)[number]): Promise<System> {
   await using stack = new AsyncDisposableStack();
   const cluster = stack.use(await StartedCluster.start());
   const ask = clientOf(Number(new URL(cluster.addresses.http).port), stack);
@@ -75,7 +75,10 @@ async function startOurs(kind: 'async' | 'hnsw'): Promise<System> {
       const answer = await ask('POST', 'collections/docs/search', body);
       return (JSON.parse(answer) as { matches: { id: string }[] }).matches.map(({ id }) => id);
     },
-    efforts: [{}, ...[130, 160, 200, 300, 500].map((count) => ({ efSearch: count, candidates: count }))],
+    efforts:
+      kind === 'none'
+        ? [{}]
+        : [80, 100, 130, 160, 200, 300, 500].map((count) => ({ efSearch: count, candidates: count })),
     awaitGraphs: () => awaitGraphs(cluster.addresses.nodes, 'docs'),
     cpuMs: () => cluster.processes().reduce((sum, { cpuMs }) => sum + cpuMs, 0),
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
@@ -165,9 +168,12 @@ async function untilFoundMs(system: System): Promise<number> {
 const loaded = Array.from({ length: rows }, (_, id) => id);
 const truth = Array.from({ length: questions }, (_, question) => embeddings.nearest(question, loaded));
 
-async function tune(system: System): Promise<{ readonly effort: Effort; readonly recall: number }> {
+async function tune(
+  system: System,
+  efforts: readonly Effort[],
+): Promise<{ readonly effort: Effort; readonly recall: number }> {
   let tried = { effort: {}, recall: 0 };
-  for (const effort of system.efforts) {
+  for (const effort of efforts) {
     let found = 0;
     for (const [question, nearest] of truth.entries())
       found += recallOf(await system.search(embeddings.question(question), effort), nearest);
@@ -181,7 +187,8 @@ async function tune(system: System): Promise<{ readonly effort: Effort; readonly
 const figures = {
   load: { name: `loading in batches of ${batch}, 2 clients`, unit: 'rows/s', least: 1.5 },
   cpu: { name: 'processor time until the graphs are complete', unit: 'ms a row', most: 1.5 },
-  searches: { name: 'searches, 8 clients', unit: 'a second', least: 1 },
+  usual: { name: 'searches, 8 clients, by default', unit: 'a second', least: 1 },
+  searches: { name: `the same at a recall of ${recallLeast}`, unit: 'a second', least: 1.3 },
   upserts: { name: 'single upserts, 16 clients', unit: 'a second', least: 1.5 },
   upsert: { name: 'one upsert, one client, median', unit: 'ms', most: 1.5 },
 } as const;
@@ -210,10 +217,12 @@ async function measure(system: System): Promise<Result> {
   await awaitIdle(system);
   const cpu = told('cpu', (system.cpuMs() - cpuBefore) / rows);
   // The searches come before the single upserts, so that both systems have the same rows.
-  const { effort, recall } = await tune(system);
   let question = 0;
-  const searched = await run(8, isTimeUp, () => system.search(embeddings.question(question++), effort));
-  const searches = told('searches', searched.perSecond);
+  const rateOf = async ({ effort }: { readonly effort: Effort }): Promise<number> =>
+    (await run(8, isTimeUp, () => system.search(embeddings.question(question++), effort))).perSecond;
+  const usual = told('usual', await rateOf(await tune(system, [{}])));
+  const tuned = await tune(system, system.efforts);
+  const [searches, { recall }] = [told('searches', await rateOf(tuned)), tuned];
   const upserts = told('upserts', (await run(16, isTimeUp, () => write(1))).perSecond);
   await awaitIdle(system);
   const upsert = told(
@@ -226,7 +235,7 @@ async function measure(system: System): Promise<Result> {
       )
     ).p50,
   );
-  return { load, cpu, searches, recall, upserts, upsert };
+  return { load, cpu, usual, searches, recall, upserts, upsert };
 }
 
 const sides = [

@@ -58,7 +58,7 @@ export const throwAwayNodes =
       address: { ...place, url: node.url, weight: 1 },
       superUrl: node.superUrl,
       pgBin: installation.folder,
-      // What is put here is removed with the node.
+      // Files in this folder are removed with the node.
       folder: dirname(node.server.dataDir),
       [Symbol.asyncDispose]: remove,
     };

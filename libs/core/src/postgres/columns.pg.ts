@@ -39,7 +39,7 @@ export const namesObjectsSql = (typeOid: string): string =>
 /** Where the only element of an array begins in its binary format. */
 const elementAt = 25;
 
-/** What `create table` has declared. These facts include the defaults, so they lock the table. */
+/** The facts that `create table` declares. They include the defaults, so they lock the table. */
 const declared = {
   name: fact<string>('att.attname'),
   /** Stays the same when the column is renamed. */
@@ -87,7 +87,7 @@ const facts = {
   typeCategory: ofType<string>('typ.typcategory'),
   /** See namesObjectsSql. */
   named: fact<boolean>(namesObjectsSql('att.atttypid')),
-  /** What `add column` has given to the rows that existed, as a literal and in binary format. */
+  /** The value that `add column` has given to the rows that existed, as a literal and in binary format. */
   added: ofType<{ readonly sql: string; readonly hex: string } | null>(
     `case when att.atthasmissing and typ.typsend <> 0 then jsonb_build_object(
       'sql', quote_literal((att.attmissingval::text::text[])[1]),

@@ -255,7 +255,7 @@ async function awaitLock(client: pg.Client, sql: string, what: string): Promise<
  */
 type AttachMode = 'begin' | 'reset' | 'refill';
 
-/** What happens to one table. */
+/** The steps that attach takes for one table. */
 interface Plan {
   readonly request: AttachRequest;
   readonly found: readonly Found[];

@@ -26,7 +26,7 @@ import {
 } from '../../collections/unversioned-rows.ts';
 import type { AttachProgress, Progress } from './attach-progress.ts';
 
-/** What all steps of the job work with. They name a node by its index in `nodes`. */
+/** All steps of the job share this. They name a node by its index in `nodes`. */
 export interface Filling {
   readonly job: JobHandle;
   readonly progress: AttachProgress;
