@@ -24,7 +24,7 @@ const longest = `
   cluster/liveness shards/rebalance-automatic transactions/histories membership/lost-node console/overview
   containers/embedded backup/complete gateway/failover transactions/locks membership/remove-node apply/trouble
   schemas/tables backup/archive-faults guarantees/five-nodes kafka/data-loss shards/moves leases/leases
-  identity/identity
+  identity/identity search/vector-index
 `
   .trim()
   .split(/\s+/);
