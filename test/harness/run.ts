@@ -12,7 +12,6 @@ import { appendFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { inspect } from 'node:util';
-import { expect } from '@jest/globals';
 import { isKind, isUnreachable } from '#core/postgres/classify.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
@@ -143,7 +142,8 @@ export class Run implements AsyncDisposable {
   readonly #loads = new Map<string, Load>();
   /** For each kind of work, how often it was done, and how often it failed with each code. */
   readonly #work = new Map<string, { done: number; [code: string]: number }>();
-  readonly #findings: Record<string, number> = {};
+  /** For each kind of work or check, the text of each finding. */
+  readonly #findings = new Map<string, string[]>();
   readonly #end = new AbortController();
   readonly #loops: Promise<void>[] = [];
   #clients = 0;
@@ -249,7 +249,11 @@ export class Run implements AsyncDisposable {
     await Promise.all([...this.#loads].map(([kinds, load]) => this.guard(kinds, () => load.check())));
     for (const checker of last) await this.guard(checker.name, () => checker(this));
     this.say('the checks have ended');
-    expect({ seed, findings: this.#findings }).toEqual({ seed, findings: {} });
+    // The end of a long output may be all that is kept of it. So the error repeats the first finding of each kind.
+    const found = [...this.#findings].map(
+      ([kind, [first, ...more]]) => `${kind} (${1 + more.length}): ${first}`,
+    );
+    if (found.length > 0) throw new Error(`PGQUORUM_TEST_SEED=${seed}: ${found.join('\n')}`);
   }
 
   say(text: string): void {
@@ -263,11 +267,14 @@ export class Run implements AsyncDisposable {
     try {
       await work();
     } catch (cause) {
-      this.#findings[kind] = (this.#findings[kind] ?? 0) + 1;
-      if (this.#findings[kind] > printedOfOneKind) return;
       // The errors of `expect` have their whole text twice.
       const text = Object.hasOwn(cause as object, 'matcherResult') ? (cause as Error).stack : inspect(cause);
-      this.say(`WRONG ${kind}: ${text!.slice(0, 6000)}`);
+      const texts = [
+        ...(this.#findings.get(kind) ?? []),
+        `at ${this.seconds.toFixed(0)} s: ${text!.slice(0, 1500)}`,
+      ];
+      this.#findings.set(kind, texts);
+      if (texts.length <= printedOfOneKind) this.say(`WRONG ${kind}: ${text!.slice(0, 6000)}`);
     }
   }
 
