@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
+import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
@@ -20,7 +21,7 @@ const databaseOf = (url: string): string => new URL(url).pathname.slice(1);
 const dump = blockWith('own-backups', 'pg_dump --dbname');
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 1 });
+  cluster = await foundTestCluster({ count: 1, originPrivileges: true });
   role = `app_${cluster.cluster}`;
   const { url } = cluster.servers[0]!;
   await cluster.asSuper(
@@ -37,6 +38,7 @@ beforeAll(async () => {
      insert into orders values (1, '[1,2,3]'), (2, null); grant select on orders to ${role}_reader`,
   );
   await attachAll(cluster, 'orders', { table: 'public.orders', allow: { triggers: ['touch'] } });
+  await cluster.asSuper(0, schemaChangeScript({ ownRole: 'pgquorum', migrationRole: role }));
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
