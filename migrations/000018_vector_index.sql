@@ -1,7 +1,7 @@
 -- The asynchronous vector index (docs/internals/vector-index.md).
 --
 -- Each node has its own. A generation of it has two tables of keys and codes, index_tail_<number> and
--- index_graph_<number>, and two functions. The replicator makes them (libs/core/src/collections/vector-index.ts).
+-- index_graph_<number>, and three functions. The replicator makes them (libs/core/src/collections/vector-index.ts).
 
 create sequence pgquorum.index_number as integer;
 comment on sequence pgquorum.index_number is 'The numbers of the generations of vector indexes.';
@@ -23,7 +23,7 @@ create table pgquorum.index_generation (
   constraint index_generation_pkey primary key (number),
   constraint index_generation_collection foreign key (collection) references pgquorum.collection (name)
     on delete set null,
-  constraint index_generation_state check (state in ('filling', 'building', 'ready'))
+  constraint index_generation_state check (state in ('filling', 'building', 'ready', 'abandoned'))
 );
 comment on table pgquorum.index_generation is
   'The generations of the asynchronous vector indexes of this node. The triggers of a collection write to each of its'
@@ -35,7 +35,8 @@ comment on column pgquorum.index_generation.source is 'The result of index_sourc
 comment on column pgquorum.index_generation.candidates is
   'How many binary codes a search for ten rows needs. It was measured when the table had measured_rows vectors.';
 comment on column pgquorum.index_generation.state is
-  'filling: older rows still lack an entry. building: every row has one, but there is no graph yet.';
+  'filling: older rows still lack an entry. building: every row has one, but there is no graph yet.'
+  ' abandoned: see abandon_if_outdated.';
 comment on column pgquorum.index_generation.filled_to is 'The last key that filling has reached, as texts.';
 comment on column pgquorum.index_generation.rows is 'The vectors in the table at the last count.';
 comment on column pgquorum.index_generation.entries is 'The entries at the last count, with the outdated ones.';
@@ -103,6 +104,33 @@ end;
 comment on function pgquorum.table_activity(pgquorum.collection) is
   'From the statistics of a collection''s table: a number that changes with each write, and its rows. Takes no lock.';
 
+create function pgquorum.abandon_if_outdated(generation integer) returns boolean
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  found_state text;
+  rows_max bigint;
+  in_graph bigint := pg_stat_get_live_tuples(to_regclass('pgquorum.index_graph_' || generation));
+begin
+  select g.state, g.rows into found_state, rows_max from pgquorum.index_generation g where g.number = generation;
+  if found_state = 'abandoned' or (in_graph > 10 * rows_max + 1000) is not true then
+    return found_state is not distinct from 'abandoned';
+  end if;
+  begin
+    -- Writers must not wait for each other here. Until this commits, the others go on adding entries.
+    update pgquorum.index_generation u set state = 'abandoned' where u.number = (
+      select g.number from pgquorum.index_generation g join pgquorum.collection c on c.name = g.collection
+      where g.number = generation and in_graph > 10 * (select a.rows from pgquorum.table_activity(c) a) + 1000
+      for no key update of g skip locked);
+    return found;
+  exception when serialization_failure then
+    return false;
+  end;
+end
+$$;
+comment on function pgquorum.abandon_if_outdated(integer) is
+  'For a trigger that would insert into a graph. With ten entries for each row, the generation is abandoned: it gets no'
+  ' more entries, and searches compare all rows until a replicator has replaced it. Returns whether it is abandoned.';
+
 create function pgquorum.clamped(value real[]) returns real[]
   language sql immutable strict parallel safe
   return array(select least(greatest(v.x, -65504), 65504)::real from unnest(value) with ordinality v(x, place)
@@ -140,8 +168,8 @@ create function pgquorum.serving_generation(of_collection text) returns setof pg
   language sql stable
 begin atomic
   select g.* from pgquorum.index_generation g join pgquorum.collection c on c.name = g.collection
-  where g.collection = of_collection and g.state <> 'filling' and g.vectors = pgquorum.indexed_vectors(c.definition)
-    and pgquorum.has_vectors(c.relation, g.vectors)
+  where g.collection = of_collection and g.state in ('building', 'ready')
+    and g.vectors = pgquorum.indexed_vectors(c.definition) and pgquorum.has_vectors(c.relation, g.vectors)
   order by g.state = 'ready' desc limit 1;
 end;
 comment on function pgquorum.serving_generation(text) is 'The generation that searches read. No row if there is none.';
@@ -156,10 +184,11 @@ select c.name as collection, s.quantization,
     when n.phase like '%validation%' or n.phase = 'waiting for old snapshots' then 0.95
     when n.state = 'building' then 0.1 end as build_progress,
   coalesce(n.phase like 'waiting%', false) as build_waits,
-  c.index_problem as problem
+  coalesce(c.index_problem, (select 'most of its entries are outdated, so searches compare all rows'
+    from pgquorum.index_generation g where g.collection = c.name and g.state = 'abandoned' limit 1)) as problem
 from pgquorum.collection c cross join lateral pgquorum.table_activity(c) a
 left join pgquorum.index_state s on s.number = (select g.number from pgquorum.serving_generation(c.name) g)
-left join pgquorum.index_state n on n.collection = c.name and n.state <> 'ready'
+left join pgquorum.index_state n on n.collection = c.name and n.state in ('filling', 'building')
 where c.definition #>> '{index,type}' = 'async';
 comment on view pgquorum.vector_index is 'The asynchronous vector index of each collection that has one, on this node.';
 comment on column pgquorum.vector_index.quantization is
@@ -187,6 +216,7 @@ declare
   target text;
   shown text;
   has_key text;
+  has_no_direction boolean;
   candidates integer;
   times integer;
   ids text[];
@@ -208,6 +238,13 @@ begin
   rows := format('%I.%I', c.table_schema, c.table_name);
   target := format(case vectors ->> 'vectorType' when 'bit' then '%L::pg_catalog.%I' else '%L::public.%I' end,
     near, vectors ->> 'vectorType');
+  if vectors ->> 'metric' = 'cosine' then
+    execute format('select %1$s operator(public.<=>) %1$s = ''NaN''', target) into has_no_direction;
+    if has_no_direction then
+      raise exception 'near must not be a zero vector, because the metric of collection % is cosine', c.name
+        using errcode = '22023';
+    end if;
+  end if;
   select format('pgquorum.key_text(%s) as id, t.%I operator(public.%s) %s as distance',
       string_agg(format(case pgquorum.base_type(a.atttypid)::regtype::text when 'numeric' then 'trim_scale(t.%I)::text'
         when 'real' then '(t.%I + 0::real)::text' when 'double precision' then '(t.%I + 0::real)::text'

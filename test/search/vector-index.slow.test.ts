@@ -107,9 +107,9 @@ const kinds: readonly [
   ['values beyond half precision', { dimension: 8, metric: 'l2' }, dense('1e9'), 'none'],
   ['values below half precision', { dimension: 8, metric: 'cosine' }, dense('1e-10'), 'halfvec'],
   [
-    'one value beyond half precision',
+    'some values beyond half precision',
     { dimension: 8, metric: 'l1', quantization: 'halfvec' },
-    dense('case n when 7 then 1e9 else 1 end'),
+    dense('case n % 4 when 3 then 1e9 else 1 end'),
     'halfvec',
   ],
   [
@@ -315,5 +315,67 @@ test('an update of large vectors gets entries, also if it only copies them, and 
     }
   } finally {
     await cluster.replicator.start();
+  }
+});
+
+test('many equal vectors hide no other row, and each of them is found', async () => {
+  await cluster.client().collections.put('equal', { dimension: 128, quantization: 'halfvec' });
+  const insert = (from: number, to: number) =>
+    cluster.query(
+      0,
+      `insert into equal select n, case when n % 5 < 3 then array_fill(1, '{128}')::vector
+         else ${randomVectorSql(128, 'n')} end, jsonb_build_object('n', n) from generate_series(${from}, ${to}) n`,
+    );
+  // The first rows are built into the graph, and the others are linked.
+  await insert(1, 3000);
+  await linked('equal');
+  await insert(3001, 3400);
+  await linked('equal');
+  const others = notFoundSql('equal', `select * from equal where id::int % 10 = 3`);
+  expect((await cluster.everywhere(others)).flat()).toEqual([]);
+
+  // The entries of these stay in the graph, and stand for the later copies.
+  await cluster.query(0, `delete from equal where id::int % 5 < 3 and id::int < 100`);
+  for (const [place, { generation }] of (await linked('equal')).entries()) {
+    const copies = `select distinct key0 from pgquorum.index_nearest_${generation}(array_fill(1, '{128}')::vector, 2100)
+      join equal on id = key0 where id::int % 5 < 3`;
+    expect(await cluster.query(place, copies)).toHaveLength((3 * (3400 - 100)) / 5 + 1);
+  }
+});
+
+test('tenants, models, texts and groups are searched through the graph', async () => {
+  await cluster.client().collections.put('mixed', {
+    dimension: 8,
+    tenant: { field: 'org' },
+    textSearch: { field: 'title' },
+    conflicts: { models: ['small', 'large'] },
+  });
+  for (const [at, model] of ['small', 'large'].entries())
+    await cluster.query(
+      0,
+      `begin; set local pgquorum.model = '${model}';
+       insert into mixed select org || '/${model}' || n, ${dense('1')},
+         jsonb_build_object('org', org, 'title', 'word' || n % 50, 'shelf', n % 40)
+       from generate_series(1, ${2400 + at}) n, lateral (select case n % 8 when 0 then 'tiny' else 'huge' end as org) o;
+       commit`,
+    );
+  await linked('mixed');
+  const embedding = [0.1, 0.2, 0.3, 0.1, -0.2, 0.3, 0, 0.1];
+  const cases: [string, Partial<SearchRequest>, string][] = [
+    ['tiny', {}, 'all'],
+    ['huge', {}, 'index'],
+    ['huge', { model: 'small' }, 'index'],
+    ['huge', { text: 'word7' }, 'index'],
+    ['huge', { groupBy: { field: 'shelf' }, k: 5 }, 'index'],
+  ];
+  for (const [tenant, more, way] of cases) {
+    const { vectors } = cluster.client(0, { tenant });
+    const search = { embedding, model: 'large', ...more };
+    const { explain, ...found } = await vectors.search('mixed', { ...search, explain: true });
+    expect(explain).toContainEqual(
+      expect.objectContaining({ way, ...(way === 'index' && { quantization: 'halfvec' }) }),
+    );
+    expect(found.matches.length).toBeGreaterThanOrEqual(5);
+    expect(found.matches).toEqual((await vectors.search('mixed', { ...search, exact: true })).matches);
   }
 });

@@ -107,6 +107,38 @@ test('without a replicator each write is found, and the tail stops growing at it
   expect(await notFound(0, 'alone', `id !~ '^k'`)).toEqual([]);
 });
 
+test('without a replicator the graph stops growing at ten entries for each row, and is replaced later', async () => {
+  await cluster
+    .client()
+    .collections.put('worn', { dimension, metric: 'l2', index: { m: 4, efConstruction: 8 } });
+  await cluster.query(0, insertSql('worn', 'k', 500));
+  const { generation } = await linkedOn(cluster, 0, 'worn');
+  await cluster.replicator.stop();
+  const rewrite = `update worn set embedding = ${randomVectorSql(dimension, 'id')}; select pg_stat_force_next_flush()`;
+  try {
+    await cluster.query(0, 'update pgquorum.index_progress set waiting_max = 0');
+    await using user = await cluster.session(0);
+    for (let times = 0; times < 10; times++) await user.query(rewrite);
+    expect(await indexOn(cluster, 0, 'worn')).toMatchObject({ generation, problem: null });
+    for (let times = 0; times < 10; times++) await user.query(rewrite);
+    expect(await countOf(`pgquorum.index_graph_${generation}`)).toBeLessThanOrEqual(14 * 500);
+    expect(await indexOn(cluster, 0, 'worn')).toMatchObject({
+      generation: null,
+      problem: expect.stringContaining('outdated'),
+    });
+    expect(
+      await cluster.query(0, `select from pgquorum.index_nearest_${generation}($1, 10)`, [
+        JSON.stringify(near),
+      ]),
+    ).toEqual([]);
+    expect(await notFound(0, 'worn', `id < 'k15'`)).toEqual([]);
+  } finally {
+    await cluster.replicator.start();
+  }
+  await linkedOn(cluster, 0, 'worn', generation!);
+  await cluster.caughtUp();
+});
+
 test('a writer that began before the generation, or has drawn a low number, loses no row', async () => {
   await cluster.client().collections.put('late', { dimension, metric: 'l2' });
   await using user = await cluster.session(0);
@@ -175,6 +207,10 @@ test('a search in SQL needs the right to read all rows, and leaves the settings 
   expect((await user.query('show hnsw.ef_search')).rows).toEqual([{ 'hnsw.ef_search': '40' }]);
   await user.query('commit');
   expect((await search(1000)).rows).toHaveLength(600);
+  await cluster.client().collections.put('angles', { dimension: 2 });
+  await expect(cluster.query(0, `select pgquorum.search('angles', '[0,0]')`)).rejects.toThrow(
+    'must not be a zero vector',
+  );
   await expect(search(0)).rejects.toThrow('k must be from 1 to 10000');
   await cluster.query(0, 'alter table guarded enable row level security');
   await expect(search()).rejects.toThrow('permission denied for collection guarded');

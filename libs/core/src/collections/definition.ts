@@ -169,6 +169,9 @@ export const indexDimensionMax: Readonly<Record<VectorType, number>> = {
   bit: 64_000,
 };
 
+/** The most nonzero elements that a sparse vector may have in an HNSW index. */
+export const indexedNonZeroMax = 1000;
+
 /** The quantizations of each type, the most precise first. */
 export const quantizationsOf: Readonly<Record<VectorType, readonly ['none', ...Quantization[]]>> = {
   vector: ['none', 'halfvec', 'binary'],

@@ -1,4 +1,4 @@
-/** What a node reports of its asynchronous vector indexes (vector-index.ts), as SQL text. Pure. */
+/** The state of a node's asynchronous vector indexes (vector-index.ts), as SQL text. Pure. */
 import type { Quantization } from './definition.ts';
 
 /** A row of the view pgquorum.vector_index. The comments on its columns explain them. */

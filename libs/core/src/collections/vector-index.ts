@@ -5,8 +5,8 @@
  * moves them into the graph, whose table has an HNSW index. No entry of the graph is ever updated or deleted: a new
  * generation replaces the whole index. So vacuum has nothing to do in a graph.
  *
- * Invariant: in every snapshot in which a generation is neither filling nor retired, each row that has a vector has an
- * entry with its present code, either in the graph or in the tail beyond the watermark.
+ * Invariant: in every snapshot in which a generation is building or ready, each row that has a vector has an entry with
+ * its present code, either in the graph's table or in the tail beyond the watermark.
  */
 import {
   quoteNameInBody,
@@ -16,6 +16,7 @@ import {
   type TableName,
 } from '../postgres/identifier.ts';
 import {
+  indexedNonZeroMax,
   metricOperators,
   tableNameOf,
   typeSql,
@@ -47,6 +48,7 @@ export const graphIndexName = (number: number): string => `index_graph_${number}
 export const graphTable = (number: number): string => `pgquorum.index_graph_${number}`;
 export const tailTable = (number: number): string => `pgquorum.index_tail_${number}`;
 export const codeFunction = (number: number): string => `pgquorum.index_code_${number}`;
+const digestFunction = (number: number): string => `pgquorum.index_digest_${number}`;
 export const nearestFunction = (number: number): string => `pgquorum.index_nearest_${number}`;
 /** Matches the names of the tables of all generations. */
 export const generationTablePattern = '^index_(graph|tail)_[0-9]+$';
@@ -62,16 +64,17 @@ export function codeBytes(vectors: Vectors, quantization: Quantization): number 
   return bytes[indexedAs(vectors, quantization).vectorType];
 }
 
+/** The binary codes that a search needs as candidates grow with this power of the rows. */
+export const candidatesPower = 0.25;
+
 const halfMax = 65_504;
-/** The most nonzero elements that a sparse vector may have in an HNSW index. */
-const sparseElementsMax = 1000;
 
 /** SQL: the code of a vector. Every vector that the column takes has one, so neither a write nor a build can fail. */
 export function codeSql(vectors: Vectors, quantization: Quantization, vector: string): string {
   const { vectorType, dimension, metric } = vectors;
   if (vectorType === 'sparsevec')
-    return `case when octet_length(public.sparsevec_send(${vector})) <= ${12 + 8 * sparseElementsMax} then ${vector}
-      else pgquorum.largest_elements(${vector}, ${sparseElementsMax}) end`;
+    return `case when octet_length(public.sparsevec_send(${vector})) <= ${12 + 8 * indexedNonZeroMax} then ${vector}
+      else pgquorum.largest_elements(${vector}, ${indexedNonZeroMax}) end`;
   if (quantization !== 'halfvec') return quantizedSql(vector, dimension, quantization);
   const fitting =
     metric === 'cosine'
@@ -89,6 +92,24 @@ export const codeOperator = (vectors: Vectors, quantization: Quantization): stri
 export const fetchedSql = ({ vectorType, dimension }: Vectors, column: string): string =>
   vectorType === 'bit' ? column : `public.${vectorType}(${column}, ${dimension}, true)`;
 
+/**
+ * The HNSW index gets only so many copies of one code. More of them would link only to each other, and a search that
+ * reached one could not get out again. The last one that it gets stands for all later ones.
+ */
+const copiesMax = 10;
+
+/** SQL: the condition of the HNSW index. */
+export const isLinkedSql = `copy <= ${copiesMax}`;
+
+/** SQL: adds the entries that a query returns to the graph's table. Concurrent writers may give a number twice. */
+export function intoGraphSql(number: number, keyLength: number, entries: string): string {
+  const [graph, entry] = [graphTable(number), entryColumnsSql(keyLength)];
+  return `insert into ${graph} (${entry}, digest, copy)
+    select ${entry}, e.digest, least(${copiesMax + 1}, row_number() over (partition by e.digest)
+      + coalesce((select g.copy from ${graph} g where g.digest = e.digest order by g.copy desc limit 1), 0))
+    from (select *, ${digestFunction(number)}(e.code) as digest from (${entries} offset 0) e (${entry}) offset 0) e`;
+}
+
 const progressSql = (number: number, value: string): string =>
   `(select ${value} from pgquorum.index_progress p where p.generation = ${number} order by p.round desc limit 1)`;
 
@@ -100,17 +121,25 @@ export function createGenerationSql(
 ): string {
   const [graph, tail, code] = [graphTable(number), tailTable(number), codeFunction(number)];
   const vectorType = typeSql[vectors.vectorType];
-  const codeType = `${typeSql[indexedAs(vectors, quantization).vectorType]}(${vectors.dimension})`;
+  const coded = indexedAs(vectors, quantization).vectorType;
+  const codeType = `${typeSql[coded]}(${vectors.dimension})`;
   const columns = [...table.key.map(({ type }, at) => `key${at} ${type}`), `code ${codeType}`].join(', ');
   const entry = entryColumnsSql(table.key.length);
-  const nearestOf = (from: string): string =>
-    `(select ${entry}, code ${codeOperator(vectors, quantization)} (select ${code}(near)) as distance from ${from}
+  const nearestOf = (from: string, taken = entry): string =>
+    `(select ${taken}, code ${codeOperator(vectors, quantization)} (select ${code}(near)) as distance from ${from}
       order by distance limit wanted)`;
+  const ofCopy = entry.split(', ').map((name) => `coalesce(c.${name}, g.${name}) as ${name}`);
+  const ofGraph = `(select ${ofCopy.join(', ')}, g.distance
+    from ${nearestOf(`${graph} where ${isLinkedSql}`, '*')} g left join lateral (select * from ${graph} c
+      where g.copy = ${copiesMax} and c.digest = g.digest and c.copy >= ${copiesMax} offset 0) c on true
+    order by g.distance)`;
   // Codes stay in their rows, as long as these fit on a page.
   const options = 'toast_tuple_target = 8160';
   const about = `a vector index of collection ${table.collection}. Only pgquorum writes this table.`;
   return [
-    `create table ${graph} (${columns}) with (${options}, vacuum_index_cleanup = off)`,
+    `create table ${graph} (${columns}, digest bigint not null, copy smallint not null)
+      with (${options}, vacuum_index_cleanup = off)`,
+    `create index index_graph_${number}_copies on ${graph} (digest, copy)`,
     `create table ${tail} (number bigint generated always as identity (sequence name ${tail}_number) primary key,
       ${columns}) with (${options}, vacuum_truncate = off)`,
     ...[graph, tail].map((one) => `alter table ${one} alter code set statistics 0`),
@@ -118,23 +147,25 @@ export function createGenerationSql(
     `comment on table ${tail} is 'The entries that wait for the graph of ${about}'`,
     `create function ${code}(${vectorType}) returns ${codeType} language sql immutable parallel safe
       as ${quoteText(`select ${codeSql(vectors, quantization, '$1')}`)}`,
+    `create function ${digestFunction(number)}(${codeType}) returns bigint language sql immutable parallel safe
+      as 'select pg_catalog.hash_array_extended(array[${coded === 'bit' ? 'pg_catalog' : 'public'}.${coded}_send($1)], 0)'`,
     // Postgres inlines this, and merges the two sorted parts. So a caller reads only as much of the graph as it needs.
     // Without the last limit, far entries of the tail would follow the last one that was read from the graph.
     `create function ${nearestFunction(number)}(near ${vectorType}, wanted integer) returns table (${columns})
       language sql stable as ${quoteText(
-        `select ${entry} from (${nearestOf(graph)}
+        `select ${entry} from (${ofGraph}
           union all ${nearestOf(`${tail} where number > ${progressSql(number, 'p.watermark')}`)}
           order by distance limit wanted) e
         where exists (select from pgquorum.index_generation g
-          where g.number = ${number} and g.collection is not null and g.state <> 'filling')`,
+          where g.number = ${number} and g.collection is not null and g.state in ('building', 'ready'))`,
       )}`,
-    `revoke execute on function ${code}, ${nearestFunction(number)} from public`,
+    `revoke execute on function ${code}, ${digestFunction(number)}, ${nearestFunction(number)} from public`,
     'select pgquorum.reconcile_dump_rights()',
   ].join(';\n');
 }
 
 export const dropGenerationSql = (number: number): string =>
-  `drop function if exists ${nearestFunction(number)}, ${codeFunction(number)};
+  `drop function if exists ${nearestFunction(number)}, ${digestFunction(number)}, ${codeFunction(number)};
    drop table if exists ${graphTable(number)}, ${tailTable(number)};
    delete from pgquorum.index_generation where number = ${number}`;
 
@@ -166,14 +197,12 @@ export function appendStatements(
   const entries =
     entriesOfSql(table, generation, 'new_rows') +
     (event === 'update' ? ` except ${entriesOfSql(table, generation, 'old_rows')}` : '');
-  const into = (target: string): string =>
-    `insert into ${target} (${entryColumnsSql(table.key.length)}) ${entries};`;
   const relation = `${quoteTextInBody(quoteTable(tableNameOf(table)))}::regclass`;
   const append = `if ${progressSql(number, 'p.linked + p.waiting_max')}
       > coalesce(pg_sequence_last_value('${tailTable(number)}_number'), 0) then
-      ${into(tailTable(number))}
-    else
-      ${into(graphTable(number))}
+      insert into ${tailTable(number)} (${entryColumnsSql(table.key.length)}) ${entries};
+    elsif not pgquorum.abandon_if_outdated(${number}) then
+      ${intoGraphSql(number, table.key.length, entries)};
     end if;`;
   const isToasted = event === 'update' && codeBytes(vectors, 'none') > toastedBytes;
   return `  if pgquorum.has_vectors(${relation}, ${quoteTextInBody(JSON.stringify(vectors))}) then

@@ -9,6 +9,7 @@
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
+import { listLockHolders } from '../../postgres/lock-holders.pg.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { settled } from '../../postgres/settled.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
@@ -62,12 +63,6 @@ const sealSql = `update pgquorum.transaction_gate g
 
 const heldSql = `select where (select count(*) from pgquorum.transaction_gate g where ${ofGates})
   > (select count(*) from (select from pgquorum.transaction_gate g where ${ofGates} for update skip locked) free)`;
-
-/** Prepared transactions are among these, too. The list does not say which gates they hold. */
-const passedSql = `select l.virtualtransaction as id from pg_locks l
-  where l.relation = 'pgquorum.transaction_gate'::regclass and l.mode = 'RowShareLock'
-    and l.database = (select d.oid from pg_database d where d.datname = current_database())
-    and ($1::text[] is null or l.virtualtransaction = any ($1))`;
 
 /** Throws `overloaded` if transactions hold the shards for too long. */
 export async function whileClosed<T>(gates: Gates, work: (closed: ClosedGates) => Promise<T>): Promise<T> {
@@ -169,9 +164,13 @@ class NodeGates {
 
   /** Remembers the transactions that hold a gate, with `again` only those of the last call. Returns their number. */
   async notePassed(again = false): Promise<number> {
-    const { rows } = await this.#client.query<{ id: string }>(passedSql, [again ? this.#passed : null]);
-    this.#passed = rows.map(({ id }) => id);
-    return rows.length;
+    // The lock does not say which gates they hold.
+    this.#passed = await listLockHolders(this.#client, {
+      table: 'pgquorum.transaction_gate',
+      mode: 'RowShareLock',
+      among: again ? this.#passed : null,
+    });
+    return this.#passed.length;
   }
 
   async seal(epoch: number): Promise<void> {

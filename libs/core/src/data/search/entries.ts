@@ -11,7 +11,12 @@ import {
   type Quantization,
 } from '../../collections/definition.ts';
 import { keyEqualsSql } from '../../collections/key-sql.ts';
-import { codeFunction, fetchedSql, nearestFunction } from '../../collections/vector-index.ts';
+import {
+  candidatesPower,
+  codeFunction,
+  fetchedSql,
+  nearestFunction,
+} from '../../collections/vector-index.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import type { Bind } from './filter.ts';
 import type { SearchRequest } from './request.ts';
@@ -38,7 +43,7 @@ export function entryCandidates(
 ): number {
   if (asked !== null) return Math.max(k, asked);
   if (quantization !== 'binary') return share < 1 ? k : Math.ceil(1.2 * k) + 4;
-  return Math.ceil(Math.max(2 * k, candidates * (Math.max(k, 10) / 10) ** 0.75 * share ** 0.25));
+  return Math.ceil(Math.max(2 * k, candidates * (Math.max(k, 10) / 10) ** 0.75 * share ** candidatesPower));
 }
 
 export interface EntryScan {

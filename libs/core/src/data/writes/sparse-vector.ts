@@ -3,6 +3,7 @@
  * pgvector's binary and text formats. pgvector refuses unsorted indices and zero values. So elements are sorted, and
  * those that are zero in single precision are left out. Pure.
  */
+import { indexedNonZeroMax } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { checkFields } from '../../platform/requests/fields.ts';
 import { isRawNumber, rawNumber } from '../../platform/requests/lossless-json.ts';
@@ -19,9 +20,8 @@ export interface SparseVector {
 /** A sparse vector in requests and answers. */
 export type SparseVectorJson = Omit<SparseVector, 'kind'>;
 
-/** Limits of pgvector. */
+/** The limit of pgvector. */
 export const nonZeroMax = 16_000;
-export const indexedNonZeroMax = 1000;
 /**
  * Distances are computed in single precision. With values below this limit, the squares of 16,000 differences still
  * fit.

@@ -14,15 +14,20 @@ export const vectorIndexesOf = ({ nodes }: Evidence): NonNullable<Health['vector
 export const indexFindings = ({ nodes, limits }: Evidence): Finding[] =>
   nodes.flatMap((node) =>
     (node.details?.vectorIndexes ?? []).flatMap((index) => [
-      ...failed(node, index),
+      ...failed(node, index, limits),
       ...behind(node, index, limits),
     ]),
   );
 
-function failed({ name: node }: ExaminedNode, { collection, problem }: Index): Finding[] {
+function failed(
+  { name: node, facts }: ExaminedNode,
+  { collection, problem }: Index,
+  limits: HealthLimits,
+): Finding[] {
   if (problem === null) return [];
   const explanation =
     explain(problem, node) ??
+    (facts !== null && isSilent(facts, limits) ? noReplicator(node) : null) ??
     otherwise(
       `a statement of the replicator has failed on node ${node}; searches stay right, but get slower`,
       advise`remove the cause on node ${node}, and its replicator tries again, within half an hour at most;

@@ -28,6 +28,7 @@ import { keyTextSql, versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
+import { listLockHolders } from '../../postgres/lock-holders.pg.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
 import type { PurgeHorizon } from '../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -127,14 +128,7 @@ export async function readCommittedCounter(client: pg.ClientBase, signal: AbortS
   // A transaction that has called nextval on the sequence holds this lock until it ends.
   let open: readonly string[] | null = null;
   const areEnded = async (): Promise<boolean> => {
-    const drawing = await client.query<{ transaction: string }>(
-      `select l.virtualtransaction as transaction from pg_locks l where l.locktype = 'relation'
-        and l.relation = 'pgquorum.dot'::regclass and l.mode = 'RowExclusiveLock' and l.granted
-         and l.database = (select d.oid from pg_database d where d.datname = current_database())
-         and ($1::text[] is null or l.virtualtransaction = any($1))`,
-      [open],
-    );
-    open = drawing.rows.map((row) => row.transaction);
+    open = await listLockHolders(client, { table: 'pgquorum.dot', mode: 'RowExclusiveLock', among: open });
     return open.length === 0;
   };
   await until(areEnded, { everyMs: 50, signal });

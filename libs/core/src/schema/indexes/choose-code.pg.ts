@@ -12,7 +12,13 @@ import {
   type Quantization,
 } from '../../collections/definition.ts';
 import { indexedAs } from '../../collections/indexes.ts';
-import { codeOperator, codeSql, fetchedSql, type Generation } from '../../collections/vector-index.ts';
+import {
+  candidatesPower,
+  codeOperator,
+  codeSql,
+  fetchedSql,
+  type Generation,
+} from '../../collections/vector-index.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { Defined } from './wanted.ts';
@@ -24,7 +30,7 @@ export interface Code {
 }
 
 const questions = 24;
-/** Of a larger table only a sample is read, and the result is scaled. */
+/** A larger table is sampled, and the result is scaled. */
 const rowsMax = 50_000;
 /** The share of the nearest rows that must be among the candidates. */
 const recall = 0.98;
@@ -32,8 +38,6 @@ const recall = 0.98;
 const margin = 1.5;
 /** Ranks beyond this are not told apart. */
 const rankMax = 1000;
-/** The candidates that a search needs grow with this power of the rows. */
-const candidatesPower = 0.25;
 /**
  * A row is an easy question, because it often has very near neighbours. So a search takes at least as many candidates
  * as real questions need among text embeddings (bench/vector-index.bench.ts).

@@ -20,6 +20,8 @@ import {
   graphIndexName,
   graphTable,
   graphTableName,
+  intoGraphSql,
+  isLinkedSql,
   tailTable,
   type Generation,
 } from '../../collections/vector-index.ts';
@@ -38,7 +40,7 @@ export interface Progress {
 
 /** A row of pgquorum.index_state. */
 export interface State extends Generation, Code, Progress {
-  readonly state: 'filling' | 'building' | 'ready';
+  readonly state: 'filling' | 'building' | 'ready' | 'abandoned';
   readonly source: string;
   readonly filledTo: readonly string[] | null;
   readonly measuredRows: number;
@@ -106,22 +108,6 @@ export async function listIndexed(client: pg.Client): Promise<Indexed[]> {
   return (await client.query<Indexed>({ name: 'indexed collections', text: listSql })).rows;
 }
 
-/** The transactions that have written to a table or its partitions. With `among`, only those of them. */
-export async function listWriters(
-  client: pg.Client,
-  table: string,
-  among: readonly string[] | null,
-): Promise<string[]> {
-  const { rows } = await client.query<{ id: string }>(
-    `select distinct l.virtualtransaction as id from pg_locks l
-     where l.relation in (select unnest(pgquorum.tree_of($1::regclass))) and l.mode = 'RowExclusiveLock'
-       and l.database = (select d.oid from pg_database d where d.datname = current_database())
-       and ($2::text[] is null or l.virtualtransaction = any($2))`,
-    [table, among],
-  );
-  return rows.map(({ id }) => id);
-}
-
 /** pg_dump fails if a table is dropped before it has locked it. So nothing is listed while one runs. */
 export async function listRetired(client: pg.Client): Promise<{ number: number; relation: string }[]> {
   const { rows } = await client.query<{ number: number; relation: string }>(
@@ -182,7 +168,7 @@ export function retireGenerations(
   return withTriggers(client, name, async () => {
     const { rowCount } = await client.query(
       `update pgquorum.index_generation g set collection = case when g.number = $3 then g.collection end,
-        state = case when g.number = $3 then 'ready' else g.state end
+        state = case when g.number = $3 and g.state = 'building' then 'ready' else g.state end
        where g.collection = $1 and (g.number = any($2) or g.number = $3)`,
       [name, retired.map(({ number }) => number), ready?.number ?? null],
     );
@@ -211,8 +197,7 @@ export async function fillBatch(
          select ${keyColumnsSql(table, 'n.')}, n.${quoteName(vectors.column)} from ${quoteTable(tableNameOf(table))} n
          where ${isNext} order by ${keys.join(', ')} limit ${fillRows}
        ), added as (
-         insert into ${graphTable(number)} (${entryColumnsSql(keys.length)})
-         ${entriesOfSql(table, generation, 'batch')} returning 1
+         ${intoGraphSql(number, keys.length, entriesOfSql(table, generation, 'batch'))} returning 1
        ) update pgquorum.index_generation set entries = entries + (select count(*) from added),
          filled_to = (select jsonb_build_array(${keys.map((key) => `${key}::text`).join(', ')}) from batch n
            order by ${keys.map((key) => `${key} desc`).join(', ')} limit 1)
@@ -223,7 +208,10 @@ export async function fillBatch(
     // With rising keys, no batch might ever be empty.
     if (filled.rows[0]?.isFull === true) return { ...generation, filledTo: filled.rows[0].filledTo };
     const waitingMax = waitingMaxOf({ rows, codeBytes: codeBytes(vectors, quantization) });
-    await client.query(`update pgquorum.index_generation set state = 'building' where number = $1`, [number]);
+    await client.query(
+      `update pgquorum.index_generation set state = 'building' where number = $1 and state = 'filling'`,
+      [number],
+    );
     await client.query(saveProgressSql, [number, 0, 0, waitingMax]);
     return { ...generation, state: 'building' };
   });
@@ -257,7 +245,7 @@ export async function buildGraph(
   const options = 'm' in index ? `with (m = ${index.m}, ef_construction = ${index.efConstruction})` : '';
   const name = graphIndexName(number);
   const statement = `create index ${name} on ${graphTable(number)}
-    using hnsw (code public.${opclassOf(vectors, quantization)}) ${options}`;
+    using hnsw (code public.${opclassOf(vectors, quantization)}) ${options} where ${isLinkedSql}`;
   await client.query('set max_parallel_maintenance_workers = 0; set statement_timeout = 0');
   await reconcileIndexes(client, graphTableName(number), [{ kind: 'present', name, statement }], {
     dropWithinMs: 1000,
@@ -297,7 +285,7 @@ export async function linkBatch(
     client.query(
       `with moved as (delete from ${tail} t where t.number = any(array(
          select n.number from ${tail} n where n.number > $1 order by n.number limit ${linkRows})) returning *)
-       insert into ${graphTable(number)} (${entry}) select ${entry} from moved`,
+       ${intoGraphSql(number, keyLength, `select ${entry} from moved`)}`,
       [watermark],
     ),
   );
@@ -350,7 +338,7 @@ export async function remeasure(
   return !isSame;
 }
 
-/** Of a larger table, only so many pages are counted. */
+/** In a larger table, only so many pages are counted. */
 const countedPages = 10_000;
 
 const countRows = (

@@ -22,6 +22,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind, isLockConflict, isStatementError, isTemporary } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
+import { listLockHolders } from '../../postgres/lock-holders.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
@@ -34,7 +35,6 @@ import {
   linkBatch,
   listIndexed,
   listRetired,
-  listWriters,
   readTail,
   recount,
   remeasure,
@@ -162,6 +162,7 @@ class Indexer implements AsyncDisposable {
       (one) =>
         isReplaced ||
         !hasVectors ||
+        one.state === 'abandoned' ||
         (!isWanted && one.state !== 'ready') ||
         JSON.stringify(one.vectors) !== JSON.stringify(vectors),
     );
@@ -254,7 +255,11 @@ class Indexer implements AsyncDisposable {
    */
   async #afterWriters(step: string, table: string, appended = 0): Promise<number | null> {
     const awaited = this.#awaited.get(step);
-    const writers = await listWriters(this.#client, table, awaited?.writers ?? null);
+    const writers = await listLockHolders(this.#client, {
+      table,
+      mode: 'RowExclusiveLock',
+      among: awaited?.writers ?? null,
+    });
     const before = awaited?.appended ?? appended;
     if (writers.length > 0) this.#awaited.set(step, { writers, appended: before });
     else this.#awaited.delete(step);
