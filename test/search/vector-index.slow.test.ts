@@ -136,7 +136,7 @@ const kinds: readonly [
   [
     'sparse vectors with more elements than an index takes',
     { dimension: 1200, vectorType: 'sparsevec' },
-    `(select array_agg(case when n = 7 or i < 9 then random() - 0.5 else 0 end)
+    `(select array_agg(case when n % 4 = 3 or i < 9 then random() - 0.5 else 0 end)
       from generate_series(1, 1200) i)::vector`,
     'none',
   ],
@@ -361,7 +361,7 @@ test('tenants, models, texts and groups are searched through the graph', async (
     );
   await linked('mixed');
   const embedding = [0.1, 0.2, 0.3, 0.1, -0.2, 0.3, 0, 0.1];
-  const cases: [string, Partial<SearchRequest>, string][] = [
+  const cases: [string, object, string][] = [
     ['tiny', {}, 'all'],
     ['huge', {}, 'index'],
     ['huge', { model: 'small' }, 'index'],

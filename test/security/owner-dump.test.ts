@@ -56,7 +56,7 @@ test.each([
   ['a plain dump', dump],
   ['a dump of one table', `${dump.trim()} --table=orders`],
 ])('%s works, and the recipe restores the tables of it without an error', async (name, command) => {
-  await using empty = await freshNodes({ count: 1, bare: true });
+  await using empty = await freshNodes({ count: 1, bare: true, originPrivileges: true });
   const target = empty.nodes[0]!;
   await cluster.asSuper(0, `alter database ${databaseOf(target.url)} owner to ${role}`);
   // A dump of one table lacks the function of its trigger.

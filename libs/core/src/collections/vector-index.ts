@@ -122,6 +122,7 @@ export function createGenerationSql(
   const [graph, tail, code] = [graphTable(number), tailTable(number), codeFunction(number)];
   const vectorType = typeSql[vectors.vectorType];
   const coded = indexedAs(vectors, quantization).vectorType;
+  const send = `${coded === 'bit' ? 'pg_catalog' : 'public'}.${coded}_send`;
   const codeType = `${typeSql[coded]}(${vectors.dimension})`;
   const columns = [...table.key.map(({ type }, at) => `key${at} ${type}`), `code ${codeType}`].join(', ');
   const entry = entryColumnsSql(table.key.length);
@@ -148,7 +149,7 @@ export function createGenerationSql(
     `create function ${code}(${vectorType}) returns ${codeType} language sql immutable parallel safe
       as ${quoteText(`select ${codeSql(vectors, quantization, '$1')}`)}`,
     `create function ${digestFunction(number)}(${codeType}) returns bigint language sql immutable parallel safe
-      as 'select pg_catalog.hash_array_extended(array[${coded === 'bit' ? 'pg_catalog' : 'public'}.${coded}_send($1)], 0)'`,
+      as 'select pg_catalog.hash_array_extended(array[${send}($1)], 0)'`,
     // Postgres inlines this, and merges the two sorted parts. So a caller reads only as much of the graph as it needs.
     // Without the last limit, far entries of the tail would follow the last one that was read from the graph.
     `create function ${nearestFunction(number)}(near ${vectorType}, wanted integer) returns table (${columns})

@@ -49,7 +49,6 @@ import { indexedRowsMin, planTail, type Tail } from './tail-plan.ts';
 const lockWithinMs = 100;
 /** One collection fills or links for this time, and then the next one has its turn. */
 const turn = { everyMs: 0, withinMs: 500 };
-const busyRowsPerS = 100;
 const searchedForMs = 60_000;
 const afterFailures = { firstMs: 10_000, maxMs: 1_800_000 };
 
@@ -94,7 +93,7 @@ interface Use {
   readonly atMs: number;
   readonly appended: number;
   readonly searches: number;
-  readonly isBusy: boolean;
+  readonly rowsPerS: number;
   readonly searchedAtMs: number;
 }
 
@@ -352,7 +351,7 @@ class Indexer implements AsyncDisposable {
 
   #describe(indexed: Indexed, generation: State, next: State | undefined): Omit<Tail, 'waiting'> {
     const { definition, buildBytes, isWanted } = indexed;
-    const { isBusy, searchedAtMs } = this.#useOf(generation);
+    const { rowsPerS, searchedAtMs } = this.#useOf(generation);
     const bytes = codeBytes(generation.vectors, generation.quantization);
     const links = 'm' in definition.index ? definition.index.m : 16;
     const isStalled = next === undefined ? !isWanted || !this.#mayBegin(indexed) : this.#isStalled(next);
@@ -361,7 +360,7 @@ class Indexer implements AsyncDisposable {
       entries: generation.entries,
       codeBytes: bytes,
       buildEntriesMax: buildBytes / (bytes + 200 + 32 * links),
-      isBusy,
+      rowsPerS,
       isSearched: monotonicMs() - searchedAtMs < searchedForMs,
       next: isStalled ? 'stalled' : next === undefined ? 'none' : 'working',
     };
@@ -371,12 +370,11 @@ class Indexer implements AsyncDisposable {
   #useOf({ number, appended, linked, searches }: State): Use {
     const [before, atMs] = [this.#uses.get(number), monotonicMs()];
     if (before !== undefined && atMs - before.atMs < 900) return before;
-    const isBusy =
-      before === undefined
-        ? appended > linked
-        : (1000 * (appended - before.appended)) / (atMs - before.atMs) >= busyRowsPerS;
+    const first = appended > linked ? Infinity : 0;
+    const rowsPerS =
+      before === undefined ? first : (1000 * (appended - before.appended)) / (atMs - before.atMs);
     const searchedAtMs = searches === (before?.searches ?? 0) ? (before?.searchedAtMs ?? -Infinity) : atMs;
-    const use = { atMs, appended, searches, isBusy, searchedAtMs };
+    const use = { atMs, appended, searches, rowsPerS, searchedAtMs };
     this.#uses.set(number, use);
     return use;
   }

@@ -7,7 +7,7 @@ const idle: Tail = {
   entries: 1_000_000,
   codeBytes: 100,
   buildEntriesMax: 2_000_000,
-  isBusy: false,
+  rowsPerS: 0,
   isSearched: true,
   next: 'none',
 };
@@ -33,12 +33,18 @@ test('entries are linked while the next graph cannot come', () => {
 });
 
 test('a burst passes first, but searches keep the tail short', () => {
-  expect(planOf({ isBusy: true, waiting: 4000 })).toMatchObject(nothing);
-  expect(planOf({ isBusy: true, waiting: 6000 })).toMatchObject({ links: true, waitingMax: 20_000 });
+  expect(planOf({ rowsPerS: 100, waiting: 4000 })).toMatchObject(nothing);
+  expect(planOf({ rowsPerS: 100, waiting: 6000 })).toMatchObject({ links: true, waitingMax: 20_000 });
+});
+
+test('slow writers go first too, but are no load', () => {
+  expect(planOf({ rowsPerS: 30, waiting: 4000 })).toMatchObject(nothing);
+  expect(planOf({ rowsPerS: 30, waiting: 6000, isSearched: false })).toMatchObject({ links: true });
+  expect(planOf({ rowsPerS: 5, waiting: 10 })).toMatchObject({ links: true });
 });
 
 test('a load that nobody searches is left alone, up to a bound', () => {
-  const load = { isBusy: true, isSearched: false };
+  const load = { rowsPerS: 100, isSearched: false };
   expect(planOf({ ...load, waiting: 700_000 })).toMatchObject({ ...nothing, waitingMax: 1_000_000 });
   expect(planOf({ ...load, waiting: 800_000 })).toMatchObject({ rebuilds: true });
 });

@@ -9,6 +9,12 @@
 export const indexedRowsMin = 500;
 /** Up to so many entries, a tail may grow beyond its usual bound, because a build soon replaces it. */
 const smallRows = 200_000;
+const loadRowsPerS = 100;
+/**
+ * From this rate on, linking lets writers go first. It is low, because linking slows them down. On a small machine they
+ * would never reach a higher one.
+ */
+const burstRowsPerS = 20;
 const linkPerBuild = 4;
 /** A search reads a tail of this size about as fast as it reads the graph. */
 const tailBytes = 4_000_000;
@@ -23,8 +29,8 @@ export interface Tail {
   readonly codeBytes: number;
   /** So many entries fit into the memory of a build. It adds the others as slowly as linking does. */
   readonly buildEntriesMax: number;
-  /** Many entries were appended a moment ago. */
-  readonly isBusy: boolean;
+  /** How fast entries were appended a moment ago. */
+  readonly rowsPerS: number;
   /** A search has read the graph lately. */
   readonly isSearched: boolean;
   /** The state of the next generation. `stalled`: its build waits for something, or cannot begin. */
@@ -47,14 +53,14 @@ export const waitingMaxOf = ({ rows, codeBytes: bytes }: Pick<Tail, 'rows' | 'co
   Math.max(usualMax(bytes), rows < smallRows ? Math.min(smallRows, 10 * rows) : 0);
 
 export function planTail(tail: Tail): TailPlan {
-  const { waiting, rows, entries, buildEntriesMax, isBusy, isSearched, next } = tail;
+  const { waiting, rows, entries, buildEntriesMax, rowsPerS, isSearched, next } = tail;
   const loadMax = Math.max(smallRows, rows <= buildEntriesMax ? rows : 0);
-  const isLoad = isBusy && !isSearched;
+  const isLoad = rowsPerS >= loadRowsPerS && !isSearched;
   const isLoading = isLoad && waiting < 0.75 * loadMax;
   const buildCost = rows + (linkPerBuild - 1) * Math.max(0, rows - buildEntriesMax);
   const isBuildCheaper = waiting >= indexedRowsMin && linkPerBuild * waiting > buildCost;
   const isOutdated = entries > entriesPerRowMax * rows + indexedRowsMin / 5;
-  const letsPass = isLoading || (isBusy && waiting < usualMax(tail.codeBytes) / 4);
+  const letsPass = isLoading || (rowsPerS >= burstRowsPerS && waiting < usualMax(tail.codeBytes) / 4);
   const isReplaced = isBuildCheaper && next !== 'stalled';
   return {
     links: waiting > 0 && !letsPass && !isReplaced,
