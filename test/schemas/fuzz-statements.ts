@@ -97,8 +97,10 @@ export const takingAway: readonly ((step: Step) => string)[] = [
     `alter table ${table.name} add constraint k${at} check (n >= 0);
     update ${table.name} set price = price * 2; ${doubled(table)}`,
   ({ table, at }) => `create unique index u${at} on ${table.name} (${table.key}, n)`,
+  // Without the lock, this would lose the writes of its own node, also on a single server.
   ({ table: { name, key }, at }) =>
-    `create table x (like ${name} including defaults including generated); alter table x add primary key (${key});
+    `lock table ${name};
+    create table x (like ${name} including defaults including generated); alter table x add primary key (${key});
     insert into x (${key}, n, price, doubled) select ${key}, n, price, doubled from ${name};
     drop table ${name}; alter table x rename to ${stemOf(name)}_${at}`,
 ];
