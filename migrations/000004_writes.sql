@@ -168,6 +168,14 @@ comment on sequence pgquorum.request_horizon is
 create function pgquorum.keep_request() returns trigger
   language plpgsql set search_path = pg_catalog, pg_temp set bytea_output = hex as $$
 begin
+  -- The usual key needs neither JSON nor the catalog. Postgres plans this for each table.
+  if tg_argv[1:] = '{id}' then
+    if pg_typeof(old.id) = any('{text, varchar, int4, int8, uuid}'::regtype[]) then
+      insert into pgquorum.request (collection, key, request, origin, counter, hlc)
+        values (tg_argv[0], old.id::text, old.request, old.origin, old.counter, old.hlc) on conflict do nothing;
+      return null;
+    end if;
+  end if;
   insert into pgquorum.request (collection, key, request, origin, counter, hlc)
     select tg_argv[0], pgquorum.key_text(variadic array_agg(
       case (select a.atttypid::regtype from pg_attribute a where a.attrelid = tg_relid and a.attname = k.name::name)

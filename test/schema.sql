@@ -23,6 +23,42 @@ SET row_security = off;
 CREATE SCHEMA pgquorum;
 
 --
+-- Name: abandon_if_outdated(integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.abandon_if_outdated(generation integer) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  found_state text;
+  rows_max bigint;
+  in_graph bigint := pg_stat_get_live_tuples(to_regclass('pgquorum.index_graph_' || generation));
+begin
+  select g.state, g.rows into found_state, rows_max from pgquorum.index_generation g where g.number = generation;
+  if found_state = 'abandoned' or (in_graph > 10 * rows_max + 1000) is not true then
+    return found_state is not distinct from 'abandoned';
+  end if;
+  begin
+    -- Writers must not wait for each other here. Until this commits, the others go on adding entries.
+    update pgquorum.index_generation u set state = 'abandoned' where u.number = (
+      select g.number from pgquorum.index_generation g join pgquorum.collection c on c.name = g.collection
+      where g.number = generation and in_graph > 10 * (select a.rows from pgquorum.table_activity(c) a) + 1000
+      for no key update of g skip locked);
+    return found;
+  exception when serialization_failure then
+    return false;
+  end;
+end
+$$;
+
+--
+-- Name: FUNCTION abandon_if_outdated(generation integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.abandon_if_outdated(generation integer) IS 'For a trigger that would insert into a graph. With ten entries for each row, the generation is abandoned: it gets no more entries, and searches compare all rows until a replicator has replaced it. Returns whether it is abandoned.';
+
+--
 -- Name: acquire_lease(text, text, integer, integer, bigint, text); Type: PROCEDURE; Schema: pgquorum; Owner: -
 --
 
@@ -2733,6 +2769,14 @@ CREATE FUNCTION pgquorum.keep_request() RETURNS trigger
     SET bytea_output TO 'hex'
     AS $$
 begin
+  -- The usual key needs neither JSON nor the catalog. Postgres plans this for each table.
+  if tg_argv[1:] = '{id}' then
+    if pg_typeof(old.id) = any('{text, varchar, int4, int8, uuid}'::regtype[]) then
+      insert into pgquorum.request (collection, key, request, origin, counter, hlc)
+        values (tg_argv[0], old.id::text, old.request, old.origin, old.counter, old.hlc) on conflict do nothing;
+      return null;
+    end if;
+  end if;
   insert into pgquorum.request (collection, key, request, origin, counter, hlc)
     select tg_argv[0], pgquorum.key_text(variadic array_agg(
       case (select a.atttypid::regtype from pg_attribute a where a.attrelid = tg_relid and a.attname = k.name::name)
@@ -4697,6 +4741,7 @@ declare
   target text;
   shown text;
   has_key text;
+  has_no_direction boolean;
   candidates integer;
   times integer;
   ids text[];
@@ -4718,6 +4763,13 @@ begin
   rows := format('%I.%I', c.table_schema, c.table_name);
   target := format(case vectors ->> 'vectorType' when 'bit' then '%L::pg_catalog.%I' else '%L::public.%I' end,
     near, vectors ->> 'vectorType');
+  if vectors ->> 'metric' = 'cosine' then
+    execute format('select %1$s operator(public.<=>) %1$s = ''NaN''', target) into has_no_direction;
+    if has_no_direction then
+      raise exception 'near must not be a zero vector, because the metric of collection % is cosine', c.name
+        using errcode = '22023';
+    end if;
+  end if;
   select format('pgquorum.key_text(%s) as id, t.%I operator(public.%s) %s as distance',
       string_agg(format(case pgquorum.base_type(a.atttypid)::regtype::text when 'numeric' then 'trim_scale(t.%I)::text'
         when 'real' then '(t.%I + 0::real)::text' when 'double precision' then '(t.%I + 0::real)::text'
@@ -4983,7 +5035,7 @@ CREATE TABLE pgquorum.index_generation (
     rows bigint NOT NULL,
     entries bigint DEFAULT 0 NOT NULL,
     writes bigint NOT NULL,
-    CONSTRAINT index_generation_state CHECK ((state = ANY (ARRAY['filling'::text, 'building'::text, 'ready'::text])))
+    CONSTRAINT index_generation_state CHECK ((state = ANY (ARRAY['filling'::text, 'building'::text, 'ready'::text, 'abandoned'::text])))
 );
 
 --
@@ -5020,7 +5072,7 @@ COMMENT ON COLUMN pgquorum.index_generation.candidates IS 'How many binary codes
 -- Name: COLUMN index_generation.state; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.index_generation.state IS 'filling: older rows still lack an entry. building: every row has one, but there is no graph yet.';
+COMMENT ON COLUMN pgquorum.index_generation.state IS 'filling: older rows still lack an entry. building: every row has one, but there is no graph yet. abandoned: see abandon_if_outdated.';
 
 --
 -- Name: COLUMN index_generation.filled_to; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -5068,7 +5120,7 @@ CREATE FUNCTION pgquorum.serving_generation(of_collection text) RETURNS SETOF pg
      g.writes
     FROM (pgquorum.index_generation g
       JOIN pgquorum.collection c ON ((c.name = g.collection)))
-   WHERE ((g.collection = serving_generation.of_collection) AND (g.state <> 'filling'::text) AND (g.vectors = pgquorum.indexed_vectors(c.definition)) AND pgquorum.has_vectors(c.relation, g.vectors))
+   WHERE ((g.collection = serving_generation.of_collection) AND (g.state = ANY (ARRAY['building'::text, 'ready'::text])) AND (g.vectors = pgquorum.indexed_vectors(c.definition)) AND pgquorum.has_vectors(c.relation, g.vectors))
    ORDER BY (g.state = 'ready'::text) DESC
   LIMIT 1;
 END;
@@ -8760,12 +8812,15 @@ CREATE VIEW pgquorum.vector_index AS
             ELSE NULL::double precision
         END AS build_progress,
     COALESCE((n.phase ~~ 'waiting%'::text), false) AS build_waits,
-    c.index_problem AS problem
+    COALESCE(c.index_problem, ( SELECT 'most of its entries are outdated, so searches compare all rows'::text
+           FROM pgquorum.index_generation g
+          WHERE ((g.collection = c.name) AND (g.state = 'abandoned'::text))
+         LIMIT 1)) AS problem
    FROM (((pgquorum.collection c
      CROSS JOIN LATERAL pgquorum.table_activity(c.*) a(writes, rows))
      LEFT JOIN pgquorum.index_state s ON ((s.number = ( SELECT g.number
            FROM pgquorum.serving_generation(c.name) g(number, collection, relation, vectors, source, quantization, candidates, measured_rows, state, filled_to, rows, entries, writes)))))
-     LEFT JOIN pgquorum.index_state n ON (((n.collection = c.name) AND (n.state <> 'ready'::text))))
+     LEFT JOIN pgquorum.index_state n ON (((n.collection = c.name) AND (n.state = ANY (ARRAY['filling'::text, 'building'::text])))))
   WHERE ((c.definition #>> '{index,type}'::text[]) = 'async'::text);
 
 --
