@@ -11,6 +11,11 @@ const core = 'libs/core/src';
 
 export const furtherGuarantees = ['No way in without a way out', 'Replicated DDL', 'Tenants'];
 
+const simulated = {
+  testFile: 'test/simulation/requests.test.ts',
+  test: 'under partitions, crashes, lost answers and wrong clocks, requests keep their guarantees',
+};
+
 export const mistakes = [
   {
     guarantee: 'Durable',
@@ -42,11 +47,78 @@ export const mistakes = [
   {
     guarantee: 'Ordered',
     name: 'superseded-write-is-acknowledged',
-    file: `${core}/data/writes/beaten-writes.pg.ts`,
-    text: "if (verdict !== 'safe')",
+    file: `${core}/data/writes/superseded-writes.ts`,
+    text: "if (verdict !== 'unopposed')",
     replacement: "if (verdict === 'followed')",
     testFile: 'test/writes/order.test.ts',
     test: 'a write at QUORUM wins against an earlier one that its coordinator lacks, whatever the clocks say',
+  },
+  {
+    guarantee: 'Durable',
+    name: 'awaited-write-counts-as-arrived',
+    file: `${core}/data/writes/quorum-replicator.ts`,
+    text: 'if (arrived.has(key) && (isConfirmed ||',
+    replacement: 'if (arrived.size >= 0 && (isConfirmed ||',
+    ...simulated,
+  },
+  {
+    guarantee: 'Ordered',
+    name: 'patch-ignores-other-replicas',
+    file: `${core}/data/writes/patches.ts`,
+    text: 'needs: seen.get(item.id) ?? {}',
+    replacement: 'needs: {}',
+    ...simulated,
+  },
+  {
+    guarantee: 'Ordered',
+    name: 'read-answers-before-repair',
+    file: `${core}/data/reads/level-reader.ts`,
+    text: '[...others.values()].every((digests) => same(',
+    replacement: '[...others.values()].slice(2).every((digests) => same(',
+    ...simulated,
+  },
+  {
+    guarantee: 'Once only',
+    name: 'carried-write-has-no-record',
+    file: `${core}/data/writes/superseded-writes.ts`,
+    text: "if (verdict === 'carried') judgement.carried.push(write);",
+    replacement: "if (verdict === 'carried') continue;",
+    testFile: 'test/simulation/repeats.test.ts',
+    test: 'a write that a later one has carried past a concurrent write is not done again when that one has lost too',
+  },
+  {
+    guarantee: 'Once only',
+    name: 'followed-repeat-writes-again',
+    file: `${core}/data/writes/superseded-writes.ts`,
+    text: "if (past !== 'lost')",
+    replacement: "if (past !== 'lost' && !isDone)",
+    testFile: 'test/simulation/repeats.test.ts',
+    test: 'a write that was the row on a majority is not done again, also if too few replicas have the write after it',
+  },
+  {
+    guarantee: 'Once only',
+    name: 'try-loses-against-itself',
+    file: `${core}/data/writes/lost-writes.ts`,
+    text: 'return hasOtherTry ?',
+    replacement: 'return hasOtherTry && request === undefined ?',
+    testFile: 'test/simulation/repeats.test.ts',
+    test: 'a compare-and-set is not refused because one of its tries has lost against another',
+  },
+  {
+    guarantee: 'Once only',
+    name: 'repeat-writes-again-unasked',
+    file: `${core}/data/writes/superseded-writes.ts`,
+    text: 'if (write.fresh) judgement',
+    replacement: "if (write.fresh || verdict === 'superseded') judgement",
+    ...simulated,
+  },
+  {
+    guarantee: 'Read your writes',
+    name: 'token-names-no-write',
+    file: `${core}/data/writes/coordination.ts`,
+    text: 'tokenOfWrites(this.#attempt, writes,',
+    replacement: 'tokenOfWrites(this.#attempt, writes.slice(1),',
+    ...simulated,
   },
   {
     guarantee: 'Nothing lost in silence',
@@ -114,7 +186,7 @@ export const mistakes = [
   {
     guarantee: 'Read your writes',
     name: 'older-version-meets-the-token',
-    file: `${core}/data/reads/token-reached.pg.ts`,
+    file: `${core}/replica/postgres/token-reached.pg.ts`,
     text: '::bigint >= w.counter, false)',
     replacement: '::bigint > 0, false)',
     testFile: 'test/writes/read-your-writes.slow.test.ts',
@@ -123,7 +195,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'key-stays-on-one-node',
-    file: `${core}/data/writes/records.pg.ts`,
+    file: `${core}/data/writes/records.ts`,
     text: "if (level === 'one') return level;",
     replacement: "if (level !== 'all') return level;",
     testFile: 'test/writes/records.test.ts',
@@ -132,7 +204,7 @@ export const mistakes = [
   {
     guarantee: 'Once only',
     name: 'repeat-asks-no-majority',
-    file: `${core}/data/writes/records.pg.ts`,
+    file: `${core}/data/writes/records.ts`,
     text: "sets: level === 'one' ? [] : everyNode(nodes)",
     replacement: "sets: level === 'all' ? everyNode(nodes) : []",
     testFile: 'test/writes/records.test.ts',

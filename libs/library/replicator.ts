@@ -10,7 +10,7 @@ import type { ClusterEvent, EventType } from '#core/jobs/events/event.ts';
 import { anonymous, Rights } from '#core/platform/access/rights.ts';
 import { until } from '#core/platform/loops.ts';
 import type { ReplicaView } from '#core/health/status/replica-status.ts';
-import type { ItemResult } from '#core/data/writes/writer.pg.ts';
+import type { ItemResult } from '#core/data/writes/request.ts';
 import type { Operations } from '../../apps/gateway/src/embedded.ts';
 import type { Loops } from '../../apps/replicator/src/embedded.ts';
 import type { LagView } from '../../apps/gateway/src/features/status.ts';

@@ -3,7 +3,7 @@
  * server.
  */
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
-import { decodeToken } from '#core/data/writes/token.ts';
+import { decodeToken } from '#core/replica/token.ts';
 import { PgquorumClient, type Change, type WrittenItem } from '../../libs/client/index.ts';
 import { FaultyProxy } from './client/faulty-proxy.ts';
 import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';

@@ -1,9 +1,9 @@
 /** A delta that waits for a fetch has been read from the log, but it is not applied. */
 import { expect, test } from '@jest/globals';
 import { listCollections } from '#core/collections/catalog.pg.ts';
-import { isReached } from '#core/data/reads/token-reached.pg.ts';
-import { findWrites } from '#core/data/writes/arrivals.pg.ts';
-import type { Token } from '#core/data/writes/token.ts';
+import { isReached } from '#core/replica/postgres/token-reached.pg.ts';
+import { findWrites } from '#core/replica/postgres/arrivals.pg.ts';
+import type { Token } from '#core/replica/token.ts';
 import { markNow, waitForCatchUp } from '#core/replication/verify/catch-up.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { expectAlike, parked, unpaused } from './set-aside.ts';

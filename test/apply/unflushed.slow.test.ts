@@ -3,22 +3,23 @@
  * so that it is delivered again.
  */
 import { expect, test } from '@jest/globals';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
+import { Fencing } from '#core/data/writes/fencing.ts';
+import { QuorumReplicator } from '#core/data/writes/quorum-replicator.ts';
+import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
+import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { foundOn, type TestCluster } from '#testing/cluster.pg.ts';
 import { withServers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
-import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { Fencing } from '#core/data/writes/fencing.ts';
-import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
-import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 
 const triesMax = 20;
 
@@ -95,13 +96,13 @@ test.each([
     const logger = createLogger({ app: 'test', level: 'silent' });
     const states = new ReplicaStates({ nodes, sessionsMax: 1, logger });
     const placement = new ShardPlacement(nodes.all, { placement: 'ketama', virtualNodes: 1 });
-    const router = new ReplicaRouter({ nodes, placement, directory });
+    const router = new ReplicaRouter({ nodes, states, placement, directory });
     const network = new PostgresLeaseNetwork(
       'unflushed',
       servers.nodes.map((node) => ({ ...node, weight: 1 })),
     );
     const fencing = new Fencing(new RenewedLeases(network).reader);
-    const replicator = new QuorumReplicator({ router, states, fencing, logger });
+    const replicator = new QuorumReplicator({ router, fencing, logger });
     const lsn = async (what: 'flush' | 'insert'): Promise<bigint> => {
       const text = `select (pg_current_wal_${what}_lsn() - '0/0')::text as at`;
       return BigInt((await cluster.query<{ at: string }>(1, text))[0]!.at);
@@ -110,7 +111,9 @@ test.each([
       for (let tries = 1; ; tries += 1) {
         if (tries > triesMax) throw new Error('the disk had all rows in time: this shows nothing');
         const id = `row ${tries}`;
-        await eventually('writes wait for the log', () => states.comesByLog(nodes.all[0]!, nodes.all[1]!));
+        await eventually('writes wait for the log', () =>
+          states.paceOf(nodes.all[0]!, nodes.all[1]!).isFast(monotonicMs()),
+        );
         await cluster.query(0, `insert into docs (id, embedding) values ($1, '[1,2,3]')`, [id]);
         await eventually('the row is applied', () => has(cluster, id), { everyMs: 1 });
         const written = await lsn('insert');

@@ -1,15 +1,16 @@
 /** Pools and shared sessions when the server is slow. test/gateway/starvation.slow.test.ts starves whole processes. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import pg from 'pg';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import { closeClient, connect, withConnection } from '#core/postgres/connect.pg.ts';
 import { LockSession } from '#core/postgres/lock-session.pg.ts';
 import { runPrepared } from '#core/postgres/driver/statements.pg.ts';
 import { troubleError } from '#core/postgres/request-error.ts';
-import { deadlineIn, withSession } from '#core/postgres/session.pg.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
+import { withSession } from '#core/postgres/session.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import pg from 'pg';
 
 let fresh: Awaited<ReturnType<typeof freshNodes>>;
 let node: { readonly name: string; readonly url: string; readonly zone: string; readonly weight: number };

@@ -14,7 +14,7 @@ import { foundTestCluster, openWal, type TestCluster } from '#testing/cluster.pg
 import { eventually } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { decodeToken, encodeToken, type TokenWrite } from '#core/data/writes/token.ts';
+import { decodeToken, encodeToken, type TokenWrite } from '#core/replica/token.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 
 const signal = new AbortController().signal;

@@ -13,7 +13,9 @@ import type { Filter } from '#core/data/search/filter.ts';
 import { startJob } from '#core/jobs/job-store.pg.ts';
 import { preflightJob } from '#core/membership/preflight/preflight.pg.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
+import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -22,8 +24,8 @@ import { jsonOfCli, runCli } from '../cli/run.ts';
 import { stoppedCluster } from '../guarantees/failpoints/killing.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';
 import { allOf } from '../imports/line-client.ts';
-import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';
 import { moveOnce } from '../shards/moving.ts';
+import { shardedCluster, createSharded, type ShardedCluster } from '../shards/sharded.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 
@@ -61,7 +63,12 @@ beforeAll(async () => {
   nodes = new Nodes(cluster.numbered, { poolMax: 2 });
   directory = new CollectionDirectory(nodes);
   const placement = new ShardPlacement(nodes.all, settingsFor(cluster.gateway.nodes, cluster.name));
-  scanner = new RowScanner(new ReplicaRouter({ nodes, placement, directory }));
+  const states = new ReplicaStates({
+    nodes,
+    sessionsMax: 1,
+    logger: createLogger({ app: 'test', level: 'silent' }),
+  });
+  scanner = new RowScanner(new ReplicaRouter({ nodes, states, placement, directory }));
   await createSharded(cluster, 'docs');
   await fill('docs', 3 * batchRows);
 });

@@ -1,8 +1,8 @@
 /** Rows by filter, within one request. No replicator runs, so the nodes differ as a test makes them. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { windowKeys } from '#core/data/rows/page.pg.ts';
-import { metadataBytesMax } from '#core/data/writes/item.ts';
-import { encodeToken } from '#core/data/writes/token.ts';
+import { metadataBytesMax } from '#core/replica/writes.ts';
+import { encodeToken } from '#core/replica/token.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';

@@ -19,6 +19,7 @@ export const rooms = [
   'membership',
   'backup',
   'health',
+  'replica',
   'data',
 ] as const;
 

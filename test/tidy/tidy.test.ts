@@ -9,7 +9,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { longFunctions } from './functions.ts';
 import { circlesOfFiles, circlesOfFolders } from './rooms.ts';
 import { rules } from './rules.ts';
-import { projectFiles, withoutComments } from './tree.ts';
+import { importsOf, projectFiles, target, withoutComments } from './tree.ts';
 
 const files = projectFiles(projectRoot);
 const textOf = (path: string): string => files.find((file) => file.path === path)!.text;
@@ -72,6 +72,23 @@ describe('circles of imports', () => {
       circlesOfFiles([file('x.ts', './y.ts'), file('y.ts', './z.ts'), file('z.ts', './x.ts')]),
     ).toHaveLength(1);
   });
+});
+
+test('writes and reads by id stand above the port to a replica, and load no file that talks to Postgres', () => {
+  const loadedBy = (...first: string[]): string[] => {
+    const loaded = new Set(first.map((path) => `libs/core/src/data/${path}`));
+    for (const file of loaded.values().flatMap((path) => files.filter((one) => one.path === path)))
+      for (const { from, typeOnly } of importsOf(file)) if (!typeOnly) loaded.add(target(file, from));
+    return [...loaded].filter((path) => path.endsWith('.pg.ts'));
+  };
+  const above = [
+    'writes/writer.ts',
+    'writes/quorum-replicator.ts',
+    'reads/reader.ts',
+    'reads/level-reader.ts',
+  ];
+  expect(loadedBy(...above)).toEqual([]);
+  expect(loadedBy('search/statement.ts')).not.toEqual([]);
 });
 
 describe('sizes', () => {

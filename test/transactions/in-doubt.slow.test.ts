@@ -4,7 +4,6 @@
  */
 import { randomUUID } from 'node:crypto';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
-import pg from 'pg';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { TableLocks } from '#core/cluster/nodes/table-locks.pg.ts';
 import { emitTransactionEvents } from '#core/cluster/transactions/events.pg.ts';
@@ -16,7 +15,7 @@ import type { Finding } from '#core/health/problems/problem.ts';
 import { FactsReader } from '#core/health/status/report.pg.ts';
 import { positionNow, readEvents } from '#core/jobs/events/log.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -27,6 +26,7 @@ import { followAdvice, healthOf, untilProblem } from '../health/health-fixture.t
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 import { allowRedoSql, lostPartSql, refuseRedoSql } from './lost-part.ts';
+import pg from 'pg';
 
 const cluster = 'doubt';
 const env = {

@@ -6,7 +6,7 @@ import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { Aliases } from '#core/data/collections/aliases.pg.ts';
 import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
 import { Relay } from '#core/data/transactions/relay.ts';
-import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
+import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { CoreModule } from '../../apps/gateway/src/core.module.ts';
 import { GatewayMetrics } from '../../apps/gateway/src/metrics.ts';

@@ -1,17 +1,19 @@
 /** Writes beyond ONE that the change log brings to the other replicas, while the gateway waits for them. */
-import { randomBytes } from 'node:crypto';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { ArrivalWatcher, type AwaitedWrites } from '#core/data/writes/arrivals.pg.ts';
-import { LogPace } from '#core/data/writes/log-pace.ts';
-import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { randomBytes } from 'node:crypto';
 import type { Node } from '#core/cluster/nodes/node.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
-import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { monotonicMs } from '#core/platform/runtime.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
+import { LogPace } from '#core/replica/log-pace.ts';
+import type { AwaitedWrites } from '#core/replica/port.ts';
+import { ArrivalWatcher } from '#core/replica/postgres/arrivals.pg.ts';
+import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
@@ -127,14 +129,15 @@ test('the question waits on the node, and is answered when the write arrives', a
 test('while the log stands still, writes do not wait for it, and they do again soon after it goes on', () =>
   withStates(async () => {
     const [source, target] = pair();
-    expect(states.comesByLog(source, target)).toBe(true);
+    expect(states.paceOf(source, target).isFast(monotonicMs())).toBe(true);
     expect(await arrives('still')).toBe(false);
-    expect(states.comesByLog(source, target)).toBe(false);
+    expect(states.paceOf(source, target).isFast(monotonicMs())).toBe(false);
     const edge = cluster.edge(0, 1);
     // On a busy machine, a write may arrive so late that the log rightly counts as slow again.
     await eventually(
       'the log is waited for again',
-      async () => (await arrives(`again ${performance.now()}`)) && states.comesByLog(source, target),
+      async () =>
+        (await arrives(`again ${performance.now()}`)) && states.paceOf(source, target).isFast(monotonicMs()),
     );
     await edge.stop();
   }));

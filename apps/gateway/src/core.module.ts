@@ -20,10 +20,9 @@ import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { Coordinator, type TransactionEnd } from '#core/data/transactions/coordinator.pg.ts';
 import { Relay } from '#core/data/transactions/relay.ts';
 import { Fencing } from '#core/data/writes/fencing.ts';
-import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
-import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
-import { SharedWrites } from '#core/data/writes/shared-writes.pg.ts';
-import { Writer } from '#core/data/writes/writer.pg.ts';
+import { QuorumReplicator } from '#core/data/writes/quorum-replicator.ts';
+import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
+import { Writer } from '#core/data/writes/writer.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares } from '#core/postgres/connection-shares.ts';
@@ -66,8 +65,8 @@ const shared = [
   ),
   provide(
     ReplicaRouter,
-    [Nodes, ShardPlacement, CollectionDirectory],
-    (nodes, placement, directory) => new ReplicaRouter({ nodes, placement, directory }),
+    [Nodes, ReplicaStates, ShardPlacement, CollectionDirectory],
+    (nodes, states, placement, directory) => new ReplicaRouter({ nodes, states, placement, directory }),
   ),
   provide(
     ReplicaStates,
@@ -83,15 +82,13 @@ const shared = [
   ),
   provide(
     QuorumReplicator,
-    [ReplicaRouter, ReplicaStates, RenewedLeases, loggerToken],
-    (router, states, { reader }, logger) =>
-      new QuorumReplicator({ router, states, fencing: new Fencing(reader), logger }),
+    [ReplicaRouter, RenewedLeases, loggerToken],
+    (router, { reader }, logger) => new QuorumReplicator({ router, fencing: new Fencing(reader), logger }),
   ),
-  provide(SharedWrites, [], () => new SharedWrites()),
   provide(
     Writer,
-    [ReplicaRouter, QuorumReplicator, SharedWrites],
-    (router, replicator, shared) => new Writer({ router, replicator, shared }),
+    [ReplicaRouter, QuorumReplicator],
+    (router, replicator) => new Writer({ router, replicator }),
   ),
   provide(
     Coordinator,

@@ -6,7 +6,7 @@ import { parseInput } from '#api/input.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
 import { Relay } from '#core/data/transactions/relay.ts';
-import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
+import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { Aliases } from '#core/data/collections/aliases.pg.ts';

@@ -11,7 +11,7 @@ import { StatusBoard } from '#core/health/status.pg.ts';
 import { Aliases } from '#core/data/collections/aliases.pg.ts';
 import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
 import { Relay } from '#core/data/transactions/relay.ts';
-import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
+import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';

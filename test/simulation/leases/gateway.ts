@@ -1,4 +1,4 @@
-/** A gateway: it holds leases for clients, and writes at QUORUM as data/writes/quorum-replicator.pg.ts does. */
+/** A gateway: it holds leases for clients, and writes at QUORUM as data/writes/quorum-replicator.ts does. */
 import type { Fence } from '#core/cluster/topology/lease-names.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { Fencing } from '#core/data/writes/fencing.ts';

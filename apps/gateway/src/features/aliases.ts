@@ -5,7 +5,7 @@ import { Aliases } from '#core/data/collections/aliases.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 

@@ -1,8 +1,11 @@
 /** Serves the operations on conflict records. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Aliases } from '#core/data/collections/aliases.pg.ts';
 import { parseFence } from '#core/cluster/topology/lease-names.ts';
+import { checkTenant, plainId, prefixOf, storedId } from '#core/collections/tenants.ts';
+import { Aliases } from '#core/data/collections/aliases.pg.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { bulkDecisionJob } from '#core/data/conflicts/bulk-decision.pg.ts';
 import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
 import {
   conflictFilter,
@@ -14,18 +17,15 @@ import {
 import { RecordTransactions } from '#core/data/conflicts/record-transaction.pg.ts';
 import { ResolveCalls } from '#core/data/conflicts/resolve-call.pg.ts';
 import { ConflictRestorer } from '#core/data/conflicts/restorer.pg.ts';
-import { bulkDecisionJob } from '#core/data/conflicts/bulk-decision.pg.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { checkTenant, plainId, prefixOf, storedId } from '#core/collections/tenants.ts';
-import { plainConflict, throwPlain } from '#core/data/tenants/plain.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
+import { plainConflict, throwPlain } from '#core/data/tenants/plain.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
-import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
+import { Writer } from '#core/data/writes/writer.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
 import { provide, settingsToken } from '../core.module.ts';
 import { deadlineOf, type Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
@@ -169,9 +169,8 @@ const decisionCall = (
   providers: [
     provide(
       RecordTransactions,
-      [ReplicaRouter, QuorumReplicator, settingsToken],
-      (router, replicator, { consistencyLevel: level }) =>
-        new RecordTransactions({ router, replicator, level }),
+      [ReplicaRouter, Writer, settingsToken],
+      (router, writer, { consistencyLevel: level }) => new RecordTransactions({ router, writer, level }),
     ),
     provide(ConflictRestorer, [RecordTransactions], (transactions) => new ConflictRestorer(transactions)),
     provide(ResolveCalls, [RecordTransactions], (transactions) => new ResolveCalls(transactions)),

@@ -5,7 +5,7 @@ import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { DeadLetterStore } from '#core/data/dead-letters/dead-letter-store.pg.ts';
 import { DeadLetterReplay } from '#core/data/dead-letters/replay.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
 import { deadLetterQuery } from '#core/replication/apply/parking/dead-letter.ts';
 import { loggerToken, provide } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';

@@ -9,7 +9,7 @@ import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { ControlBoard } from '#core/health/decisions/board.pg.ts';
 import { whyNeeded } from '#core/health/decisions/views.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { AskSupervisor, EmbeddedNodeView } from '#embedded/channel.ts';
 import { supervisorToken } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';

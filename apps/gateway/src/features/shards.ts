@@ -23,7 +23,7 @@ import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { integerIn, invalid } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
 import { monotonicMs, wallClockMs } from '#core/platform/runtime.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
 import { sessionTimeoutMs } from '#core/postgres/timeouts.ts';
 import { settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';

@@ -1,8 +1,7 @@
 /** The caller and the options of a call, in the same form for HTTP and gRPC. */
 import { waitMs } from '#api/schemas.ts';
 import { anonymous, type Rights } from '#core/platform/access/rights.ts';
-import type { Deadline } from '#core/postgres/deadline.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { deadlineIn, type Deadline } from '#core/postgres/deadline.ts';
 
 /** The place of a request among those that the gateway works on. */
 export interface Slot {

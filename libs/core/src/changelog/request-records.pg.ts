@@ -1,6 +1,6 @@
 /**
  * The table pgquorum.request_record on one node. Its rows never change, and every node gets all of them. So storing a
- * row again, in any order, is safe. data/writes/records.pg.ts says what they are for.
+ * row again, in any order, is safe. data/writes/records.ts says what they are for.
  */
 import type { RequestRecord } from '../model/changes/change.ts';
 import { textArray, uuidArray } from '../postgres/binary-array.ts';

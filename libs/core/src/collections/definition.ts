@@ -117,10 +117,6 @@ export const tableNameOf = ({ schema, table }: Pick<CollectionTable, 'schema' | 
   name: table,
 });
 
-/** Whether each write pays for an insert into a vector index, which costs more than all the rest. */
-export const isIndexedInWrites = ({ index }: Pick<CollectionDefinition, 'index'>): boolean =>
-  index.type === 'hnsw' || index.type === 'ivfflat';
-
 /** The parts of a collection's definition that its table needs. */
 export const definedInTable = ({
   shards,

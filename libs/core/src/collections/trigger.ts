@@ -309,7 +309,7 @@ function redrawCounters(table: CollectionTable, event: TriggerEvent, { strategy 
 `;
 }
 
-/** This `when` is never true. Its call records the lost writes, which data/writes/lost-writes.pg.ts reads. */
+/** This `when` is never true. Its call records the lost writes, which data/writes/lost-writes.ts reads. */
 const recordLostWrites = (table: CollectionTable): string => `
       when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(inVersions(table), 'v.')},
       v.clock, v.seen) then null`;
@@ -441,7 +441,7 @@ function modelRank({ models }: ConflictRules): string {
 
 /**
  * A key keeps its rank if a write names no model, so the new embedding would get the label of the old one. Such a write
- * counts as one of the first model, unless that is also the newest (data/writes/model.ts). An update that leaves the
+ * counts as one of the first model, unless that is also the newest (replica/models.ts). An update that leaves the
  * embedding as it is needs no model. Restores and resolvers set `pgquorum.keeps_model`: they know the ranks.
  */
 function requireModel(table: CollectionTable, event: TriggerEvent, { models }: ConflictRules): string {

@@ -5,7 +5,7 @@
  * Two successive sets differ by one node (a move, or a node that joins, leaves or is lost;
  * membership/leaving/remove-work.pg.ts). So majorities of both always overlap. Every node that is counted has checked,
  * in its own transaction, that the caller has the same sets as the node itself
- * (data/routing/expected-topology.pg.ts). Pure.
+ * (replica/expected-topology.ts). Pure.
  */
 import { levels, type Consistency } from '../platform/config/levels.ts';
 

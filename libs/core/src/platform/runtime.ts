@@ -16,24 +16,41 @@ let offsetMs = 0;
 
 const realMs = (ms: number): number => Math.max(0, Math.min(ms / speed, timerMsMax));
 
-/** A clock that never goes back. Use it for deadlines and durations. Only differences of its values have a meaning. */
-export const monotonicMs = (): number => offsetMs + performance.now() * speed;
-
-/** The time since 1970. It jumps when somebody sets the clock of the machine. */
-export const wallClockMs = (): number => Date.now();
-
-/** The wall clock in the format of ISO 8601. */
-export const wallClockText = (): string => new Date().toISOString();
-
-/** Converts a value of `monotonicMs` to the time since 1970, as if nobody had set the clock since the process began. */
-export const toWallClockMs = (atMs: number): number => performance.timeOrigin + (atMs - offsetMs) / speed;
-
 export interface Timer extends Disposable {
   /** Lets the process end although the timer is pending. */
   unref(): Timer;
 }
 
-export const setTimer = (work: () => void, ms: number): Timer => setTimeout(work, realMs(ms));
+/** Takes the place of the clocks, the timers and the random numbers of the process. */
+export interface Simulated {
+  /** Both the monotonic and the wall clock. */
+  readonly nowMs: number;
+  setTimer(work: () => void, ms: number): Timer;
+  random(): number;
+}
+
+type Simulation = () => Simulated | undefined;
+const noSimulation: Simulation = () => undefined;
+let simulated = noSimulation;
+
+/** A clock that never goes back. Use it for deadlines and durations. Only differences of its values have a meaning. */
+export const monotonicMs = (): number => simulated()?.nowMs ?? offsetMs + performance.now() * speed;
+
+/** The time since 1970. It jumps when somebody sets the clock of the machine. */
+export const wallClockMs = (): number => simulated()?.nowMs ?? Date.now();
+
+/** The wall clock in the format of ISO 8601. */
+export const wallClockText = (): string => new Date(wallClockMs()).toISOString();
+
+/** Converts a value of `monotonicMs` to the time since 1970, as if nobody had set the clock since the process began. */
+export const toWallClockMs = (atMs: number): number => performance.timeOrigin + (atMs - offsetMs) / speed;
+
+export const setTimer = (work: () => void, ms: number): Timer =>
+  simulated()?.setTimer(work, ms) ?? setTimeout(work, realMs(ms));
+
+/** Does the work when the process has read all input that has arrived. */
+export const afterThisTurn = (work: () => void): void =>
+  void (simulated()?.setTimer(work, 0) ?? setImmediate(work));
 
 export const setRepeatingTimer = (work: () => void, everyMs: number): Timer =>
   setInterval(work, realMs(everyMs));
@@ -47,7 +64,14 @@ export const timeoutSignal = (ms: number): AbortSignal => AbortSignal.timeout(Ma
 
 /** Waits for this time. Rejects if the signal aborts. */
 export const sleep = (ms: number, signal?: AbortSignal): Promise<void> =>
-  realSleep(realMs(ms), undefined, { signal });
+  simulated() === undefined ? realSleep(realMs(ms), undefined, { signal }) : simulatedSleep(ms, signal);
+
+const simulatedSleep = (ms: number, signal: AbortSignal | undefined): Promise<void> =>
+  new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    signal?.addEventListener('abort', () => reject(signal.reason as Error), { once: true });
+    setTimer(resolve, ms);
+  });
 
 /** Waits for this time, or until the signal aborts. Never rejects. */
 export async function pause(ms: number, signal: AbortSignal | undefined): Promise<void> {
@@ -55,7 +79,7 @@ export async function pause(ms: number, signal: AbortSignal | undefined): Promis
 }
 
 /** A number from 0 up to, but not including, 1. */
-export const random = (): number => Math.random();
+export const random = (): number => simulated()?.random() ?? Math.random();
 
 /** A random time around `ms`, so that sessions that failed together do not retry together. */
 export const jittered = (ms: number): number => ms * (0.5 + random());
@@ -75,4 +99,13 @@ export function setSpeed(factor: number): number {
   offsetMs += performance.now() * (before - factor);
   speed = factor;
   return before;
+}
+
+/**
+ * For simulations, until the result is disposed of. Other work of the process may go on in real time, so `find` says
+ * for each call whether it belongs to the simulation. Repeating timers, timeout signals and ids stay real.
+ */
+export function simulate(find: Simulation): Disposable {
+  simulated = find;
+  return { [Symbol.dispose]: () => void (simulated = noSimulation) };
 }

@@ -91,6 +91,7 @@ const networkCodes: ReadonlySet<unknown> = new Set([
 const driverMessages = [
   /connection (terminated|ended|closed)/i,
   /client (has encountered a connection error|was closed)/i,
+  /cannot use a pool after calling end/i,
   /timeout expired|query read timeout|not queryable/i,
 ];
 

@@ -7,40 +7,11 @@ import { hasRetryCode, PgquorumError } from '../platform/errors/error.ts';
 import type { RetryPolicy } from '../platform/loops.ts';
 import { clearTimer, monotonicMs, setTimer } from '../platform/runtime.ts';
 import { isConnectionError, isPoolExhausted, isStalePlan } from './classify.ts';
-import { timeOver, type Deadline } from './deadline.ts';
-import { hasCondition } from './sqlstate.ts';
+import { remainingMs, timeOver, type Deadline } from './deadline.ts';
 import { destroySocket, socketOf } from './driver/fields.pg.ts';
+import { hasCondition } from './sqlstate.ts';
 
 const retryMs = 200;
-
-export const deadlineIn = (timeoutMs: number, signal?: AbortSignal): Deadline => ({
-  atMs: monotonicMs() + timeoutMs,
-  timeoutMs,
-  ...(signal ? { signal } : {}),
-});
-
-export const remainingMs = (deadline: Deadline): number => Math.max(0, deadline.atMs - monotonicMs());
-
-/** Whether the time is over, or the caller is gone. */
-export const isOver = (deadline: Deadline): boolean =>
-  remainingMs(deadline) <= 0 || deadline.signal?.aborted === true;
-
-/** Waits for the work until the deadline. The work itself continues after that. */
-export async function within<T>(deadline: Deadline, work: Promise<T>): Promise<T> {
-  let end = (): void => undefined;
-  const over = new Promise<never>((_, reject) => {
-    end = () => reject(timeOver(deadline));
-  });
-  const timer = setTimer(end, remainingMs(deadline));
-  deadline.signal?.addEventListener('abort', end, { once: true });
-  if (deadline.signal?.aborted === true) end();
-  try {
-    return await Promise.race([work, over]);
-  } finally {
-    clearTimer(timer);
-    deadline.signal?.removeEventListener('abort', end);
-  }
-}
 
 /** For `retry`: repeats a request as its client would, until the deadline. */
 export const patiently = (deadline: Deadline): RetryPolicy => ({

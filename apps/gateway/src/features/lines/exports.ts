@@ -8,9 +8,9 @@ import type { PageRow } from '#core/data/rows/page.pg.ts';
 import { parseRowFilter } from '#core/data/search/filter-sql.ts';
 import { storedIds } from '#core/data/writes/attached.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
-import { checkTokenOf, checkTokenTenant } from '#core/data/writes/token.ts';
+import { checkTokenOf, checkTokenTenant } from '#core/replica/token.ts';
 import { plainRow } from '#core/data/tenants/plain.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
 import { endOf, OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';
 
 const exportsMax = 16;

@@ -16,7 +16,7 @@ import type { PageRow } from '#core/data/rows/page.pg.ts';
 import type { ParseLine } from '#core/data/imports/line.ts';
 import { embeddingOfText } from '#core/data/writes/embedding.ts';
 import { parseItem } from '#core/data/writes/item.ts';
-import { modelOfRank } from '#core/data/writes/model.ts';
+import { modelOfRank } from '#core/replica/models.ts';
 import { versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { ValueBudget } from '#core/platform/event-loop/bounded-json.ts';

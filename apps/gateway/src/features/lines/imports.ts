@@ -3,25 +3,27 @@
  * with an error.
  */
 import type { OnModuleDestroy } from '@nestjs/common';
-import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { blockDigest, type Block, type BodyPart } from '#core/data/imports/blocks.ts';
 import { importBody, type ReadyBlock } from '#core/data/imports/import.ts';
 import type { ParseLine } from '#core/data/imports/line.ts';
 import type { BlockOutcome, ImportProgress } from '#core/data/imports/progress.ts';
 import { readyBlock } from '#core/data/imports/write-block.pg.ts';
+import type { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { checkIdempotencyKey, defaultTimeoutMs } from '#core/data/writes/options.ts';
-import { positionsOf } from '#core/data/writes/write-token.pg.ts';
-import { tokenText } from '#core/data/writes/token.ts';
-import type { WriteContext, Writer } from '#core/data/writes/writer.pg.ts';
+import type { WriteContext } from '#core/data/writes/request.ts';
+import { positionsOf } from '#core/data/writes/write-token.ts';
+import type { Writer } from '#core/data/writes/writer.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
-import { integerParameter } from '#core/platform/requests/fields.ts';
 import { retry, until } from '#core/platform/loops.ts';
-import { TimeLeft } from '#core/platform/time-left.ts';
+import { integerParameter } from '#core/platform/requests/fields.ts';
 import { monotonicMs, randomId, setTimer } from '#core/platform/runtime.ts';
-import { deadlineIn, patiently, within } from '#core/postgres/session.pg.ts';
-import { type GatewayMetrics } from '../../metrics.ts';
+import { TimeLeft } from '#core/platform/time-left.ts';
+import { deadlineIn, within } from '#core/postgres/deadline.ts';
+import { patiently } from '#core/postgres/session.pg.ts';
+import { tokenText } from '#core/replica/token.ts';
+import type { GatewayMetrics } from '../../metrics.ts';
 import type { WriteCall } from '../../serving/caller.ts';
 import { endOf, OpenStreams } from '../../serving/open-streams.ts';
 import { writeContextOf } from '../vectors/write-context.ts';
@@ -66,7 +68,7 @@ export class ImportOperations implements OnModuleDestroy {
     readonly settings: Settings;
     readonly directory: CollectionDirectory;
     readonly writer: Writer;
-    readonly nodes: Nodes;
+    readonly router: ReplicaRouter;
     readonly metrics: GatewayMetrics;
   };
   readonly #open = new OpenStreams({ of: 'imports', max: importsMax });
@@ -75,7 +77,7 @@ export class ImportOperations implements OnModuleDestroy {
     settings: Settings;
     directory: CollectionDirectory;
     writer: Writer;
-    nodes: Nodes;
+    router: ReplicaRouter;
     metrics: GatewayMetrics;
   }) {
     this.#parts = parts;
@@ -142,12 +144,12 @@ export class ImportOperations implements OnModuleDestroy {
    * try. Returns null if a node is joining, leaving or down. A node that is only busy is asked again.
    */
   async #tokenOfAll(collection: string, signal: AbortSignal): Promise<string | null> {
-    const { nodes } = this.#parts;
+    const { nodes, replicas } = this.#parts.router;
     const deadline = deadlineIn(defaultTimeoutMs, signal);
     const ask = async () =>
       nodes.all.some(({ isAside, breaker }) => isAside || breaker.endsWith('open'))
         ? 'away'
-        : positionsOf(nodes.all, deadline);
+        : positionsOf(replicas, nodes.all, deadline);
     const positions = await until(ask, { everyMs: positionsPauseMs, deadline, reserveMs: 0 });
     return positions === null || positions === 'away'
       ? null

@@ -1,9 +1,8 @@
 import { Module } from '@nestjs/common';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { Exporter } from '#core/data/exports/exporter.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { Writer } from '#core/data/writes/writer.pg.ts';
+import { Writer } from '#core/data/writes/writer.ts';
 import { provide, settingsToken } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { ExportOperations } from './exports.ts';
@@ -15,9 +14,9 @@ import { ImportOperations } from './imports.ts';
   providers: [
     provide(
       ImportOperations,
-      [settingsToken, CollectionDirectory, Writer, Nodes, GatewayMetrics],
-      (settings, directory, writer, nodes, metrics) =>
-        new ImportOperations({ settings, directory, writer, nodes, metrics }),
+      [settingsToken, CollectionDirectory, Writer, ReplicaRouter, GatewayMetrics],
+      (settings, directory, writer, router, metrics) =>
+        new ImportOperations({ settings, directory, writer, router, metrics }),
     ),
     provide(
       ExportOperations,

@@ -14,7 +14,7 @@ import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { isDataChange, keyText, type DataChange } from '#core/model/changes/change.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { oneOf } from '#core/platform/requests/fields.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
 import { markNow } from '#core/replication/verify/catch-up.pg.ts';
 import type { Caller } from '../../serving/caller.ts';
 import { OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';

@@ -7,7 +7,7 @@ import { listRows } from '#core/data/rows/list.ts';
 import { RowScanner, type Scan } from '#core/data/rows/scanner.pg.ts';
 import { parseRowFilter } from '#core/data/search/filter-sql.ts';
 import { defaultTimeoutMs, parseToken } from '#core/data/writes/options.ts';
-import { checkTokenOf, checkTokenTenant } from '#core/data/writes/token.ts';
+import { checkTokenOf, checkTokenTenant } from '#core/replica/token.ts';
 import { limitDefault } from '#core/platform/requests/list-query.ts';
 import { deadlineOf, type Call } from '../../serving/caller.ts';
 import { Serves } from '../../serving/decorators.ts';

@@ -3,18 +3,15 @@ import { ReadRates } from '#core/shards/plan/load.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
-import { LevelReader } from '#core/data/reads/level-reader.pg.ts';
-import { Reader } from '#core/data/reads/reader.pg.ts';
+import { LevelReader } from '#core/data/reads/level-reader.ts';
+import { Reader } from '#core/data/reads/reader.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { ChangeCalls } from '#core/data/rows/change-call.pg.ts';
 import { RowChanger } from '#core/data/rows/changer.pg.ts';
 import { RowScanner } from '#core/data/rows/scanner.pg.ts';
 import { Searcher } from '#core/data/search/searcher.pg.ts';
-import { Patcher } from '#core/data/writes/patcher.pg.ts';
-import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
-import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
-import { SharedWrites } from '#core/data/writes/shared-writes.pg.ts';
-import { Writer } from '#core/data/writes/writer.pg.ts';
+import { QuorumReplicator } from '#core/data/writes/quorum-replicator.ts';
+import { Writer } from '#core/data/writes/writer.ts';
 import { provide, settingsToken } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { VectorsGrpcController } from './grpc.controller.ts';
@@ -25,14 +22,9 @@ import { VectorOperations } from './vectors.ts';
   controllers: [VectorsHttpController, VectorsGrpcController, RowsController],
   providers: [
     provide(
-      Patcher,
-      [ReplicaRouter, QuorumReplicator, SharedWrites],
-      (router, replicator, shared) => new Patcher({ router, replicator, shared }),
-    ),
-    provide(
       LevelReader,
-      [ReplicaRouter, QuorumReplicator, ReplicaStates],
-      (router, replicator, states) => new LevelReader({ router, replicator, states }),
+      [ReplicaRouter, QuorumReplicator],
+      (router, replicator) => new LevelReader({ router, replicator }),
     ),
     provide(
       Reader,
@@ -55,23 +47,12 @@ import { VectorOperations } from './vectors.ts';
     ),
     provide(
       VectorOperations,
-      [
-        settingsToken,
-        CollectionDirectory,
-        Writer,
-        Patcher,
-        ChangeCalls,
-        Reader,
-        Searcher,
-        GatewayMetrics,
-        ReadRates,
-      ],
-      (settings, directory, writer, patcher, changes, reader, searcher, metrics, reads) =>
+      [settingsToken, CollectionDirectory, Writer, ChangeCalls, Reader, Searcher, GatewayMetrics, ReadRates],
+      (settings, directory, writer, changes, reader, searcher, metrics, reads) =>
         new VectorOperations({
           settings,
           directory,
           writer,
-          patcher,
           changes,
           reader,
           searcher,

@@ -6,8 +6,8 @@ import type { ReadRates } from '#core/shards/plan/load.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import { checkTenant } from '#core/collections/tenants.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { parseIfMatch } from '#core/data/writes/if-match.ts';
-import type { Reader } from '#core/data/reads/reader.pg.ts';
+import { parseIfMatch } from '#core/replica/if-match.ts';
+import type { Reader } from '#core/data/reads/reader.ts';
 import type { ReadResult, StoredVector } from '#core/data/reads/stored-vector.ts';
 import { parseChange, type ChangeCalls, type ChangeRequest } from '#core/data/rows/change-call.pg.ts';
 import { attempt, parseSearches } from '#core/data/search/batch.ts';
@@ -18,17 +18,12 @@ import { tenantFilter } from '#core/data/search/tenant-filter.ts';
 import { plainOutcome, plainResults, plainRow, throwPlain } from '#core/data/tenants/plain.ts';
 import { checkPatched, checkVerb, shapeOf, storedIds, type TableVerb } from '#core/data/writes/attached.ts';
 import { parseReadOptions, parseTimeout } from '#core/data/writes/options.ts';
-import { checkKey, parseIds, parseItems, type KeyItem, type ParsedItem } from '#core/data/writes/item.ts';
+import { checkKey, parseIds, parseItems, type ParsedItem } from '#core/data/writes/item.ts';
+import type { KeyItem } from '#core/replica/writes.ts';
 import { parsePatch } from '#core/data/writes/patch-item.ts';
-import type { Patcher } from '#core/data/writes/patcher.pg.ts';
-import { checkTokenTenant, tokenText } from '#core/data/writes/token.ts';
-import {
-  isNotFound,
-  type ItemResult,
-  type WriteContext,
-  type Writer,
-  type WriteResults,
-} from '#core/data/writes/writer.pg.ts';
+import { checkTokenTenant, tokenText } from '#core/replica/token.ts';
+import type { ItemResult, WriteContext } from '#core/data/writes/request.ts';
+import type { Writer, WriteResults } from '#core/data/writes/writer.ts';
 import { weakest } from '#core/model/consistency.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Consistency } from '#core/platform/config/levels.ts';
@@ -37,7 +32,7 @@ import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { checkFields, invalid, isObject, unknownField } from '#core/platform/requests/fields.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import type { Deadline } from '#core/postgres/deadline.ts';
-import { type GatewayMetrics } from '../../metrics.ts';
+import type { GatewayMetrics } from '../../metrics.ts';
 import { deadlineOf, type PatchCall, type ReadCall, type WriteCall } from '../../serving/caller.ts';
 import { writeContextOf, type ContextParts } from './write-context.ts';
 
@@ -63,7 +58,6 @@ export class VectorOperations {
   readonly #directory: CollectionDirectory;
   readonly #where: ContextParts;
   readonly #writer: Writer;
-  readonly #patcher: Patcher;
   readonly #changes: ChangeCalls;
   readonly #reader: Reader;
   readonly #searcher: Searcher;
@@ -74,7 +68,6 @@ export class VectorOperations {
     settings: Settings;
     directory: CollectionDirectory;
     writer: Writer;
-    patcher: Patcher;
     changes: ChangeCalls;
     reader: Reader;
     searcher: Searcher;
@@ -85,7 +78,6 @@ export class VectorOperations {
     this.#directory = parts.directory;
     this.#where = parts;
     this.#writer = parts.writer;
-    this.#patcher = parts.patcher;
     this.#changes = parts.changes;
     this.#reader = parts.reader;
     this.#searcher = parts.searcher;
@@ -115,7 +107,7 @@ export class VectorOperations {
     if (isObject(body)) checkPatched(context.collection, body);
     const item = parsePatch(body, context.collection.definition, { id: stored, ifMatch });
     try {
-      const result = plainRow(tenant, await this.#patcher.patch(context, item).catch(throwPlain(tenant)));
+      const result = plainRow(tenant, await this.#writer.patch(context, item).catch(throwPlain(tenant)));
       this.#metrics.countWrite(name, 'ok');
       return { ...result, consistency: result.reached ?? context.level };
     } catch (cause) {
@@ -173,26 +165,7 @@ export class VectorOperations {
   }
 
   #remove(context: WriteContext, parsed: readonly ParsedItem<KeyItem>[]): Promise<WriteResults> {
-    return this.#writer.remove(context, parsed, (missed) => this.#locate(context, missed));
-  }
-
-  /** Finds a node for each vector that has it. `unknown`: vectors for which that failed. At ONE, no node is asked. */
-  async #locate(
-    { collection, deadline, level }: WriteContext,
-    missed: readonly ParsedItem<KeyItem>[],
-  ): Promise<{ preferred: ReadonlyMap<string, string>; unknown: readonly Failed[] }> {
-    if (level === 'one' || missed.length === 0) return { preferred: new Map(), unknown: [] };
-    const found = await this.#reader.getAll(collection, missed, {
-      deadline,
-      siblings: false,
-      token: null,
-      level: 'quorum',
-    });
-    const where = found.flatMap((one): [string, string][] => ('error' in one ? [] : [[one.id, one.node]]));
-    return {
-      preferred: new Map(where),
-      unknown: found.flatMap((one) => ('error' in one && !isNotFound(one) ? [one] : [])),
-    };
+    return this.#writer.remove(context, parsed, (missed) => this.#reader.locate(context, missed));
   }
 
   async get(name: string, id: string, call: ReadCall): Promise<StoredVector> {
@@ -309,5 +282,3 @@ const plainWrite = (
   parsed: readonly ParsedItem<KeyItem>[],
   { results, token }: WriteResults,
 ): WriteResults => ({ results: plainResults(caller.tenant, parsed, results), token });
-
-type Failed = Extract<ItemResult, { error: unknown }>;

@@ -11,8 +11,10 @@
 import type pg from 'pg';
 import type { ChangedTable } from '../../collections/changed-table.ts';
 import { sentTypes, typeSql, type SentType } from '../../collections/definition.ts';
-import type { NodeAddress } from '../../platform/config/settings.ts';
+import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { toCommonMoment } from '../../platform/common-moment.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { largeShare } from '../../platform/requests/shares.ts';
 import { WaitingRoom, type Leave } from '../../platform/requests/waiting-room.ts';
@@ -24,35 +26,33 @@ import {
   wallClockMs,
   type Timer,
 } from '../../platform/runtime.ts';
-import { isConnectionError, isDriverTimeout, isNodeFailure, isStalePlan } from '../../postgres/classify.ts';
+import {
+  isPoolExhausted,
+  isConnectionError,
+  isDriverTimeout,
+  isNodeFailure,
+  isStalePlan,
+} from '../../postgres/classify.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem, createPool, type Server } from '../../postgres/connect.pg.ts';
 import { ConnectionBudget, detectLostClient } from '../../postgres/connection-budget.pg.ts';
 import { statusConnections } from '../../postgres/connection-shares.ts';
-import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { timeOver, deadlineIn, isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { destroySocket, poolMax as poolMaxOf } from '../../postgres/driver/fields.pg.ts';
 import type { Prepared, Querying } from '../../postgres/driver/statements.pg.ts';
-import type { Loan } from '../../postgres/sessions.pg.ts';
-import type { LentConnection, StatusSession } from '../../postgres/status-session.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
-import {
-  deadlineIn,
-  goneSilent,
-  isOver,
-  remainingMs,
-  withSession,
-  type SessionOptions,
-} from '../../postgres/session.pg.ts';
+import { goneSilent, withSession, type SessionOptions } from '../../postgres/session.pg.ts';
+import type { Loan } from '../../postgres/sessions.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import type { NodeNumber } from '../../model/clocks/dot.ts';
+import type { LentConnection, StatusSession } from '../../postgres/status-session.ts';
+import { answerTimeoutMs, connectTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import type { Unwritable } from '../../postgres/unwritable.pg.ts';
 import { BorrowedSession } from './borrowed-session.pg.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
-import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
-import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Probe, type ProbeAnswer, type Probed } from './probe.pg.ts';
+import type { RoutedNode, TableUse } from './routed-node.ts';
 import { StalledCommits } from './stalled-commits.pg.ts';
-import { answerTimeoutMs, connectTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
-import { TableLocks, type TableUse } from './table-locks.pg.ts';
-import type { Unwritable } from '../../postgres/unwritable.pg.ts';
+import { TableLocks } from './table-locks.pg.ts';
 
 const probeUpMs = 1000;
 const probeDownMs = 200;
@@ -119,7 +119,7 @@ interface RunOptions extends Pick<SessionOptions, 'bytesMax'> {
   readonly onStart?: (cut: () => void) => void;
 }
 
-export class Node implements StatusSession {
+export class Node implements RoutedNode, StatusSession {
   readonly name: string;
   readonly number: NodeNumber;
   readonly spare: NodeNumber | null;
@@ -456,6 +456,10 @@ export class Node implements StatusSession {
     }
   }
 
+  get connectionsMax(): number {
+    return poolMaxOf(this.pool);
+  }
+
   /** How long a request waits for a connection. By then a probe has shown whether the node is silent. */
   get connectionWaitMs(): number {
     return connectTimeoutMs(this.address, 'brief');
@@ -481,7 +485,7 @@ export class Node implements StatusSession {
       (cause: unknown) => {
         this.#typeOids = undefined;
         if (isConnectionError(cause)) this.noticeLoss();
-        throw cause;
+        throw isPoolExhausted(cause) ? this.allBusy() : cause;
       },
     );
     return (await this.#typeOids)[type];

@@ -3,10 +3,12 @@
  * nodes are closed without a restart. Work that a removed node had begun continues on another node.
  */
 import { tableChanged } from '../../collections/changed-table.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
-import { within } from '../../postgres/session.pg.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
+import { programVersions, tooOld } from '../../platform/config/versions.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
+import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
+import { within, type Deadline } from '../../postgres/deadline.ts';
 import {
   isRemoved,
   isRemovedNumber,
@@ -19,13 +21,11 @@ import {
   type NodeTopology,
   type TopologyNode,
 } from '../topology/topology.ts';
-import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { CatchingUp } from './catching-up.ts';
 import { Node, type KnownNode, type NodeOptions } from './node.pg.ts';
 import type { ProbeAnswer } from './probe.pg.ts';
 import { Revisions, type Committed } from './revisions.ts';
-import { programVersions, tooOld } from '../../platform/config/versions.ts';
-import { monotonicMs } from '../../platform/runtime.ts';
+import { inOrderOf, type RoutedNodes } from './routed-node.ts';
 
 export interface NodesOptions {
   /** Connections to each node, without those for probes and status. */
@@ -57,7 +57,7 @@ const firstProbeMs = 500;
 /** Far nodes rest after this time without a request, a failed probe, or a change that a probe shows (node.pg.ts). */
 const quietAfterMs = 5000;
 
-export class Nodes {
+export class Nodes implements RoutedNodes<Node> {
   #all: readonly Node[];
   #byName: ReadonlyMap<string, Node>;
   readonly #options: NodesOptions;
@@ -308,22 +308,8 @@ export class Nodes {
 
   readonly #isUp = (name: string): boolean => this.byName(name)?.isUp === true;
 
-  /**
-   * Returns the nodes in the order in which to ask them, without joining and leaving nodes. Nodes that are up come
-   * first, among them those that can write, and then those that have caught up. With `nearest`, nodes in the zone of
-   * this process come before equally good ones.
-   */
   inOrder(names: readonly string[], choice: 'primary' | 'nearest' = 'primary'): Node[] {
-    const nodes = names.flatMap((name) => this.byName(name) ?? []).filter((node) => !node.isAside);
-    const ranks = new Map(
-      nodes.map((node) => [
-        node,
-        (node.takesWrites ? 0 : node.isUp ? 4 : 8) +
-          (this.isBehind(node) ? 2 : 0) +
-          (choice === 'nearest' && !this.isNear(node) ? 1 : 0),
-      ]),
-    );
-    return nodes.toSorted((a, b) => ranks.get(a)! - ranks.get(b)!);
+    return inOrderOf<Node>(this, names, choice);
   }
 
   get hasZone(): boolean {

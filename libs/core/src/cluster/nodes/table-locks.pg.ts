@@ -8,8 +8,8 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { clearTimer, monotonicMs, pause, setRepeatingTimer } from '../../platform/runtime.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
+import { clearTimer, monotonicMs, setRepeatingTimer } from '../../platform/runtime.ts';
+import { within, type Deadline } from '../../postgres/deadline.ts';
 import {
   describePrepared,
   describeSession,
@@ -17,15 +17,9 @@ import {
   preparedHolderSql,
   type HoldingSession,
 } from '../../postgres/lock-holder.ts';
-import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';
 import { msSql } from '../../postgres/time.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
-
-/** How a request uses a collection. */
-export interface TableUse {
-  readonly collection: string;
-  readonly access: 'write' | 'read' | 'read versions';
-}
+import type { TableUse } from './routed-node.ts';
 
 interface TableLock extends HoldingSession {
   readonly collection: string;
@@ -65,12 +59,6 @@ const locksSql = `select c.name as collection, l.relation::regclass::text as rel
 const pollMs = 200;
 /** For this long after a lock, the node may lack writes that other nodes accepted in its place. */
 const behindMs = 30_000;
-
-/** Pauses before a request tries a locked table again. Returns false if it has no time for another try. */
-export async function pauseForLock(deadline: Deadline): Promise<boolean> {
-  await pause(Math.min(pollMs / 2, remainingMs(deadline)), deadline.signal);
-  return !isOver(deadline) && remainingMs(deadline) > pollMs / 2;
-}
 
 export class TableLocks {
   readonly #node: NodeAddress;

@@ -10,7 +10,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { random, randomId } from '../../platform/runtime.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
-import { deadlineIn } from '../../postgres/session.pg.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';

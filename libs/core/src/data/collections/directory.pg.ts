@@ -20,9 +20,8 @@ import {
 import { detachCollection } from '../../schema/attach/detach.pg.ts';
 import { checkDdl } from '../../schema/ddl/check.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { timeOver, deadlineIn, isOver, within, type Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import { deadlineIn, isOver, within } from '../../postgres/session.pg.ts';
 import { coverShards } from '../../model/shards/cover.ts';
 import { newest } from '../../model/shards/entry.ts';
 import { checkCollectionName } from '../../platform/requests/fields.ts';
@@ -33,19 +32,17 @@ import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Committed } from '../../cluster/nodes/revisions.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import {
+  createCollection,
+  changeCollection,
+  dropCollection,
   type ChangeOptions,
   type CreateOptions,
   type CollectionRequest,
   type DefinitionCheck,
-  createCollection,
-  changeCollection,
-  dropCollection,
 } from '../../schema/create/change.pg.ts';
 
 const cachedMs = 1000;
 const lateAfterMs = 100;
-/** How often a request reads a newer shard map and retries before it gives up. */
-export const staleMapTries = 20;
 const staleMapPauseMs = 25;
 /** Time limit for reading a newer row. Callers share the read, so it does not depend on their deadlines. */
 const rereadWithinMs = 10_000;

@@ -12,9 +12,8 @@ import {
   type IndexState,
   type NodeIndexState,
 } from '../../collections/index-state.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
+import { deadlineIn, type Deadline } from '../../postgres/deadline.ts';
 import { quoteName } from '../../postgres/identifier.ts';
-import { deadlineIn } from '../../postgres/session.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 
 export interface Size {

@@ -13,7 +13,7 @@ import { defineJob, type JobHandle, type JobNode, type JobWork } from '../../job
 import { isConnectionError, isUnreachable } from '../../postgres/classify.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import { deadlineIn } from '../../postgres/session.pg.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';

@@ -27,8 +27,8 @@ import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
-import { modelOfRank } from '../writes/model.ts';
-import { nameModel } from '../writes/transaction.pg.ts';
+import { modelOfRank } from '../../replica/models.ts';
+import { nameModel } from '../../replica/postgres/transaction.pg.ts';
 
 export type { RowTexts };
 

@@ -4,15 +4,11 @@
  * lock, it is rolled back and repeated.
  */
 import type pg from 'pg';
-import { keyText } from '../../model/changes/change.ts';
-import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
-import { isLockConflict, isNodeFailure } from '../../postgres/classify.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
-import { requestError } from '../../postgres/request-error.ts';
-import { remainingMs } from '../../postgres/session.pg.ts';
-import { committing, type CommitProgress, begin } from '../../postgres/transaction.pg.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
+import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { lineOf } from '../../collections/writers.ts';
+import { keyText } from '../../model/changes/change.ts';
+import { completedRecordSql, type ConflictJson } from '../../model/changes/conflict-record.ts';
 import {
   dotOf,
   versionView,
@@ -21,16 +17,22 @@ import {
 } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry } from '../../platform/loops.ts';
 import { randomId } from '../../platform/runtime.ts';
-import { lineOf } from '../../collections/writers.ts';
-import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
+import { isLockConflict, isNodeFailure } from '../../postgres/classify.ts';
+import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
+import { requestError } from '../../postgres/request-error.ts';
+import { committing, begin, type CommitProgress } from '../../postgres/transaction.pg.ts';
+import type { ExpectedTopology } from '../../replica/expected-topology.ts';
+import { assertTopology } from '../../replica/postgres/topology-check.pg.ts';
+import type { KeyItem } from '../../replica/writes.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { withAcks, type LevelOptions, type LevelContext } from '../writes/acknowledgement.ts';
-import type { QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
-import { encodeToken } from '../writes/token.ts';
+import type { LevelOptions, LevelContext } from '../writes/acknowledgement.ts';
+import { catchUpAll } from '../writes/catch-up.ts';
+import type { WriteKind, NodeAttempt } from '../writes/write-kind.ts';
+import type { Writer } from '../writes/writer.ts';
 import { checkConflictId } from './query.ts';
-import { completedRecordSql, type ConflictJson } from '../../model/changes/conflict-record.ts';
 
 /**
  * Shorter than Postgres's deadlock_timeout of one second, so that a deadlock ends this transaction and not a user's.
@@ -76,7 +78,7 @@ interface RecordPlace {
 
 interface Parts {
   readonly router: ReplicaRouter;
-  readonly replicator: QuorumReplicator;
+  readonly writer: Writer;
   readonly level: Consistency;
 }
 
@@ -99,96 +101,31 @@ export class RecordTransactions {
     const id = checkConflictId(call.id);
     const place = await this.#find(id, call.deadline);
     if (place === null) throw new PgquorumError('conflict_not_found', `conflict ${id}`);
-    const { replicator, router } = this.#parts;
-    router.nodes.checkTables(place.collection.name);
-    const context: LevelContext = {
-      collection: place.collection,
-      deadline: call.deadline,
-      level: call.level ?? place.collection.definition.consistency ?? this.#parts.level,
-      onTimeout: call.onTimeout,
-      fence: call.fence,
-    };
-    await replicator.checkFence(context);
-    const unreachable = await replicator.unreachable(context, place.shard);
-    if (unreachable !== null) throw unreachable;
-    const { done, node, collection } = await this.#commit(id, { context, place }, work);
-    return { done, answer: await this.#replicate({ ...context, collection }, { place, done, node }) };
-  }
-
-  /** Commits on the primary of the record's shard, or on the next replica that has the record. */
-  async #commit<T>(
-    id: string,
-    { context, place }: { readonly context: LevelContext; readonly place: RecordPlace },
-    work: Work<T>,
-  ): Promise<{ done: T; node: Node; collection: CollectionRow }> {
-    const { router, replicator } = this.#parts;
-    const { deadline } = context;
-    const { shard, key } = place;
-    let committed: { done: T; node: Node; collection: CollectionRow } | undefined;
-    await router.run([place], {
-      collection: context.collection,
+    const { writer, router } = this.#parts;
+    const { collection, shard, key } = place;
+    router.nodes.checkTables(collection.name);
+    const { deadline, onTimeout, fence } = call;
+    const level = call.level ?? collection.definition.consistency ?? this.#parts.level;
+    const context = {
+      collection,
       deadline,
-      writes: true,
-      // Two nodes must not decide one conflict in different ways.
-      waitsForLock: true,
-      order: (_, { collection }) => router.nodes.inOrder(router.placement.replicasOf(collection, shard)),
-      work: async (node, items, { collection }) => {
-        const current = { ...context, collection };
-        await replicator.catchUpAll(current, node, [{ id: key, shard }]);
-        const { expected } = replicator.committingOn(node, current, items);
-        const progress: CommitProgress = { commitSent: false };
-        const onLock = () => node.locks.check({ collection: collection.name, access: 'write' }, deadline);
-        try {
-          const found = await node.run(deadline, (client) =>
-            retryOnLock(client, { id, deadline, progress, expected, onLock }, work),
-          );
-          if (found === null) return items; // this node does not have the record yet
-          committed = { done: found.done, node, collection };
-          return [];
-        } catch (cause) {
-          if (!progress.commitSent) throw cause;
-          throw new PgquorumError(
-            'write_outcome_unknown',
-            'the connection was lost during the commit; repeating the request is safe',
-            { cause },
-          );
-        }
-      },
-      failed: (_, cause, node) => {
-        if (node !== null) throw requestError(cause);
-        if (cause === null) throw new PgquorumError('conflict_not_found', `conflict ${id}`);
-        throw cause;
-      },
-    });
-    return committed!;
-  }
-
-  async #replicate(
-    context: LevelContext,
-    { place, done, node }: { readonly place: RecordPlace; readonly done: Decided; readonly node: Node },
-  ): Promise<DecisionAnswer> {
-    const { router, replicator } = this.#parts;
-    const { key: id, shard } = place;
-    const dot = dotOf(done.version);
-    const written = {
-      id,
-      shard,
-      dots: [dot],
-      coordinator: node.name,
-      fresh: done.fresh,
-      line: lineOf(context.collection, place),
+      level,
+      onTimeout,
+      fence,
+      keyed: null,
+      coordinator: 'primary',
+    } as const;
+    let done: T | undefined;
+    const kind = deciding(id, async (client, record) => (done = await work(client, record)));
+    const { version, coordinator, acks, reached, token } = await writer.writeOne(
+      context,
+      { id: key, shard },
+      kind,
+    );
+    return {
+      done: done!,
+      answer: { version, coordinator, acks, ...(reached === undefined ? {} : { reached }), token },
     };
-    const acknowledged = (await replicator.replicate(context, [written])).get(id)!;
-    const version = versionView(done.version, (number) => router.nodes.nameOf(number));
-    const answer = withAcks({ ...context, keyed: null }, { id, version }, acknowledged);
-    if ('error' in answer) throw answer.error;
-    const { acks, reached } = answer;
-    const token = encodeToken({
-      collection: context.collection.name,
-      writes: [{ id, dot }],
-      positions: [],
-    });
-    return { version, coordinator: node.name, acks, ...(reached === undefined ? {} : { reached }), token };
   }
 
   async #find(id: string, deadline: Deadline): Promise<RecordPlace | null> {
@@ -213,6 +150,45 @@ export class RecordTransactions {
     return null;
   }
 }
+
+/** Commits on the primary of the record's shard, or on the next replica that has the record. */
+const deciding = (id: string, work: Work<Decided>): WriteKind<KeyItem> => ({
+  // Two nodes must not decide one conflict in different ways. So all gateways have the same order, also if commits
+  // hang.
+  order: ({ nodes, placement }, collection, { shard }) =>
+    nodes.inOrder(placement.replicasOf(collection, shard)),
+  waitsForLock: () => true,
+  async commit(attempt: NodeAttempt & { readonly node: Node }, items) {
+    const { router, node, collection, deadline, progress, expected } = attempt;
+    await catchUpAll(router, attempt, node, items);
+    const onLock = () => node.locks.check({ collection: collection.name, access: 'write' }, deadline);
+    const found = await node
+      .run(deadline, (client) => retryOnLock(client, { id, deadline, progress, expected, onLock }, work))
+      .catch((cause: unknown) => {
+        if (!progress.commitSent) throw cause;
+        throw new PgquorumError(
+          'write_outcome_unknown',
+          'the connection was lost during the commit; repeating the request is safe',
+          { cause },
+        );
+      });
+    if (found === null) return new Map(); // this node does not have the record yet
+    const [item, { version, fresh }] = [items[0]!, found.done];
+    const write = {
+      ...item,
+      dots: [dotOf(version)],
+      coordinator: node.name,
+      fresh,
+      line: lineOf(collection, item),
+    };
+    const shown = versionView(version, (number) => router.nodes.nameOf(number));
+    return new Map([
+      [item.id, { write, result: { ...item, version: shown, coordinator: node.name, acks: [node.name] } }],
+    ]);
+  },
+  explain: (_attempt, _items, cause) =>
+    Promise.resolve(cause === null ? new PgquorumError('conflict_not_found', `conflict ${id}`) : null),
+});
 
 export async function readRecord(
   client: pg.ClientBase,

@@ -9,7 +9,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { conflictColumns, conflictId, type ConflictJson } from '../../model/changes/conflict-record.ts';
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import { checkIfMatch, parseIfMatch } from '../writes/if-match.ts';
+import { checkIfMatch, parseIfMatch } from '../../replica/if-match.ts';
 import { LockedKey, nameLoserModel, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import {
   readRecord,

@@ -4,9 +4,8 @@
  * no connection.
  */
 import { isNodeFailure } from '../../postgres/classify.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
+import { deadlineIn, type Deadline } from '../../postgres/deadline.ts';
 import { pause, wallClockMs } from '../../platform/runtime.ts';
-import { deadlineIn } from '../../postgres/session.pg.ts';
 import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import {

@@ -20,7 +20,8 @@ import { isNodeFailure } from '../../postgres/classify.ts';
 import { readWhole } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import { deadlineIn, patiently } from '../../postgres/session.pg.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
+import { patiently } from '../../postgres/session.pg.ts';
 import { retry } from '../../platform/loops.ts';
 import type { Claimant } from '../../platform/requests/shares.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
@@ -28,7 +29,7 @@ import type { Page, PageRow } from '../rows/page.pg.ts';
 import { RowScanner, shardsFrom } from '../rows/scanner.pg.ts';
 import type { Filter } from '../search/filter.ts';
 import { splitTenant } from '../search/tenant-filter.ts';
-import type { Token } from '../writes/token.ts';
+import type { Token } from '../../replica/token.ts';
 import type { ExportWanted } from './line.ts';
 
 const pageRows = 500;

@@ -8,8 +8,8 @@ import { checkFields, invalid, isObject, oneOf } from '../../platform/requests/f
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import type { PageRow } from '../rows/page.pg.ts';
 import { jsonOfEmbedding } from '../writes/embedding.ts';
-import { modelOfRank } from '../writes/model.ts';
-import { decodeToken, type Token } from '../writes/token.ts';
+import { modelOfRank } from '../../replica/models.ts';
+import { decodeToken, type Token } from '../../replica/token.ts';
 
 /* A row of an export. */
 

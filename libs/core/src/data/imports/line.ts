@@ -5,7 +5,8 @@
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isObject } from '../../platform/requests/fields.ts';
 import { readJsonBytes, ValueBudget } from '../../platform/event-loop/bounded-json.ts';
-import { parseItem, type ItemShape, type ParsedItem, type WriteItem } from '../writes/item.ts';
+import { parseItem, type ItemShape, type ParsedItem } from '../writes/item.ts';
+import type { WriteItem } from '../../replica/writes.ts';
 import { lineBytesMax } from './blocks.ts';
 
 export type Line =

@@ -3,7 +3,7 @@
  * only when all lines before it count. So an import that resumes after `line` skips nothing. Pure.
  */
 import type { PgquorumError } from '../../platform/errors/error.ts';
-import { fitsInToken, joinTokens, type Token } from '../writes/token.ts';
+import { fitsInToken, joinTokens, type Token } from '../../replica/token.ts';
 
 export interface FailedLine {
   /** Starts at 1. */

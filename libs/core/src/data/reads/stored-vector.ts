@@ -1,17 +1,12 @@
 /** Makes the answer of a read from a node's row. Pure. */
 import type { CollectionDefinition } from '../../collections/definition.ts';
-import { siblingView, type Sibling, type SiblingJson } from '../conflicts/siblings.ts';
+import { versionView, type NameOfNode, type VersionView } from '../../model/versioning/version-view.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
-import type { Clock } from '../../model/clocks/clock.ts';
-import {
-  versionView,
-  type NameOfNode,
-  type VersionColumns,
-  type VersionView,
-} from '../../model/versioning/version-view.ts';
+import { modelOfRank } from '../../replica/models.ts';
+import type { StoredRow } from '../../replica/port.ts';
+import { siblingView, type Sibling } from '../conflicts/siblings.ts';
 import { jsonOfEmbedding, type EmbeddingView } from '../writes/embedding.ts';
-import { modelOfRank } from '../writes/model.ts';
 
 export interface StoredVector {
   readonly id: string;
@@ -28,19 +23,6 @@ export interface StoredVector {
 }
 
 export type ReadResult = StoredVector | { readonly id: string | null; readonly error: PgquorumError };
-
-export interface StoredRow extends Partial<VersionColumns> {
-  readonly id: string;
-  /** False for a tombstone. */
-  readonly present: boolean;
-  readonly embedding: string | null;
-  readonly metadata: string | null;
-  readonly rank: number | null;
-  readonly crdt?: unknown;
-  readonly siblings?: readonly SiblingJson[];
-  /** All writes of the key that the node has merged, if requested. Null if the key has no version. */
-  readonly seen?: Clock | null;
-}
 
 export interface ReadFrom {
   readonly node: string;

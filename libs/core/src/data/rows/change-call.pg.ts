@@ -3,7 +3,7 @@
  * Otherwise it writes nothing, and starts a job.
  *
  * The keys or the job are the plan of the request. With an idempotency key the plan is its record, which reaches the
- * level before a row is written or the job starts (writes/records.pg.ts). So a repeat gets the first answer, and does
+ * level before a row is written or the job starts (records.ts). So a repeat gets the first answer, and does
  * not touch rows that have begun to match since. Each request counts as a retry, because a repeat that finds no plan
  * would change other rows.
  */
@@ -25,17 +25,11 @@ import { passesAll, type Filter } from '../search/filter.ts';
 import { parseRowFilter } from '../search/filter-sql.ts';
 import { checkPatched } from '../writes/attached.ts';
 import { metadataText } from '../writes/item.ts';
-import type { QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
-import {
-  findRecords,
-  recordTooLate,
-  replicateRecord,
-  storeRecord,
-  type Stored,
-} from '../writes/records.pg.ts';
-import { keyIdOf } from '../writes/transaction.pg.ts';
-import { homesOf } from '../writes/write-order.pg.ts';
-import { asRetry, identify, type WriteContext } from '../writes/writer.pg.ts';
+import type { QuorumReplicator } from '../writes/quorum-replicator.ts';
+import { findRecords, recordTooLate, replicateRecord, storeRecord, type Stored } from '../writes/records.ts';
+import { keyIdOf } from '../../replica/writes.ts';
+import { homesOf } from '../writes/write-order.ts';
+import { asRetry, identify, type WriteContext } from '../writes/request.ts';
 import { changeJobRequest } from './change-job.pg.ts';
 import { batchRows, type ChangedRows, type RowChange, type RowChanger } from './changer.pg.ts';
 
@@ -117,7 +111,7 @@ export class ChangeCalls {
     const { collection, deadline, level, onTimeout } = context;
     const identity = identify(context);
     const key = { request: keyIdOf(identity), bodyHash: identity.bodyHash! };
-    const earlier = commonestPlan(await findRecords(router.nodes, key, { level, deadline }));
+    const earlier = commonestPlan(await findRecords(router.replicas, key, { level, deadline }));
     let stored: Stored | undefined = earlier && { record: earlier, holders: [] };
     if (stored === undefined) {
       const ids = await this.#findAll(context, change);
@@ -126,7 +120,7 @@ export class ChangeCalls {
         throw new PgquorumError('replicas_unavailable', 'no node could start the job');
       const plan: Plan = ids === null ? { job: randomId(), home: home!.name } : { ids };
       const homes = homesOf(router, collection, { id: key.request });
-      stored = await storeRecord(homes, deadline, {
+      stored = await storeRecord(router.replicas, homes, deadline, {
         ...key,
         kind: 'plan',
         name: '',
@@ -134,7 +128,7 @@ export class ChangeCalls {
       });
       if (stored.record.bodyHash !== key.bodyHash) throw new PgquorumError(...keyReused);
     }
-    const reached = await replicateRecord(router.nodes, stored, { level, deadline });
+    const reached = await replicateRecord(router.replicas, stored, { level, deadline });
     if (reached !== level && onTimeout === 'fail') throw recordTooLate(level);
     return stored.record;
   }

@@ -14,15 +14,15 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
-import { deadlineIn } from '../../postgres/session.pg.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
 import { CollectionDirectory } from '../collections/directory.pg.ts';
-import { LevelReader } from '../reads/level-reader.pg.ts';
+import { LevelReader } from '../reads/level-reader.ts';
 import { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { Fencing } from '../writes/fencing.ts';
-import { QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
-import { ReplicaStates } from '../writes/replica-states.pg.ts';
-import { SharedWrites } from '../writes/shared-writes.pg.ts';
-import { Writer, type WriteContext } from '../writes/writer.pg.ts';
+import { QuorumReplicator } from '../writes/quorum-replicator.ts';
+import { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
+import { Writer } from '../writes/writer.ts';
+import type { WriteContext } from '../writes/request.ts';
 import { splitTenant } from '../search/tenant-filter.ts';
 import { RowChanger, type Batch, type RowChange } from './changer.pg.ts';
 import { RowScanner } from './scanner.pg.ts';
@@ -140,22 +140,17 @@ function openParts(members: readonly JobNode[], { settings, logger }: WorkOption
   const nodes = new Nodes(members, { poolMax: 2, application: 'pgquorum rows' });
   const placement = new ShardPlacement(nodes.all, settings);
   nodes.onChange(() => placement.place(nodes.all));
-  const router = new ReplicaRouter({ nodes, placement, directory: new CollectionDirectory(nodes) });
   const states = new ReplicaStates({ nodes, logger, sessionsMax: 1 });
+  const router = new ReplicaRouter({ nodes, states, placement, directory: new CollectionDirectory(nodes) });
   const leases = new RenewedLeases(
     new PostgresLeaseNetwork(settings.cluster, () => nodes.all.map(({ address }) => address)),
   );
-  const replicator = new QuorumReplicator({
-    router,
-    states,
-    logger,
-    fencing: new Fencing(leases.reader),
-  });
+  const replicator = new QuorumReplicator({ router, logger, fencing: new Fencing(leases.reader) });
   const scanner = new RowScanner(router);
   const changer = new RowChanger({
     scanner,
-    writer: new Writer({ router, replicator, shared: new SharedWrites() }),
-    levels: new LevelReader({ router, replicator, states }),
+    writer: new Writer({ router, replicator }),
+    levels: new LevelReader({ router, replicator }),
   });
   return {
     router,

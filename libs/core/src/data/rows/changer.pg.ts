@@ -3,7 +3,7 @@
  *
  * 1. The keys are found on as many replicas as the level needs. So one of them has each write that was acknowledged at
  *    QUORUM, however far the others lag.
- * 2. The usual writer takes the keys (writes/writer.pg.ts). Their coordinator first gets what a majority has of them.
+ * 2. The usual writer takes the keys (writer.ts). Their coordinator first gets what a majority has of them.
  *    Then it locks the rows, tests the filter again, and changes those that still pass.
  *
  * A batch that is repeated under the same idempotency key writes nothing again, and has the same count.
@@ -20,20 +20,22 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
-import type { LevelReader } from '../reads/level-reader.pg.ts';
-import type { Bind, Filter } from '../search/filter.ts';
-import { rowFilterSql } from '../search/filter-sql.ts';
-import { metadataBytesMax, type KeyItem } from '../writes/item.ts';
-import type { WriteKind } from '../writes/shared-writes.pg.ts';
-import { tokenText } from '../writes/token.ts';
+import type { PostgresReplica } from '../../replica/postgres/replica.pg.ts';
 import {
   checkVersioned,
   run,
   writeInSteps,
   type TransactionOptions,
-  type WrittenKey,
-} from '../writes/transaction.pg.ts';
-import type { WriteContext, Writer } from '../writes/writer.pg.ts';
+} from '../../replica/postgres/transaction.pg.ts';
+import { tokenText } from '../../replica/token.ts';
+import { metadataBytesMax, type KeyItem, type WrittenKey } from '../../replica/writes.ts';
+import type { LevelReader } from '../reads/level-reader.ts';
+import { rowFilterSql } from '../search/filter-sql.ts';
+import type { Bind, Filter } from '../search/filter.ts';
+import type { WriteContext } from '../writes/request.ts';
+import { rowKind } from '../writes/row-writes.ts';
+import type { WriteKind } from '../writes/write-kind.ts';
+import type { Writer } from '../writes/writer.ts';
 import type { RowScanner } from './scanner.pg.ts';
 
 /** The number of rows in a batch. Users of a row wait for one batch at most. */
@@ -114,21 +116,21 @@ function throwFirstError(results: readonly (object | { readonly error: PgquorumE
 }
 
 /** Keys whose row does not pass the filter count as not found. */
-const changing = (change: RowChange): WriteKind<KeyItem> => ({
-  readsRows: () => true,
-  bytesOf: () => 0,
-  writeOn: (_node, collection, given) => {
-    const options = { ...given, table: collection.table };
-    return writeInSteps(options, (items) =>
-      changeRows(
-        options,
-        collection,
-        change,
-        items.map(({ id }) => id),
+const changing = (change: RowChange): WriteKind<KeyItem> =>
+  rowKind({
+    bytesOf: () => 0,
+    commitOn: (replica: PostgresReplica, group) =>
+      replica.writeRows(group, (options) =>
+        writeInSteps(options, (items) =>
+          changeRows(
+            options,
+            group.collection,
+            change,
+            items.map(({ id }) => id),
+          ),
+        ),
       ),
-    );
-  },
-});
+  });
 
 /** Changes those of the rows that pass the filter, in a transaction that has begun. */
 export async function changeRows(

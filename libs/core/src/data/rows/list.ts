@@ -5,10 +5,10 @@ import { isOfTenant, plainId } from '../../collections/tenants.ts';
 import { versionView, type NameOfNode, type VersionView } from '../../model/versioning/version-view.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
-import { remainingMs } from '../../postgres/session.pg.ts';
+import { remainingMs } from '../../postgres/deadline.ts';
 import type { Include } from '../search/request.ts';
 import { jsonOfEmbedding, type EmbeddingView } from '../writes/embedding.ts';
-import { modelOfRank } from '../writes/model.ts';
+import { modelOfRank } from '../../replica/models.ts';
 import type { PageRow } from './page.pg.ts';
 import type { RowScanner, Scan } from './scanner.pg.ts';
 

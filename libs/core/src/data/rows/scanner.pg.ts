@@ -15,15 +15,17 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
+import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import { forUsers, remainingMs } from '../../postgres/session.pg.ts';
+import { forUsers } from '../../postgres/session.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
-import { checkConfirmed } from '../reads/level-reader.pg.ts';
-import { isReached } from '../reads/token-reached.pg.ts';
-import { expectHolders, readExpecting, replicaSets } from '../routing/expected-topology.pg.ts';
-import type { ReplicaRouter, Routed } from '../routing/replica-router.pg.ts';
-import { notYetVisible, type Token } from '../writes/token.ts';
+import { checkConfirmed } from '../../replica/postgres/read-rows.pg.ts';
+import { isReached } from '../../replica/postgres/token-reached.pg.ts';
+import { expectHolders, replicaSets } from '../../replica/expected-topology.ts';
+import { readExpecting } from '../../replica/postgres/topology-check.pg.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import type { Routed } from '../routing/router.ts';
+import { notYetVisible, type Token } from '../../replica/token.ts';
 import {
   countRows,
   indexesFor,

@@ -18,7 +18,7 @@ import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid, isObject, notSupported } from '../../platform/requests/fields.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import { namedModel } from '../writes/model.ts';
+import { namedModel } from '../../replica/models.ts';
 import { columnOf, columnSql, idFilterSql } from './filter-columns.ts';
 import {
   isPosition,
@@ -230,7 +230,7 @@ function conditionSql(condition: Condition, target: Target): string {
     : columnSql(column, condition, bind);
 }
 
-/** Rows that have named no model count as rows of the first (writes/model.ts). */
+/** Rows that have named no model count as rows of the first (models.ts). */
 function modelSql(model: unknown, { table, definition }: Filtered): string {
   const { rank } = namedModel(model ?? null, definition.conflicts.models)!;
   return `(greatest(1, (select f.rank from ${versionTable(table)} f

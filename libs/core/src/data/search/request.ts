@@ -18,10 +18,10 @@ import {
   type Embedding,
   type EmbeddingView,
 } from '../writes/embedding.ts';
-import { modelRequired, namedModel } from '../writes/model.ts';
+import { modelRequired, namedModel } from '../../replica/models.ts';
 import { parseToken } from '../writes/options.ts';
 import { checkKey } from '../writes/item.ts';
-import type { Token } from '../writes/token.ts';
+import type { Token } from '../../replica/token.ts';
 
 export const kMax = 10_000;
 export const candidatesMax = 100_000;

@@ -9,22 +9,23 @@
  * them.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { staleMapTries, type CollectionDirectory } from '../collections/directory.pg.ts';
+import { staleMapTries } from '../../replica/expected-topology.ts';
+import type { CollectionDirectory } from '../collections/directory.pg.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import type { Reader } from '../reads/reader.pg.ts';
+import type { Reader } from '../reads/reader.ts';
 import type { ReadResult } from '../reads/stored-vector.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { retry } from '../../platform/loops.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
 import type { OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { pauseForLock } from '../../cluster/nodes/table-locks.pg.ts';
+import { pauseForLock } from '../../cluster/nodes/routed-node.ts';
 import { versionView } from '../../model/versioning/version-view.ts';
 import { jsonOfEmbedding, textOfEmbedding } from '../writes/embedding.ts';
-import { checkTokenOf, notYetVisible } from '../writes/token.ts';
+import { checkTokenOf, notYetVisible } from '../../replica/token.ts';
 import { attempt, connectionsMax, partsOf } from './batch.ts';
 import { coverInTime, NodeSearcher, type FoundRows, type Row } from './node-searcher.pg.ts';
 import { checkDirection, scoreOf, type SearchRequest } from './request.ts';

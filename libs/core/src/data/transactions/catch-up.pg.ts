@@ -6,25 +6,25 @@
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { includes } from '../../model/clocks/clock.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
-import type { Filter } from '../search/filter.ts';
-import { readDigests, type Digest } from '../reads/read-rows.pg.ts';
-import { replicaSets } from '../routing/expected-topology.pg.ts';
-import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { RowScanner } from '../rows/scanner.pg.ts';
-import type { LevelContext } from '../writes/acknowledgement.ts';
-import type { KeyItem } from '../writes/item.ts';
-import { enough, type QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
+import { replicaSets } from '../../replica/expected-topology.ts';
+import type { Digests } from '../../replica/port.ts';
+import { readDigests } from '../../replica/postgres/read-rows.pg.ts';
+import type { KeyItem } from '../../replica/writes.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { enough } from '../routing/router.ts';
+import { RowScanner } from '../rows/scanner.pg.ts';
+import type { Filter } from '../search/filter.ts';
+import type { LevelContext } from '../writes/acknowledgement.ts';
+import { catchUpAll } from '../writes/catch-up.ts';
 
 const findPageRows = 1000;
 
 export class CatchUp {
   readonly #router: ReplicaRouter;
-  readonly #replicator: QuorumReplicator;
 
-  constructor(router: ReplicaRouter, replicator: QuorumReplicator) {
+  constructor(router: ReplicaRouter) {
     this.#router = router;
-    this.#replicator = replicator;
   }
 
   /** Whether other nodes may have writes of the shard that the node of the transaction must get. */
@@ -38,7 +38,7 @@ export class CatchUp {
     const items = all.filter(({ shard }) => this.isNeeded(context, shard));
     if (items.length === 0) return;
     const behind = await this.behind(context, node, items);
-    if (behind.length > 0) await this.#replicator.catchUpAll(context, node, behind);
+    if (behind.length > 0) await catchUpAll(this.#router, context, node, behind);
   }
 
   /** The ids of rows that pass the filter on any of a majority of replicas. Stops when there are more than `max`. */
@@ -70,7 +70,7 @@ export class CatchUp {
     const { nodes } = this.#router;
     const shards = [...new Set(items.map(({ shard }) => shard))];
     const sets = new Map(shards.map((shard) => [shard, replicaSets(collection, shard, nodes)]));
-    const answers = new Map<string, Map<string, Digest>>();
+    const answers = new Map<string, Digests>();
     const isKnown = (shard: ShardNumber): boolean =>
       answers.has(node.name) && isMet('quorum', sets.get(shard)!, new Set(answers.keys()));
     const asked = nodes.all.map(async (replica) => {
@@ -85,7 +85,7 @@ export class CatchUp {
       );
     });
     await enough(asked, () => shards.every(isKnown));
-    const seenBy = (digests: Map<string, Digest> | undefined, id: string) => digests?.get(id)?.seen ?? {};
+    const seenBy = (digests: Digests | undefined, id: string) => digests?.get(id)?.seen ?? {};
     const own = answers.get(node.name);
     return items.filter(
       ({ id, shard }) =>

@@ -28,10 +28,9 @@ import {
   type Timer,
 } from '../../platform/runtime.ts';
 import { runsAtOnce, transactionsAtOnce } from '../../postgres/connection-shares.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
-import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
+import { deadlineIn, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { checkIdempotencyKey, defaultTimeoutMs } from '../writes/options.ts';
-import { idWithBody } from '../writes/writer.pg.ts';
+import { idWithBody } from '../writes/request.ts';
 import { CatchUp } from './catch-up.pg.ts';
 import { NodeChooser } from './choose-nodes.ts';
 import { commit, writersOf, type CommitPlan } from './commit.pg.ts';
@@ -188,14 +187,14 @@ export class Coordinator {
   #isClosed = false;
 
   constructor({ onEnd = () => undefined, ...given }: CoordinatorOptions) {
-    const { router, replicator, settings } = given;
+    const { router, settings } = given;
     this.#onEnd = onEnd;
     this.#parts = {
       ...given,
       chooser: new NodeChooser(router, settings.failureTimeoutMs),
       holders: new LeaseHolders(router.nodes),
       unpreparable: new Set(),
-      catchUp: new CatchUp(router, replicator),
+      catchUp: new CatchUp(router),
       sessions: new TransactionSessions(router.nodes, transactionsAtOnce(settings)),
     };
   }
@@ -327,7 +326,7 @@ export class Coordinator {
         const results = await transaction.execute(operations, deadline);
         return commit(this.#parts, transaction, { ...plan, results });
       };
-      const earlier = (of: KeyAtLevel) => findByKey(this.#parts.router.nodes, of, options.deadline);
+      const earlier = (of: KeyAtLevel) => findByKey(this.#parts.router.replicas, of, options.deadline);
       return this.#onceByKey(plan, earlier, () => this.#counted(attempt));
     }, afterAborts(deadline)).finally(leave);
     return { ...(await this.#acknowledge(committed, options)), results: committed.results ?? [] };
@@ -435,7 +434,6 @@ export class Coordinator {
       used.map(({ collection }) => collection),
     );
     const plan = { ...options, level, id, uuid: parseTransactionId(id).uuid, key };
-    const { nodes } = this.#parts.router;
     const writers = writersOf(transaction, plan).map(({ node }) => node);
     clearTimer(open.timer);
     try {
@@ -444,7 +442,7 @@ export class Coordinator {
         await this.#checkFence(plan);
         return this.#onceByKey(
           plan,
-          (of) => attemptKey(nodes, { ...plan, key: of }, writers),
+          (of) => attemptKey(this.#parts.router, { ...plan, key: of }, writers),
           () => commit(this.#parts, transaction, plan),
         );
       });
@@ -456,7 +454,7 @@ export class Coordinator {
       this.#keepAborted(id, cause);
       // If this fails, the next try asks the nodes of this one.
       if (key !== null)
-        await abortAttempt(nodes, { ...plan, key, deadline: deadlineIn(abortWithinMs) }).catch(
+        await abortAttempt(this.#parts.router, { ...plan, key, deadline: deadlineIn(abortWithinMs) }).catch(
           () => undefined,
         );
       throw cause;
@@ -476,10 +474,12 @@ export class Coordinator {
     return (
       (await earlier(key)) ??
       work().catch(async (cause: unknown) => {
-        const found = await findByKey(this.#parts.router.nodes, key, deadline).catch((failure: unknown) => {
-          // No other error may hide that this transaction may have committed.
-          throw endOf(cause).kind === 'unknown' ? cause : failure;
-        });
+        const found = await findByKey(this.#parts.router.replicas, key, deadline).catch(
+          (failure: unknown) => {
+            // No other error may hide that this transaction may have committed.
+            throw endOf(cause).kind === 'unknown' ? cause : failure;
+          },
+        );
         if (found === null) throw cause;
         return found;
       })
@@ -517,11 +517,7 @@ export class Coordinator {
     const { id, key } = committed;
     if (key === undefined) return answer;
     const level = options.level ?? key.level;
-    const reached = await replicateCommit(
-      this.#parts.router.nodes,
-      { ...committed, key },
-      { ...options, level },
-    );
+    const reached = await replicateCommit(this.#parts.router, { ...committed, key }, { ...options, level });
     if (reached === level) return answer;
     if (options.onTimeout === 'fail')
       throw notYetReached(id, `fewer nodes than consistency=${level} needs had its idempotency key in time`);
@@ -553,12 +549,12 @@ export class Coordinator {
       throw new PgquorumError('transaction_aborted', known.detail, { extra: { reason: known.reason } });
     if (known?.kind === 'empty') return known.committed;
     if (known?.kind === 'repeat') {
-      const first = await findByKey(this.#parts.router.nodes, known.key, deadline);
+      const first = await findByKey(this.#parts.router.replicas, known.key, deadline);
       if (first === null) throw outcomeUnknown(id, 'no node that answers has its idempotency key');
       return first;
     }
     // The markers are only on the nodes that have written, which may be down. Nothing runs again, so any node will do.
-    const first = key && (await findByKey(this.#parts.router.nodes, { ...key, level: 'one' }, deadline));
+    const first = key && (await findByKey(this.#parts.router.replicas, { ...key, level: 'one' }, deadline));
     if (first !== null) return first;
     // Allows for clocks that differ by some minutes.
     if (Math.abs(wallClockMs() - beganMs) > markersKeptMs - transactionMsMax)

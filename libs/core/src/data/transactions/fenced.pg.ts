@@ -13,11 +13,10 @@ import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { everyReplica } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
-import { remainingMs } from '../../postgres/session.pg.ts';
-import { readDigests } from '../reads/read-rows.pg.ts';
-import { replicaSets } from '../routing/expected-topology.pg.ts';
-import { earlierOutcomes, type EarlierOutcome, type EarlierWrite } from '../writes/lost-writes.pg.ts';
+import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
+import { readDigests } from '../../replica/postgres/read-rows.pg.ts';
+import { replicaSets } from '../../replica/expected-topology.ts';
+import { earlierOutcomes, type EarlierOutcome, type EarlierWrite } from '../writes/lost-writes.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
 import type { CommittedRows } from './operations.ts';
 import type { TransactionParts } from './transaction.pg.ts';
@@ -81,7 +80,7 @@ export async function confirmCommit(
 }
 
 async function outcomesOf(
-  { router: { nodes } }: TransactionParts,
+  { router: { nodes, replicas } }: TransactionParts,
   { collection, deadline, now }: { collection: CollectionRow; deadline: Deadline; now: LeasesRead },
   writes: readonly EarlierWrite[],
 ): Promise<EarlierOutcome[]> {
@@ -101,8 +100,10 @@ async function outcomesOf(
       return writes.map(() => new PgquorumError('not_ready', `node ${one.node.name} lacks its rows so far`));
   }
   const leaseOf = collection.writers === undefined ? transactionLease : shardLease;
-  return earlierOutcomes(nodes, { collection, deadline, level: 'quorum', onTimeout: 'fail' }, writes, {
-    resourceOf: (shard) => leaseOf(collection, shard),
-    holderOf: (shard) => now.get(leaseOf(collection, shard))?.holder,
+  return earlierOutcomes(replicas, { collection, deadline, level: 'quorum', onTimeout: 'fail' }, writes, {
+    guard: {
+      resourceOf: (shard) => leaseOf(collection, shard),
+      holderOf: (shard) => now.get(leaseOf(collection, shard))?.holder,
+    },
   });
 }

@@ -1,5 +1,5 @@
 /**
- * Transactions with an idempotency key. They follow the rule of all requests (writes/records.pg.ts). The record
+ * Transactions with an idempotency key. They follow the rule of all requests (records.ts). The record
  * `commit` is written together with the rows, and has the answer.
  *
  * A node may commit and fail before any other has the record. The versions of a transaction that is sent as a whole
@@ -10,7 +10,6 @@
  */
 import { insertRecords } from '../../changelog/request-records.pg.ts';
 import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
@@ -20,7 +19,10 @@ import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import { findRecords, isMajorityUp, recordsOn, replicateRecord, storeRecord } from '../writes/records.pg.ts';
+import type { Replicas } from '../../replica/port.ts';
+import { recordsOn } from '../../replica/postgres/requests.pg.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { findRecords, isMajorityUp, replicateRecord, storeRecord } from '../writes/records.ts';
 import { aborted } from './errors.ts';
 import { commitContent, type Committed, type KeyAtLevel } from './outcome.pg.ts';
 
@@ -46,8 +48,8 @@ const contentOf = ({ kind, content }: RequestRecord): Committed[] =>
 const lineOf = ({ leases }: Committed): number =>
   leases === undefined ? Number.MAX_SAFE_INTEGER : Math.max(0, ...leases.map(({ line }) => line));
 
-const find = (nodes: Nodes, key: KeyAtLevel, deadline: Deadline): Promise<RequestRecord[]> =>
-  findRecords(nodes, key, {
+const find = (replicas: Replicas, key: KeyAtLevel, deadline: Deadline): Promise<RequestRecord[]> =>
+  findRecords(replicas, key, {
     level: key.level,
     deadline,
     isFinal: (record) => contentOf(record).some(({ leases }) => leases === undefined),
@@ -62,10 +64,10 @@ function committedOf(records: readonly RequestRecord[], key: KeyAtLevel): Commit
 
 /** Finds the transaction that has committed with this key. */
 export const findByKey = async (
-  nodes: Nodes,
+  replicas: Replicas,
   key: KeyAtLevel,
   deadline: Deadline,
-): Promise<Committed | null> => committedOf(await find(nodes, key, deadline), key);
+): Promise<Committed | null> => committedOf(await find(replicas, key, deadline), key);
 
 /**
  * Like `findByKey`, for an open transaction that is about to commit on these nodes. If it returns null, no other
@@ -73,7 +75,7 @@ export const findByKey = async (
  * stored before it looks.
  */
 export async function attemptKey(
-  nodes: Nodes,
+  { nodes, replicas }: ReplicaRouter,
   { uuid, key, deadline }: KeyedPlan,
   writers: readonly Node[],
 ): Promise<Committed | null> {
@@ -83,13 +85,14 @@ export async function attemptKey(
     throw aborted('node', 'an idempotency key needs a majority of the nodes, but fewer are up');
   const names = writers.map(({ name }) => name);
   const stored = await storeRecord(
+    replicas,
     nodes.anyOrder(),
     deadline,
     recordOf(key, 'attempt', uuid, names.join(' ')),
   );
-  if ((await replicateRecord(nodes, stored, { level, deadline })) !== level)
+  if ((await replicateRecord(replicas, stored, { level, deadline })) !== level)
     throw aborted('node', 'too few nodes have stored the idempotency key in time');
-  const records = await find(nodes, key, deadline);
+  const records = await find(replicas, key, deadline);
   let committed = committedOf(records, key);
   const ended = new Set([uuid, ...records.flatMap(({ kind, name }) => (kind === 'abort' ? [name] : []))]);
   for (const { kind, name, content } of records) {
@@ -132,12 +135,14 @@ async function endAttempt(
 }
 
 /** For an attempt that has certainly not committed. Later tries then need not ask its nodes, which may be down. */
-export const abortAttempt = (nodes: Nodes, { uuid, key, deadline }: KeyedPlan): Promise<unknown> =>
-  storeRecord(nodes.anyOrder(), deadline, recordOf(key, 'abort', uuid));
+export const abortAttempt = (
+  { nodes, replicas }: ReplicaRouter,
+  { uuid, key, deadline }: KeyedPlan,
+): Promise<unknown> => storeRecord(replicas, nodes.anyOrder(), deadline, recordOf(key, 'abort', uuid));
 
 /** Returns the level that the record of a committed transaction has reached. */
 export async function replicateCommit(
-  nodes: Nodes,
+  { nodes, replicas }: ReplicaRouter,
   committed: Committed & { readonly key: KeyAtLevel },
   { level, deadline }: { readonly level: Consistency; readonly deadline: Deadline },
 ): Promise<Consistency> {
@@ -146,7 +151,7 @@ export async function replicateCommit(
   // A transaction without any operation has used no node.
   const stored =
     visibleOn?.length === 0 && committed.rows.length === 0
-      ? await storeRecord(nodes.anyOrder(), deadline, record)
+      ? await storeRecord(replicas, nodes.anyOrder(), deadline, record)
       : { record, holders: visibleOn ?? [] };
-  return replicateRecord(nodes, stored, { level, deadline });
+  return replicateRecord(replicas, stored, { level, deadline });
 }

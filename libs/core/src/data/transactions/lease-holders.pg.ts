@@ -26,10 +26,9 @@ import {
 import { hasRetryCode } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
-import { remainingMs, within } from '../../postgres/session.pg.ts';
+import { remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
 import { leaseGroups } from '../../shards/writers/wishes.ts';
-import { run } from '../writes/transaction.pg.ts';
+import { run } from '../../replica/postgres/transaction.pg.ts';
 import type { ShardOf } from './choose-nodes.ts';
 import { aborted } from './errors.ts';
 

@@ -12,9 +12,10 @@ import { parseRowFilter } from '../search/filter-sql.ts';
 import { splitTenant } from '../search/tenant-filter.ts';
 import { checkPatched, checkVerb, shapeOf, storedIds } from '../writes/attached.ts';
 import type { EmbeddingView } from '../writes/embedding.ts';
-import { parseIfMatch } from '../writes/if-match.ts';
-import { parseIds, parseItems, type KeyItem, type ParsedItem, type WriteItem } from '../writes/item.ts';
-import { parsePatch, type PatchItem } from '../writes/patch-item.ts';
+import { parseIfMatch } from '../../replica/if-match.ts';
+import { parseIds, parseItems, type ParsedItem } from '../writes/item.ts';
+import type { KeyItem, WriteItem, PatchItem } from '../../replica/writes.ts';
+import { parsePatch } from '../writes/patch-item.ts';
 
 /** The fields of each operation, beside `op` and `collection`. */
 const fieldsOf = {

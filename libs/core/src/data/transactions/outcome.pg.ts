@@ -21,15 +21,14 @@ import { until } from '../../platform/loops.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
-import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
+import { deadlineIn, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { CommittedWrite, LevelOptions } from '../writes/acknowledgement.ts';
-import { tokenText } from '../writes/token.ts';
-import { run } from '../writes/transaction.pg.ts';
-import { tokenOfWrites } from '../writes/write-token.pg.ts';
+import { tokenText } from '../../replica/token.ts';
+import { run } from '../../replica/postgres/transaction.pg.ts';
+import { tokenOfWrites } from '../writes/write-token.ts';
 import { outcomeUnknown } from './errors.ts';
 import { confirmCommit, type ShardLease } from './fenced.pg.ts';
 import type { CommittedRows, OperationResult } from './operations.ts';
@@ -267,7 +266,7 @@ async function acknowledgeIn(
   );
   const [acknowledged, token] = await Promise.all([
     replicator.awaitLog(context, writes, { checksLeases }),
-    tokenOfWrites(context, writes, router.nodes),
+    tokenOfWrites(context, writes, router.replicas),
   ]);
   const all = [...acknowledged.values()];
   const refusal = all.find((one) => one.refusal !== undefined)?.refusal;

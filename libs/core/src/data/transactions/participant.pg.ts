@@ -23,17 +23,24 @@ import { socketOf } from '../../postgres/driver/fields.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
 import { rollBack } from '../../postgres/transaction.pg.ts';
-import { readRows } from '../reads/read-rows.pg.ts';
-import type { StoredRow } from '../reads/stored-vector.ts';
-import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
+import { readRows } from '../../replica/postgres/read-rows.pg.ts';
+import type { StoredRow } from '../../replica/port.ts';
+import { assertTopology } from '../../replica/postgres/topology-check.pg.ts';
+import type { ExpectedTopology } from '../../replica/expected-topology.ts';
 import { changeRows } from '../rows/changer.pg.ts';
 import { indexesFor, readPage } from '../rows/page.pg.ts';
 import type { Filter } from '../search/filter.ts';
 import { rowFilterSql } from '../search/filter-sql.ts';
-import { checkIfMatch } from '../writes/if-match.ts';
-import type { KeyItem, WriteItem } from '../writes/item.ts';
-import { patchesRow, type PatchItem } from '../writes/patch-item.ts';
-import { patchOne } from '../writes/patch-transaction.pg.ts';
+import { checkIfMatch } from '../../replica/if-match.ts';
+import {
+  patchesRow,
+  type KeyItem,
+  type WriteItem,
+  type PatchItem,
+  type RequestIdentity,
+  type WrittenKey,
+} from '../../replica/writes.ts';
+import { patchOne } from '../../replica/postgres/patch-transaction.pg.ts';
 import {
   beginWrite,
   byBytes,
@@ -41,10 +48,8 @@ import {
   nameModel,
   run,
   upsertItems,
-  type RequestIdentity,
   type TransactionOptions,
-  type WrittenKey,
-} from '../writes/transaction.pg.ts';
+} from '../../replica/postgres/transaction.pg.ts';
 import { aborted } from './errors.ts';
 import type { Holder } from './lease-holders.pg.ts';
 import type { Condition } from './operations.ts';

@@ -8,7 +8,8 @@ import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import { createPool } from '../../postgres/connect.pg.ts';
 import { detectLostClient } from '../../postgres/connection-budget.pg.ts';
-import { deadlineIn, forUsers, withSession } from '../../postgres/session.pg.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
+import { forUsers, withSession } from '../../postgres/session.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 
 /** A connection that its user keeps between requests. */

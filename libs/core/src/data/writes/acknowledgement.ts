@@ -1,28 +1,25 @@
 /**
  * The answer to the caller of a write: which nodes have it, and whether they are enough for the level. It is made after
- * quorum-replicator.pg.ts has sent the write to the replicas. Pure.
+ * quorum-replicator.ts has sent the write to the replicas. Pure.
  */
-import { type Consistency } from '../../platform/config/levels.ts';
-import { isMet, reachedBy, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
-import type { VersionView } from '../../model/versioning/version-view.ts';
-import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { Fence } from '../../cluster/topology/lease-names.ts';
-import type { ShardNumber, Version } from '../../model/versioning/version.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { WriteChange } from '../../model/changes/change.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
+import { isMet, reachedBy, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
+import type { VersionView } from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
+import type { AwaitedKey, Winner } from '../../replica/port.ts';
+import type { Unchanged } from '../../replica/writes.ts';
 
 export interface LevelOptions {
   readonly level: Consistency;
   /** What to answer if a write is committed, but too few replicas acknowledge it in time. */
   readonly onTimeout: 'fail' | 'degrade';
-}
-
-/** The version of a key on a replica, and everything that the replica has seen of the key. */
-export interface Winner {
-  readonly version: Version;
-  readonly seen: Clock;
 }
 
 export interface Acknowledgement {
@@ -126,19 +123,14 @@ export interface CommittedWrite {
   readonly clock?: Clock;
   /** True if the transaction that committed it has found that the identity of its node is confirmed. */
   readonly isConfirmed?: boolean;
+  /** For a fresh write: the state of its key, if that was read along with the commit. */
+  readonly state?: WriteChange | undefined;
+  /** For a fresh patch: the values that need not be sent to the replicas. */
+  readonly unchanged?: Unchanged | undefined;
 }
 
 /** A key on its way to its replicas. */
-export interface PendingKey {
-  readonly id: string;
-  readonly shard: ShardNumber;
-  /** The writes that a replica must have seen. Empty: whatever the source has. */
-  readonly dots: readonly Dot[];
-  /**
-   * The id of their request, if it has an idempotency key. A replica must remember it too, even if it has got the
-   * writes only inside a later one. Otherwise a retry that asks a majority could miss them, and write again.
-   */
-  readonly request?: string | undefined;
+export interface PendingKey extends AwaitedKey {
   /** Names of the nodes that have them. */
   readonly holders: Set<string>;
   sets: ReplicaSets;

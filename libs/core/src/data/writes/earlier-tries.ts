@@ -2,17 +2,16 @@
  * Keeps the tries of one request beyond ONE from undoing the writes that came after its acknowledgement. A partition
  * can hide one try from another. Then the request is written twice, and either write may have the later time.
  */
-import { wallClockMs } from '../../platform/runtime.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { RoutedNodes } from '../../cluster/nodes/routed-node.ts';
 import type { ReplicaSets } from '../../model/consistency.ts';
-import { replicaSets } from '../routing/expected-topology.pg.ts';
+import { wallClockMs } from '../../platform/runtime.ts';
+import { replicaSets } from '../../replica/expected-topology.ts';
+import type { KeyItem, RequestIdentity } from '../../replica/writes.ts';
 import type { LevelContext } from './acknowledgement.ts';
-import type { KeyItem } from './item.ts';
-import type { RequestIdentity } from './transaction.pg.ts';
 
 type Context = LevelContext & { readonly keyed: { readonly isRetry?: boolean | undefined } | null };
 
-/** In a leased collection, the epochs of the writers decide between the tries (lost-writes.pg.ts). */
+/** In a leased collection, the epochs of the writers decide between the tries (lost-writes.ts). */
 const isAtRisk = ({ level, collection }: Context): boolean =>
   level !== 'one' && collection.writers === undefined;
 
@@ -20,11 +19,15 @@ const isAtRisk = ({ level, collection }: Context): boolean =>
  * An earlier try may have been acknowledged, unless the request is marked as the first. So it writes only if a majority
  * of each of these sets has been asked for that try.
  */
-export function replicasToAsk(context: Context, nodes: Nodes, items: readonly KeyItem[]): ReplicaSets {
+export function replicasToAsk(context: Context, nodes: RoutedNodes, items: readonly KeyItem[]): ReplicaSets {
   return context.keyed?.isRetry === false || context.level === 'one' ? [] : replicasOf(context, nodes, items);
 }
 
-export function replicasOf(context: LevelContext, nodes: Nodes, items: readonly KeyItem[]): ReplicaSets {
+export function replicasOf(
+  context: LevelContext,
+  nodes: RoutedNodes,
+  items: readonly KeyItem[],
+): ReplicaSets {
   const shards = new Set(items.map(({ shard }) => shard));
   return [...shards].flatMap((shard) => replicaSets(context.collection, shard, nodes));
 }
@@ -42,11 +45,11 @@ const aheadMsMax = 60_000;
  */
 export function afterEarlierTries(
   context: Context,
-  nodes: Nodes,
+  nodes: RoutedNodes,
   request: RequestIdentity,
-  mayBeCommitted: boolean,
 ): RequestIdentity {
-  if ((context.keyed?.isRetry !== true && !mayBeCommitted) || !isAtRisk(context)) return request;
+  if ((context.keyed?.isRetry !== true && request.mayBeCommitted !== true) || !isAtRisk(context))
+    return request;
   const times = nodes.all.map(({ nowMs }) => nowMs ?? 0);
   return { ...request, notBeforeMs: Math.min(Math.max(...times), wallClockMs() + aheadMsMax) };
 }

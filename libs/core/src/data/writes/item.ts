@@ -1,43 +1,21 @@
 /**
  * Parses the items of a write. An invalid item carries its own error. An unknown field makes the whole request fail.
  */
-import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { withTenantField } from '../../collections/tenants.ts';
-import type { KeyTexts } from '../../model/changes/change.ts';
-import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
-import { shardOf, type Partitioned } from '../../model/placement/partitioning.ts';
-import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
-import { isRawNumber } from '../../platform/requests/lossless-json.ts';
-import { mapInTurns } from '../../platform/event-loop/turns.ts';
 import type { CrdtFields } from '../../model/crdt/field.ts';
 import { valuesProblem } from '../../model/crdt/operation.ts';
+import { shardOf, type Partitioned } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
+import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
+import { mapInTurns } from '../../platform/event-loop/turns.ts';
+import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
+import { isRawNumber } from '../../platform/requests/lossless-json.ts';
+import { modelOfEmbedding, namedModel, type Models } from '../../replica/models.ts';
+import { metadataBytesMax, type WriteItem } from '../../replica/writes.ts';
 import { embeddingBytes, VectorArena, type EmbeddingShape } from './embedding.ts';
-import { modelOfEmbedding, namedModel, type Models, type NamedModel } from './model.ts';
 
 export const keyBytesMax = 512;
-export const metadataBytesMax = 1024 * 1024;
 export const metadataLevelsMax = 64;
-
-/** Refers to a vector by its key. */
-export interface KeyItem {
-  readonly id: string;
-  readonly shard: ShardNumber;
-}
-
-export interface WriteItem extends KeyItem {
-  /** In the binary format of its type. Null: no embedding. */
-  readonly embedding: Buffer | null;
-  /** JSON text of an object. Null: an existing row keeps its metadata. */
-  readonly metadata: string | null;
-  readonly model: NamedModel | null;
-  /** JSON text with the values that the CRDT fields shall have. Only set by imports. */
-  readonly crdt?: string;
-}
-
-/** The parts of the key that an id stands for. */
-export const keyOf = ({ table }: CollectionRow, id: string): KeyTexts =>
-  table.key.length === 1 ? [id] : (JSON.parse(id) as string[]);
 
 /** Returns the stored id for an id that a caller has sent. Throws if it is not a valid id of the collection. */
 export type StoredIdOf = (id: unknown) => string;

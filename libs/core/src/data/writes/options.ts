@@ -1,6 +1,6 @@
 /** Parses the query options of writes and reads. Pure. */
 import { integerParameter, invalid, oneOf, unknownField } from '../../platform/requests/fields.ts';
-import { decodeToken, type Token } from './token.ts';
+import { decodeToken, type Token } from '../../replica/token.ts';
 import { levels, type Consistency } from '../../platform/config/levels.ts';
 
 export const defaultTimeoutMs = 10_000;

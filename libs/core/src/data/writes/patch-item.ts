@@ -1,32 +1,14 @@
 /** Parses and checks a patch of one vector: the changes of the row, and the operations on its CRDT fields. Pure. */
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import { checkTenantField, tenantFieldOf, tenantOfId } from '../../collections/tenants.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
-import { shardOf } from '../../model/placement/partitioning.ts';
-import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
 import { parseOperations } from '../../model/crdt/operation.ts';
-import type { ShardNumber } from '../../model/versioning/version.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
+import { modelOfEmbedding, namedModel } from '../../replica/models.ts';
+import type { PatchItem } from '../../replica/writes.ts';
 import { embeddingBytes } from './embedding.ts';
 import { checkEmbeddingFields, metadataText } from './item.ts';
-import { modelOfEmbedding, namedModel, type NamedModel } from './model.ts';
-
-export interface PatchItem {
-  readonly id: string;
-  readonly shard: ShardNumber;
-  /** JSON text of a merge patch. Null: the metadata stays as it is. */
-  readonly metadata: string | null;
-  /** In the binary format of its type. Undefined: the embedding stays as it is. */
-  readonly embedding: Buffer | null | undefined;
-  readonly model: NamedModel | null;
-  /** JSON text of the operations, by field. Null: none. */
-  readonly operations: string | null;
-  /** `<origin>.<counter>`: the patch applies only if the vector has this version. */
-  readonly ifMatch: string | null;
-}
-
-/** Whether the patch changes the row itself. Operations on CRDT fields alone keep its version. */
-export const patchesRow = ({ metadata, embedding }: PatchItem): boolean =>
-  metadata !== null || embedding !== undefined;
 
 const fields = ['metadata', 'embedding', 'model', 'crdt'];
 

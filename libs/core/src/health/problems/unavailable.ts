@@ -1,6 +1,6 @@
 /**
  * Finds what callers cannot do now. Problems name the causes, and this names their effects. It counts replicas by the
- * rules by which a gateway refuses a request (data/writes/quorum-replicator.pg.ts, model/shards/cover.ts). Pure.
+ * rules by which a gateway refuses a request (data/writes/quorum-replicator.ts, model/shards/cover.ts). Pure.
  */
 import { isMet } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/levels.ts';

@@ -8,7 +8,7 @@ import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { createLogger } from '../../platform/observability/logger.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
-import { deadlineIn, within } from '../../postgres/session.pg.ts';
+import { deadlineIn, within } from '../../postgres/deadline.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { settled } from '../../postgres/settled.ts';
 import { versionTable } from '../../collections/trigger.ts';

@@ -1,0 +1,269 @@
+/**
+ * Finds a node for each item of a request. Writes, reads by id, exports and calls about conflicts all come through
+ * here.
+ *
+ * - Items with the same first node are sent there together.
+ * - If a node fails, its items go to the next nodes of their shards.
+ * - If a node refuses the shard map (`stale-map`), the gateway reads the map again and retries.
+ * - A write in a leased collection goes only to the writer of its shard. It waits while the shard changes its writer.
+ * - If the table is locked on a node, its items go to the next nodes too. If none of them can help, they wait for the
+ *   lock.
+ * - Any other error fails only the items that were sent to that node.
+ */
+import { pauseForLock, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/routed-node.ts';
+import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { isKind, isNodeFailure } from '../../postgres/classify.ts';
+import { timeOver, isOver, type Deadline } from '../../postgres/deadline.ts';
+import { otherWriterIn } from '../../postgres/request-error.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { staleMapTries } from '../../replica/expected-topology.ts';
+import type { Replicas } from '../../replica/port.ts';
+
+export interface Routed {
+  readonly shard: ShardNumber;
+}
+
+/** The routing state of a group of items that were sent to the same nodes. */
+export interface RouteState<N extends RoutedNode = RoutedNode> {
+  /** The collection, with the newest shard map that was read for these items. */
+  readonly collection: CollectionRow;
+  /** Nodes that failed, or that had none of the items. */
+  readonly tried: ReadonlySet<N>;
+  /** Nodes that refused the map. They are asked again with a newer one. */
+  readonly refused: ReadonlySet<N>;
+  readonly refusals: number;
+  /** The last failure of a node. */
+  readonly cause: unknown;
+  /** Names the lock of the first node whose table was locked. */
+  readonly lock?: PgquorumError | undefined;
+  /** A node has answered that it lacks the items. That answer is valid even if another node is locked. */
+  readonly isAnswered?: true;
+}
+
+export interface Route<T extends Routed, N extends RoutedNode = RoutedNode> {
+  readonly collection: CollectionRow;
+  readonly deadline: Deadline;
+  readonly writes?: true;
+  /** The items must not go to another node because of a lock. */
+  readonly waitsForLock?: boolean;
+  /** The nodes that may serve an item, the best one first. */
+  order(item: T, state: RouteState<N>): readonly N[];
+  /** Resolves with the items for which the next node must be asked. */
+  work(node: N, items: readonly T[], state: RouteState<N>): Promise<readonly T[]>;
+  /**
+   * Called with the items that no node has served. `node` is the one that refused them, or null when no node was left
+   * to ask. In that case `cause` is null if none of the nodes failed.
+   */
+  failed(items: readonly T[], cause: unknown, node: N | null): Promise<void> | void;
+  /** After a node refused the map, asks it for each shard separately: it did not say which shards it lacks. */
+  readonly partsRefused?: boolean;
+}
+
+/** The part of CollectionDirectory that follows changes of a shard map. */
+export interface Directory {
+  newerThan(collection: CollectionRow, deadline: Deadline): Promise<CollectionRow>;
+  forget(name: string): void;
+}
+
+export interface RouterParts<N extends RoutedNode> {
+  readonly replicas: Replicas<N>;
+  readonly placement: ShardPlacement;
+  readonly directory: Directory;
+}
+
+/**
+ * Where upserts, deletes and reads at ONE go, so that a gateway reads where it has written. The primary of a leased
+ * shard is its writer. If no replica is in the zone of the gateway, the primary counts as the nearest.
+ */
+export const usualReplica = ({ definition }: CollectionRow): 'primary' | 'nearest' =>
+  definition.writes === 'leased' ? 'primary' : (definition.coordinator ?? 'nearest');
+
+export class Router<N extends RoutedNode = RoutedNode> {
+  readonly nodes: RoutedNodes<N>;
+  readonly replicas: Replicas<N>;
+  readonly placement: ShardPlacement;
+  readonly directory: Directory;
+
+  constructor(parts: RouterParts<N>) {
+    this.nodes = parts.replicas.nodes;
+    this.replicas = parts.replicas;
+    this.placement = parts.placement;
+    this.directory = parts.directory;
+  }
+
+  /** The replicas of a shard: the chosen one first, then nodes whose table is locked, and nodes that are down last. */
+  replicasOf(collection: CollectionRow, shard: ShardNumber, choice = usualReplica(collection)): N[] {
+    const rank = (node: N): number => (node.isUp ? Number(node.locks.stopsWrites(collection.name)) : 2);
+    return this.nodes
+      .inOrder(this.placement.replicasOf(collection, shard), choice)
+      .filter((node) => !this.nodes.lacks(node, collection.name))
+      .sort((a, b) => rank(a) - rank(b));
+  }
+
+  /** Resolves when each item is done or has failed. Rejects only when `failed` throws. */
+  run<T extends Routed>(items: readonly T[], route: Route<T, N>): Promise<void> {
+    const { collection } = route;
+    return this.#route(items, route, {
+      collection,
+      tried: new Set(),
+      refused: new Set(),
+      refusals: 0,
+      cause: null,
+    });
+  }
+
+  async #route<T extends Routed>(
+    items: readonly T[],
+    route: Route<T, N>,
+    state: RouteState<N>,
+  ): Promise<void> {
+    const writers = route.writes && state.collection.writers;
+    const orderOf = (item: T): readonly N[] => {
+      if (writers === undefined) return route.order(item, state);
+      const writer = this.nodes.byName(writers.byShard[item.shard]?.node ?? '');
+      return writer === undefined ? [] : [writer];
+    };
+    const nextOf = (item: T): N | undefined =>
+      orderOf(item).find((node) => !state.tried.has(node) && !this.nodes.lacks(node, state.collection.name));
+    await Promise.all(
+      [...Map.groupBy(items, nextOf)].flatMap(([node, group]): unknown[] => {
+        if (node === undefined && writers !== undefined && state.tried.size === 0)
+          return [this.#awaitWriter(group, route, state)];
+        if (node === undefined && state.lock !== undefined && state.isAnswered === undefined)
+          return [this.#awaitLock(group, route, state)];
+        if (node === undefined) return [route.failed(group, noneLeft(state.cause), null)];
+        const apart = route.partsRefused === true && state.refused.has(node);
+        const parts = apart ? [...Map.groupBy(group, ({ shard }) => shard).values()] : [group];
+        return parts.map((part) => this.#ask(node, part, route, state));
+      }),
+    );
+  }
+
+  async #ask<T extends Routed>(
+    node: N,
+    items: readonly T[],
+    route: Route<T, N>,
+    state: RouteState<N>,
+  ): Promise<void> {
+    const next = { ...state, tried: new Set([...state.tried, node]) };
+    let left: readonly T[];
+    try {
+      left = await route.work(node, items, state);
+    } catch (cause) {
+      if (hasCode(cause, 'table_busy'))
+        return route.waitsForLock === true
+          ? this.#awaitLock(items, route, { ...state, lock: cause })
+          : this.#route(items, route, { ...next, lock: state.lock ?? cause });
+      const isElsewhere = isNodeFailure(cause) || isKind(cause, 'stale-leases');
+      const lacksWriter =
+        isKind(cause, 'stale-map') || isElsewhere || (hasCode(cause, 'timeout') && !node.isUp);
+      if (route.writes && state.collection.writers !== undefined && lacksWriter)
+        return this.#awaitWriter(items, route, { ...state, cause });
+      if (isKind(cause, 'stale-map') && state.refusals < staleMapTries)
+        return this.#routeByNewerMap(node, items, route, state);
+      if (isElsewhere) return this.#route(items, route, { ...next, cause });
+      if (isKind(cause, 'stale-definition')) this.directory.forget(state.collection.name);
+      const use = { collection: state.collection.name, access: route.writes ? 'write' : 'read' } as const;
+      return route.failed(
+        items,
+        (hasCode(cause, 'timeout') ? node.locks.errorFor(use) : undefined) ?? cause,
+        node,
+      );
+    }
+    if (left.length > 0) await this.#route(left, route, { ...next, isAnswered: true });
+  }
+
+  /** Tries all nodes again, until the deadline. */
+  async #awaitLock<T extends Routed>(
+    items: readonly T[],
+    route: Route<T, N>,
+    state: RouteState<N>,
+  ): Promise<void> {
+    if (!(await pauseForLock(route.deadline))) return route.failed(items, state.lock, null);
+    await this.#route(items, route, { ...state, tried: new Set(), lock: undefined });
+  }
+
+  /** Tries again with the newest writers, until the deadline. */
+  async #awaitWriter<T extends Routed>(
+    items: readonly T[],
+    route: Route<T, N>,
+    state: RouteState<N>,
+  ): Promise<void> {
+    let collection: CollectionRow;
+    try {
+      if (isOver(route.deadline)) throw timeOver(route.deadline);
+      collection = await this.directory.newerThan(state.collection, route.deadline);
+    } catch (cause) {
+      const isLate = isOver(route.deadline) || hasCode(cause, 'timeout');
+      return route.failed(items, isLate ? noWriter(state, items[0]!) : cause, null);
+    }
+    await this.#route(items, route, { ...state, collection, tried: new Set() });
+  }
+
+  async #routeByNewerMap<T extends Routed>(
+    node: N,
+    items: readonly T[],
+    route: Route<T, N>,
+    state: RouteState<N>,
+  ): Promise<void> {
+    let collection: CollectionRow;
+    try {
+      collection = await this.directory.newerThan(state.collection, route.deadline);
+    } catch (cause) {
+      return route.failed(items, cause, null);
+    }
+    const refused = new Set([...state.refused, node]);
+    await this.#route(items, route, { ...state, collection, refused, refusals: state.refusals + 1 });
+  }
+}
+
+function noneLeft(cause: unknown): PgquorumError | null {
+  if (cause === null) return null;
+  return hasCondition(cause, 'lease_epoch_unknown')
+    ? new PgquorumError(
+        'fenced',
+        'no node with the shard knows this epoch of the lease; nothing was written',
+        { cause },
+      )
+    : new PgquorumError('replicas_unavailable', 'no node with the shard could serve the request', { cause });
+}
+
+function noWriter({ collection: { name, writers }, cause }: RouteState, { shard }: Routed): PgquorumError {
+  if (hasCondition(cause, 'lease_epoch_unknown')) return noneLeft(cause)!;
+  // The node had confirmed that it is the writer of the request's shards, so the trigger refused a different shard.
+  const other = otherWriterIn(cause);
+  if (other !== null)
+    return new PgquorumError(
+      'writer_elsewhere',
+      `a foreign key or a trigger of ${name} changes rows that another node writes: ${other}; transfer the ` +
+        'shards of these tables to one node',
+      { cause },
+    );
+  const writer = writers?.byShard[shard]?.node;
+  const why =
+    writer === undefined ? 'no node holds its lease' : `${writer} holds its lease, but is down or not ready`;
+  return new PgquorumError('writer_elsewhere', `shard ${shard} of ${name} got no writer in time: ${why}`, {
+    cause,
+  });
+}
+
+/** Resolves when enough of them have answered, or when all have. */
+export function enough(asked: readonly Promise<unknown>[], isEnough: () => boolean): Promise<void> {
+  return new Promise((resolve) => {
+    const check = (): void => {
+      if (isEnough()) resolve();
+    };
+    for (const one of asked) one.then(check, check);
+    void Promise.allSettled(asked).then(() => resolve());
+  });
+}
+
+/**
+ * Whether a question to several nodes should go on without this one. A node that joins may have no tables yet, and one
+ * that leaves may lose them at any moment.
+ */
+export const cannotAnswer = (node: RoutedNode, cause: unknown): boolean =>
+  isNodeFailure(cause) || hasCode(cause, 'overloaded') || node.isAside;

@@ -1,0 +1,82 @@
+/**
+ * Waits until the change log has brought writes to enough replicas, however long that takes within the deadline. The
+ * caller must know that the identity of the nodes that committed them was confirmed.
+ */
+import { roundTripTo, type RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import { everyReplica, isMet } from '../../model/consistency.ts';
+import { until } from '../../platform/loops.ts';
+import { clearTimer, setTimer } from '../../platform/runtime.ts';
+import { isOver, remainingMs } from '../../postgres/deadline.ts';
+import { replicaSets } from '../../replica/expected-topology.ts';
+import type { Patient } from '../../replica/port.ts';
+import type { Router } from '../routing/router.ts';
+import type { CommittedWrite, LevelContext, PendingKey } from './acknowledgement.ts';
+
+type Awaited = PendingKey & Pick<CommittedWrite, 'coordinator'>;
+
+/** After this time and these round trips, the replicas are chosen again. */
+const roundMs = 500;
+const roundTrips = 4;
+const refusedPauseMs = 50;
+
+/** Returns the keys with their holders, by id. */
+export async function awaitLog(
+  router: Router,
+  context: LevelContext,
+  writes: readonly CommittedWrite[],
+): Promise<Map<string, PendingKey>> {
+  const { nodes, directory } = router;
+  const { level, deadline } = context;
+  let { collection } = context;
+  const keys = writes.map(({ id, shard, dots, coordinator, fresh }): Awaited => {
+    const holders = new Set(fresh ? [coordinator] : []);
+    return { id, shard, dots, coordinator, holders, sets: replicaSets(collection, shard, nodes) };
+  });
+  // The replicas refuse to answer if they have another shard map. If no node can be asked, the old one must do.
+  const readMap = async (): Promise<void> => {
+    const older = collection;
+    collection = await directory.newerThan(older, deadline).catch(() => older);
+    for (const key of keys) key.sets = replicaSets(collection, key.shard, nodes);
+  };
+  const isDone = async (pauses: number): Promise<boolean> => {
+    if (pauses > 0) await readMap();
+    if (isOver(deadline)) return true;
+    await round(router, { ...context, collection }, keys);
+    return keys.every(({ sets, holders }) => isMet(level, sets, holders));
+  };
+  if (!(await until(isDone, { everyMs: refusedPauseMs, deadline }))) await readMap();
+  return new Map(keys.map((key) => [key.id, key]));
+}
+
+async function round(
+  { nodes, replicas }: Router,
+  { collection, level, deadline }: LevelContext,
+  keys: readonly Awaited[],
+): Promise<void> {
+  const isDone = ({ sets, holders }: Awaited): boolean => isMet(level, sets, holders);
+  const left = new Set(keys.filter((key) => !isDone(key)));
+  if (left.size === 0) return;
+  const over = Promise.withResolvers<unknown>();
+  const patient: Patient = new Set();
+  const wait = async (node: RoutedNode, some: readonly Awaited[]): Promise<void> => {
+    const source = nodes.byName(some[0]!.coordinator) ?? node;
+    const arrived = await replicas.of(node).awaitWrites(source, { collection, keys: some }, patient);
+    for (const key of some) {
+      if (arrived.has(key)) key.holders.add(node.name);
+      if (isDone(key)) left.delete(key);
+    }
+    if (left.size === 0) over.resolve(null);
+  };
+  const waits = nodes.all.flatMap((node) => {
+    const lacks = ({ sets, holders }: Awaited): boolean =>
+      node.isUp && everyReplica(sets).includes(node.name) && !holders.has(node.name);
+    const byOrigin = Map.groupBy([...left].filter(lacks), ({ coordinator }) => coordinator);
+    return [...byOrigin.values()].map((some) => wait(node, some));
+  });
+  void Promise.all(waits).then(over.resolve);
+  const withinMs = roundMs + roundTrips * Math.max(...nodes.all.map(roundTripTo));
+  const timer = setTimer(() => over.resolve(null), Math.min(withinMs, remainingMs(deadline)));
+  await over.promise;
+  clearTimer(timer);
+  for (const giveUp of patient) giveUp();
+}

@@ -1,0 +1,137 @@
+/**
+ * Lets a write that depends on the row build on everything that was acknowledged before it. Any replica may commit
+ * upserts and deletes, so the coordinator may lack the last ones. A patch of the old row could undo them, or revive a
+ * deleted row. Only the writer of a leased collection has all writes.
+ *
+ * `seenByOthers` only asks what a majority has seen. `catchUp` brings that to the node.
+ */
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
+import { everyReplica, isMet, type ReplicaSets } from '../../model/consistency.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { isKind } from '../../postgres/classify.ts';
+import { expectHolders, replicaSets } from '../../replica/expected-topology.ts';
+import { keyOf, type KeyItem, type Unchanged } from '../../replica/writes.ts';
+import { RowsNeeded } from '../../replication/apply/target/outcomes.ts';
+import { enough, type Router } from '../routing/router.ts';
+import type { LevelContext } from './acknowledgement.ts';
+
+/**
+ * A patch must build on all writes that a majority of these replicas has. Beyond ONE they are those of the shard. At
+ * ONE they are the primary and the replica in the gateway's zone, so that a caller's patch builds on its own upsert.
+ * Returns null if no other node needs to be asked.
+ */
+export function baseReplicas(
+  { nodes, placement }: Router,
+  { collection, level }: LevelContext,
+  { node, item: { shard } }: { readonly node: RoutedNode; readonly item: KeyItem },
+): ReplicaSets | null {
+  if (collection.writers !== undefined) return null;
+  if (level !== 'one') return replicaSets(collection, shard, nodes);
+  const replicas = placement.replicasOf(collection, shard);
+  const [nearest] = nodes.inOrder(replicas, 'nearest');
+  if (nearest === undefined || nearest === node || nodes.inOrder(replicas)[0] !== node) return null;
+  return nearest.takesWrites && !nearest.commits.isStalled ? [[node.name, nearest.name]] : null;
+}
+
+/** Some keys on the node that is to write them. A majority of each of the sets has to be asked. */
+export interface Lagging {
+  readonly node: RoutedNode;
+  readonly items: readonly KeyItem[];
+  readonly sets: ReplicaSets;
+}
+
+/** Calls `ask` for the other replicas, until a majority has answered or `givesUp`. Returns whether it has. */
+async function askMajority(
+  { nodes }: Router,
+  { node, sets }: Lagging,
+  ask: (other: RoutedNode) => Promise<void>,
+  givesUp = (): boolean => false,
+): Promise<boolean> {
+  const answered = new Set([node.name]);
+  const isEnough = (): boolean => isMet('quorum', sets, answered);
+  if (isEnough()) return true;
+  const asked = everyReplica(sets)
+    .flatMap((name) => nodes.byName(name) ?? [])
+    .filter((other) => other !== node && other.isUp)
+    .map((other) => ask(other).then(() => answered.add(other.name)));
+  await enough(asked, () => isEnough() || givesUp());
+  return isEnough();
+}
+
+/** Returns what the other replicas have seen of each key, by id. Returns null if too few of them answer. */
+export async function seenByOthers(
+  router: Router,
+  { collection, deadline }: LevelContext,
+  lagging: Lagging,
+): Promise<ReadonlyMap<string, Clock> | null> {
+  const { items } = lagging;
+  const keys = { collection, items, deadline, expected: expectHolders(collection, items, router.nodes) };
+  const seen = new Map<string, Clock>();
+  const isKnown = await askMajority(router, lagging, async (other) => {
+    for (const [id, digest] of await router.replicas.of(other).readVersions(keys))
+      seen.set(id, join(seen.get(id) ?? emptyClock, digest.seen ?? emptyClock));
+  });
+  return isKnown ? new Map(seen) : null;
+}
+
+/** Brings the node what a majority has of the keys. */
+export async function catchUp(
+  router: Router,
+  { collection, deadline }: LevelContext,
+  lagging: Lagging,
+): Promise<void> {
+  const { nodes, replicas } = router;
+  const { node, items } = lagging;
+  await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
+  const wanted = {
+    table: collection.table,
+    keys: items.map(({ id }) => keyOf(collection, id)),
+    durable: new Set<string>(),
+    deadline,
+    expected: expectHolders(collection, items, nodes),
+  };
+  let refusal: unknown;
+  const bringFrom = async (other: RoutedNode, unchanged?: Unchanged): Promise<void> => {
+    const states = await replicas
+      .of(other)
+      .readStates({ ...wanted, unchanged })
+      .catch((cause: unknown) => {
+        if (isKind(cause, 'stale-map') || hasCode(cause, 'table_busy')) refusal = cause;
+        throw cause;
+      });
+    if (states.size === 0) return;
+    await replicas
+      .of(node)
+      .mergeStates(collection, [...states.values()], deadline)
+      .catch((cause: unknown) => {
+        if (cause instanceof RowsNeeded && unchanged !== undefined) return bringFrom(other);
+        refusal = cause;
+        throw cause;
+      });
+  };
+  // Usually the node has the row, so the row is read only if it does not.
+  const bring = (other: RoutedNode): Promise<void> => bringFrom(other, { kind: 'row' });
+  if (await askMajority(router, lagging, bring, () => isKind(refusal, 'stale-map'))) return;
+  throw (
+    refusal ??
+    new PgquorumError(
+      'replicas_unavailable',
+      'too few replicas answered which version of the vector they have, so the change was not made',
+    )
+  );
+}
+
+/** Like `catchUp`, for keys of any shards. Does nothing at ONE, and in a leased collection. */
+export async function catchUpAll(
+  router: Router,
+  context: LevelContext,
+  node: RoutedNode,
+  all: readonly KeyItem[],
+): Promise<void> {
+  const { collection, level } = context;
+  if (level === 'one' || collection.writers !== undefined) return;
+  const setsOf = ({ shard }: KeyItem): ReplicaSets => replicaSets(collection, shard, router.nodes);
+  for (const items of Map.groupBy(all, (item) => JSON.stringify(setsOf(item))).values())
+    await catchUp(router, context, { node, items, sets: setsOf(items[0]!) });
+}

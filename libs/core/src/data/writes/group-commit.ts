@@ -1,0 +1,110 @@
+/**
+ * Commits writes on one node. Those that wait for it at the same time share a transaction (replica/group-queue.ts), if
+ * they do the same in the same collection.
+ *
+ * Each collection has its own queue. It takes at most half of the node's sessions for groups, half for requests that
+ * run alone, and a quarter for those that wait for locked rows. If the whole table is locked, they fail with
+ * `table_busy`, and the router finds another node.
+ */
+import { retry, type RetryPolicy } from '../../platform/loops.ts';
+import { isKind } from '../../postgres/classify.ts';
+import { expectAll } from '../../replica/expected-topology.ts';
+import { classifyGroupFailure, GroupQueue, lastDeadline, type Grouped } from '../../replica/group-queue.ts';
+import type { Replica } from '../../replica/port.ts';
+import type { WriteGroup, KeyItem, WritePart } from '../../replica/writes.ts';
+import { Waves } from './waves.ts';
+
+/** One way to write. Only requests with the same object share a transaction. */
+export interface GroupWrite<T extends KeyItem, R> {
+  commitOn(replica: Replica, group: WriteGroup<T>): Promise<R>;
+  bytesOf(item: T): number;
+}
+
+export interface NodeWrite<T extends KeyItem, R> extends Pick<
+  WriteGroup<T>,
+  'collection' | 'expected' | 'deadline' | 'progress'
+> {
+  readonly write: GroupWrite<T, R>;
+  readonly part: WritePart<T>;
+  /** Resolves when the request is answered. Set if later writes may wait for that (waves.ts). */
+  readonly answered?: Promise<void> | undefined;
+}
+
+type Queued = NodeWrite<KeyItem, unknown> & Grouped;
+type Queue = GroupQueue<Queued, unknown>;
+
+/**
+ * Repeats a transaction after a deadlock with another writer, or after another transaction wrote a later model. The
+ * failed try was rolled back.
+ */
+const afterRaces: RetryPolicy = { on: (cause) => isKind(cause, 'deadlock', 'later-model'), attempts: 5 };
+
+export class GroupCommit {
+  readonly #queues = new WeakMap<Replica, Map<string, Queue>>();
+  readonly #waves = new Map<string, Waves>();
+
+  /** Resolves with the outcome of the whole transaction, which may have keys of other requests too. */
+  async commit<T extends KeyItem, R>(replica: Replica, given: NodeWrite<T, R>): Promise<R> {
+    const {
+      collection: { name },
+      write,
+      part,
+      progress,
+    } = given;
+    let waves = this.#waves.get(name);
+    if (waves === undefined) this.#waves.set(name, (waves = new Waves(() => this.#waves.delete(name))));
+    await waves.turn(given.answered);
+    let queues = this.#queues.get(replica);
+    if (queues === undefined) this.#queues.set(replica, (queues = new Map()));
+    let queue = queues.get(name);
+    if (queue === undefined) queues.set(name, (queue = queueFor(replica)));
+    try {
+      return (await queue.run({
+        ...given,
+        keys: part.items.map(({ id }) => id),
+        bytes: part.items.reduce((sum, item) => sum + write.bytesOf(item), 0),
+        inDoubt: () => {
+          progress.commitSent = true;
+        },
+      })) as R;
+    } finally {
+      if (queue.isIdle && queues.get(name) === queue) queues.delete(name);
+    }
+  }
+}
+
+function queueFor(replica: Replica): Queue {
+  const half = Math.max(1, replica.node.connectionsMax >> 1);
+  return new GroupQueue({
+    groupsMax: half,
+    aloneMax: half,
+    mayShare: (one, other) => one.write === other.write && one.collection === other.collection,
+    runGroup: (group, lockTimeoutMs) => commitTogether(replica, group, { lockTimeoutMs, isShort: true }),
+    runAlone: (one, lockTimeoutMs) =>
+      retry(() => commitTogether(replica, [one], { lockTimeoutMs, isShort: false }), afterRaces),
+    classify: classifyGroupFailure,
+    node: replica.node,
+  });
+}
+
+async function commitTogether(
+  replica: Replica,
+  group: readonly Queued[],
+  limits: Pick<WriteGroup<KeyItem>, 'lockTimeoutMs' | 'isShort'>,
+): Promise<unknown> {
+  const first = group[0]!;
+  const progress = group.length === 1 ? first.progress : { ...first.progress, commitSent: false };
+  try {
+    return await first.write.commitOn(replica, {
+      collection: first.collection,
+      parts: group.map(({ part }) => part),
+      expected: expectAll(group.flatMap(({ expected }) => expected)),
+      deadline: lastDeadline(group),
+      progress,
+      ...limits,
+    });
+  } catch (cause) {
+    for (const one of group) one.progress.commitSent = progress.commitSent;
+    throw cause;
+  }
+}

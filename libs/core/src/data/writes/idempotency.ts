@@ -1,0 +1,103 @@
+/**
+ * Requests with an idempotency key.
+ *
+ * A first try looks its key up only on its coordinator, in the transaction that writes (replica/port.ts). So a key
+ * costs no round trip. A retry may have another coordinator, which has not received the first write yet. It would
+ * write again, and could undo a later write. So a request that is marked as a retry first asks all nodes, here.
+ *
+ * Beyond ONE a majority must answer, so an acknowledged try is always found. If a node that does not answer has a try
+ * that was never acknowledged, the write is done again under the same request id, and both count as one write.
+ * That id includes the hash of the body. Two bodies under one key are refused where a node sees both. Otherwise they
+ * are two writes.
+ */
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { isMet, type ReplicaSets } from '../../model/consistency.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { keyReused, requestError } from '../../postgres/request-error.ts';
+import type { RequestQuestion, Replicas, Replica, Recalled } from '../../replica/port.ts';
+import type { RecordedKey } from '../../replica/writes.ts';
+import { cannotAnswer } from '../routing/router.ts';
+
+export interface AskOptions<R> extends RequestQuestion {
+  readonly replicas: Replicas;
+  /** A majority of each set must answer, unless everything is found. */
+  readonly sets: ReplicaSets;
+  /** The collection that the request writes, for errors. */
+  readonly collection?: string;
+  /** Reads what a node has recorded of the request. */
+  readonly recall: (replica: Replica, question: RequestQuestion) => Promise<Recalled<R>>;
+  /** True if no other node could add anything. */
+  readonly isAll: (recorded: readonly R[]) => boolean;
+}
+
+/** Returns what this request has written before, by key. */
+export async function recallRequest(
+  options: Pick<AskOptions<RecordedKey>, 'replicas' | 'sets' | 'request' | 'deadline'>,
+  table: CollectionTable,
+  keys: readonly string[],
+): Promise<Map<string, RecordedKey>> {
+  const rows = await askAboutRequest<RecordedKey>({
+    ...options,
+    collection: table.collection,
+    recall: (replica, question) => replica.recallWrites(question, table, keys),
+    isAll: (recorded) =>
+      keys.every((key) => recorded.some((one) => one.id === key && !one.isUnchanged && one.hlc !== null)),
+  });
+  const found = new Map<string, RecordedKey>();
+  for (const row of rows) if (isBetter(row, found.get(row.id))) found.set(row.id, row);
+  return found;
+}
+
+/**
+ * Collects what the nodes have recorded of the request. Stops waiting as soon as everything is known. Until then it
+ * waits for a node that is silent, until that node is found to be down: that node alone may have recorded a write which
+ * others have replaced since, and the write would be done twice.
+ */
+export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
+  const recorded: R[] = [];
+  const hashes = new Set<string>();
+  const complete = new Set<string>();
+  let answers = 0;
+  const take = async (node: RoutedNode): Promise<void> => {
+    const { replicas, recall, request, deadline, collection } = options;
+    const answer = await recall(replicas.of(node), { request, deadline }).catch((cause: unknown) => {
+      // The request does not fail for that, since its shards may be on other nodes.
+      if (cannotAnswer(node, cause)) return null;
+      throw requestError(cause, collection);
+    });
+    if (answer === null) return;
+    answers += 1;
+    if (answer.isComplete) complete.add(node.name);
+    for (const hash of answer.bodyHashes) hashes.add(hash);
+    recorded.push(...answer.recorded);
+  };
+  const { counted } = options.replicas.nodes;
+  const up = counted.filter((node) => node.isUp);
+  const asked = (up.length > 0 ? up : counted).map(take);
+  await new Promise<void>((resolve, reject) => {
+    for (const one of asked) one.then(() => options.isAll(recorded) && resolve(), reject);
+    Promise.all(asked).then(() => resolve(), reject);
+  });
+  if (answers === 0 || !(isMet('quorum', options.sets, complete) || options.isAll(recorded)))
+    throw new PgquorumError(
+      'replicas_unavailable',
+      'too few nodes could look up the idempotency key, so the request was not run',
+    );
+  // Two bodies may both have been written, on different nodes. The repeat of each gets its own answer.
+  if (recorded.length === 0 && hashes.size > 0 && !hashes.has(options.request.bodyHash!))
+    throw new PgquorumError(...keyReused);
+  return recorded;
+}
+
+/**
+ * A record whose write is still the current version of the key (with an hlc) is better than one without. The second
+ * write of a request is better than the first one (superseded-writes.ts). Any write is better than none.
+ */
+const isBetter = (one: RecordedKey, than: RecordedKey | undefined): boolean =>
+  than === undefined ||
+  than.isUnchanged ||
+  (!one.isUnchanged &&
+    (one.origin === than.origin && one.counter !== than.counter
+      ? BigInt(one.counter) > BigInt(than.counter)
+      : one.hlc !== null && (than.hlc === null || BigInt(one.hlc) > BigInt(than.hlc))));

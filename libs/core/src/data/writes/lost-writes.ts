@@ -1,0 +1,170 @@
+/**
+ * Finds out whether the write of an earlier try of a request has lost against a concurrent write.
+ *
+ * That the replicas have seen a write does not mean that it was ever in the row. An old writer of a leased collection
+ * may have committed it while the new writer changed the same row. Such a write must not be acknowledged when its
+ * request is repeated. A write has lost if the newest version of its key has not seen it. But the next version sees
+ * winner and loser alike. Then the conflict record shows the loss, or the note that the writer made in
+ * pgquorum.lost_write does. The note also covers writes that have no record, because the old writer had overwritten
+ * them.
+ */
+import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/routed-node.ts';
+import { versionEpoch } from '../../collections/epoch.ts';
+import { shardLease } from '../../collections/writers.ts';
+import { covers } from '../../model/clocks/clock.ts';
+import { sameDot, type Dot } from '../../model/clocks/dot.ts';
+import { everyReplica } from '../../model/consistency.ts';
+import {
+  compareVersions,
+  versionFrom,
+  type ShardNumber,
+  type Version,
+} from '../../model/versioning/version.ts';
+import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
+import { requestError } from '../../postgres/request-error.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import { replicaSets } from '../../replica/expected-topology.ts';
+import type { Replicas, Fate, FateQuestion } from '../../replica/port.ts';
+import { cannotAnswer } from '../routing/router.ts';
+import type { LevelContext } from './acknowledgement.ts';
+
+/** A write of a row. Operations on CRDT fields cannot lose. */
+export interface EarlierWrite {
+  readonly id: string;
+  readonly shard: ShardNumber;
+  readonly dot: Dot;
+}
+
+/**
+ * `won`: the write is in the row, or was there until a later write replaced it. An error says why the outcome is
+ * unknown.
+ */
+export type EarlierOutcome = 'won' | 'lost' | PgquorumError;
+
+/** The leases that keep other nodes from writing the shards. */
+export interface Guard {
+  readonly resourceOf: (shard: ShardNumber) => string;
+  readonly holderOf: (shard: ShardNumber) => string | undefined;
+}
+
+const writersOf = ({ collection }: LevelContext): Guard | undefined =>
+  collection.writers && {
+    resourceOf: (shard) => shardLease(collection, shard),
+    holderOf: (shard) => collection.writers!.byShard[shard]?.node,
+  };
+
+export interface EarlierOptions {
+  /** Default: the leases of a leased collection. */
+  readonly guard?: Guard | undefined;
+  /** Set if the writes are all known tries of this request. If the nodes know another one, that may have won. */
+  readonly request?: string | undefined;
+}
+
+const otherTry = (): PgquorumError =>
+  new PgquorumError(
+    'write_outcome_unknown',
+    'this request was committed on several nodes, and not all have answered',
+  );
+
+/**
+ * Asks all replicas that are up. Beyond ONE, call it after the writes were brought to the writers of their shards: only
+ * then is their fate decided.
+ */
+export async function earlierOutcomes(
+  replicas: Replicas,
+  context: LevelContext,
+  writes: readonly EarlierWrite[],
+  { guard = writersOf(context), request }: EarlierOptions = {},
+): Promise<EarlierOutcome[]> {
+  const [{ collection }, { nodes }] = [context, replicas];
+  const replicasOf = ({ shard }: EarlierWrite): string[] =>
+    everyReplica(replicaSets(collection, shard, nodes));
+  let answers: ReadonlyMap<string, readonly Fate[]>;
+  try {
+    answers = await askFates(
+      replicas,
+      context,
+      writes.map((write) => ({ ...write, lease: guard?.resourceOf(write.shard) })),
+      { request },
+    );
+  } catch (cause) {
+    const error = requestError(cause, collection.name);
+    if (!isPgquorumError(error)) throw error;
+    return writes.map(() => error);
+  }
+  const tries = [...answers.values()].flatMap((fates) => fates.flatMap(({ won }) => won));
+  const hasOtherTry = tries.some((dot) => !writes.some((write) => sameDot(write.dot, dot)));
+  const outcomes = writes.map((write, at) =>
+    outcomeOf(context, write, {
+      evidence: replicasOf(write).flatMap((name) => answers.get(name)?.[at] ?? []),
+      silent: replicasOf(write).filter((name) => !answers.has(name)),
+      nodes,
+      guard,
+    }),
+  );
+  return hasOtherTry ? outcomes.map((one) => (one === 'lost' ? otherTry() : one)) : outcomes;
+}
+
+/**
+ * Asks all replicas of the writes that are up. Returns the answers by the name of the node. With `withinMs`, a node
+ * that needs longer is left out.
+ */
+export async function askFates(
+  replicas: Replicas,
+  { collection, deadline }: LevelContext,
+  writes: readonly (EarlierWrite & FateQuestion['writes'][number])[],
+  { request, withinMs }: { readonly request?: string | undefined; readonly withinMs?: number } = {},
+): Promise<ReadonlyMap<string, readonly Fate[]>> {
+  const { nodes } = replicas;
+  const names = new Set(writes.flatMap(({ shard }) => everyReplica(replicaSets(collection, shard, nodes))));
+  const answers = new Map<string, readonly Fate[]>();
+  const ask = async (node: RoutedNode): Promise<void> => {
+    const own = withinMs === undefined ? deadline : deadlineIn(sessionTimeoutMs(node.address, withinMs));
+    try {
+      answers.set(
+        node.name,
+        await replicas.of(node).readFates({ collection, deadline: own, writes, request }),
+      );
+    } catch (cause) {
+      if (!cannotAnswer(node, cause) && !(own !== deadline && hasCode(cause, 'timeout'))) throw cause;
+    }
+  };
+  await Promise.all(nodes.all.filter(({ name, isUp }) => isUp && names.has(name)).map(ask));
+  return answers;
+}
+
+function outcomeOf(
+  { collection, level }: LevelContext,
+  { dot, shard }: EarlierWrite,
+  found: {
+    readonly evidence: readonly Fate[];
+    readonly silent: readonly string[];
+    readonly nodes: RoutedNodes;
+    readonly guard: Guard | undefined;
+  },
+): EarlierOutcome {
+  const { evidence, silent, nodes, guard } = found;
+  const newest = evidence.flatMap(versionOf).toSorted(compareVersions).at(-1);
+  const isNewest = newest !== undefined && sameDot(newest.dot, dot);
+  const isBeaten = evidence.some(({ hasSeen }) => hasSeen) && !covers(newest!.clock, dot);
+  if (isBeaten || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
+  if (guard === undefined || level === 'one') return 'won';
+  const line = Math.max(0, ...evidence.map((one) => one.line ?? 0));
+  // A node that was the writer in between may have a write of the row that will win when it arrives.
+  const mayBeBeatenOn = (name: string): boolean =>
+    newest !== undefined &&
+    newest.epoch < versionEpoch(collection.epoch, line) &&
+    name !== nodes.nameOf(newest.dot.origin);
+  const mayHaveNote = !isNewest && evidence.some(({ mayBeLost }) => mayBeLost);
+  const needed = silent.find((name) => mayHaveNote || mayBeBeatenOn(name) || name === guard.holderOf(shard));
+  if (needed === undefined) return 'won';
+  return new PgquorumError(
+    'write_outcome_unknown',
+    `an earlier try of this request was committed, but it may have lost against a write of another writer; node ` +
+      `${needed} is needed to tell, and does not answer`,
+  );
+}
+
+const versionOf = ({ fields, clock }: Fate): Version[] =>
+  fields === null ? [] : [versionFrom(fields, { clock: clock!, deleted: false, request: null, crdt: null })];

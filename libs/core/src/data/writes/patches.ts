@@ -1,0 +1,265 @@
+/**
+ * Patches, as a kind of write (write-kind.ts). A request has one patch.
+ *
+ * A patch is done only if its node has seen what other replicas have of the key (catch-up.ts). If the gateway's own
+ * replica and that node are a majority, this costs no round trip between regions. The question cannot leave together
+ * with the patch: nothing takes back a committed write.
+ *
+ * In a leased collection, patches beyond ONE are linearizable. So an earlier try counts only if it has not lost against
+ * the next writer (lost-writes.ts), and a refusal for If-Match is confirmed like a write.
+ */
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import { lineOf } from '../../collections/writers.ts';
+import { covers } from '../../model/clocks/clock.ts';
+import {
+  clockView,
+  dotOf,
+  versionText,
+  versionView,
+  type VersionColumns,
+  type VersionView,
+} from '../../model/versioning/version-view.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { foundInstead } from '../../replica/if-match.ts';
+import {
+  patchesRow,
+  type WrittenPatch,
+  type PatchItem,
+  type BasedPatch,
+  type DotColumns,
+  type PatchOutcome,
+  type PatchRecord,
+} from '../../replica/writes.ts';
+import { catchUp, baseReplicas, seenByOthers } from './catch-up.ts';
+import { replicasToAsk } from './earlier-tries.ts';
+import type { GroupWrite } from './group-commit.ts';
+import { askAboutRequest } from './idempotency.ts';
+import type { Written } from './request.ts';
+import {
+  commitInGroup,
+  type Attempt,
+  type NodeAttempt,
+  type Committed,
+  type WriteKind,
+} from './write-kind.ts';
+
+export const patching: WriteKind<PatchItem> = {
+  async commit(attempt, [item]) {
+    const outcome = await patchOn(attempt, item!);
+    return new Map([
+      [
+        item!.id,
+        outcome.kind === 'written'
+          ? written(attempt, item!, outcome)
+          : earlier(attempt, item!, outcome.records),
+      ],
+    ]);
+  },
+  async recall(attempt, [item]) {
+    const { router, request, collection, deadline } = attempt;
+    const records = await askAboutRequest({
+      replicas: router.replicas,
+      sets: replicasToAsk(attempt, router.nodes, [item!]),
+      collection: collection.name,
+      request,
+      deadline,
+      recall: (replica, question) => replica.recallPatch(question, collection.table, item!.id),
+      // If one try has lost, another one may have won.
+      isAll: (found) => !mustHaveWon(attempt, item!) && found.some((record) => isNow(record, record.now)),
+    });
+    return new Map(records.length === 0 ? [] : [[item!.id, earlier(attempt, item!, records)]]);
+  },
+  async explain(attempt, [item], cause, node) {
+    const found = attempt.collection.writers === undefined ? undefined : foundInstead(cause);
+    return found === undefined || attempt.level === 'one' ? null : doubtRefusal(attempt, item!, node!, found);
+  },
+  // A restored node may not know a folded increment yet, and a repeat with If-Match could get 412 for its own write.
+  isDelicate: ({ operations, ifMatch }) => operations !== null || ifMatch !== null,
+  countsTwice: ({ operations }) => operations !== null,
+  // Another gateway may not have seen the lock yet. Without waiting, two nodes could accept the same version.
+  waitsForLock: ({ ifMatch }) => ifMatch !== null,
+};
+
+const patchRows: GroupWrite<BasedPatch, ReadonlyMap<string, PatchOutcome>> = {
+  commitOn: (replica, group) => replica.patch(group),
+  bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
+};
+
+type DonePatch = Exclude<PatchOutcome, { kind: 'refused' | 'behind' }>;
+
+/** How often a patch is tried on a node that lacks a write of its key, before the gateway brings that write there. */
+const triesBeforeCatchUp = 2;
+
+/** Throws if the patch is refused. */
+async function patchOn(attempt: NodeAttempt, item: PatchItem): Promise<DonePatch> {
+  const { router, node, level, request, progress } = attempt;
+  const send = async (based: BasedPatch): Promise<DonePatch | null> => {
+    const outcome = (await commitInGroup(attempt, patchRows, [based])).get(item.id)!;
+    if (outcome.kind !== 'refused' && outcome.kind !== 'behind') return outcome;
+    // The transaction has ended, and has written nothing of this patch.
+    progress.commitSent = false;
+    if (outcome.kind === 'refused') throw outcome.error;
+    return null;
+  };
+  const sets = baseReplicas(router, attempt, { node, item });
+  if (sets !== null && (level !== 'one' || request.mayBeCommitted !== true)) {
+    const lagging = { node, items: [item], sets };
+    const seen = await seenByOthers(router, attempt, lagging);
+    // The change log is usually a moment behind the first try.
+    for (let tries = 0; seen !== null && tries < triesBeforeCatchUp; tries++) {
+      const outcome = await send({ ...item, needs: seen.get(item.id) ?? {} });
+      if (outcome !== null) return outcome;
+    }
+    if (level !== 'one') await catchUp(router, attempt, lagging);
+    else if (seen !== null) await catchUp(router, attempt, lagging).catch(() => undefined); // ONE needs no other node
+  }
+  return (await send(item))!;
+}
+
+function written(attempt: NodeAttempt, item: PatchItem, outcome: WrittenPatch): Committed {
+  const { router, node, collection } = attempt;
+  const { operation, unchanged, confirmed } = outcome;
+  const version = versionView(outcome.version, (number) => router.nodes.nameOf(number));
+  // A patch of CRDT fields alone makes no new version of the row. That version belongs to an earlier write.
+  const dots = [
+    ...(operation === null || patchesRow(item) ? [outcome.version] : []),
+    ...(operation === null ? [] : [operation]),
+  ];
+  return {
+    result: resultOf(attempt, item, { version, operation, coordinator: node.name }),
+    write: {
+      id: item.id,
+      shard: item.shard,
+      dots: dots.map(dotOf),
+      coordinator: node.name,
+      fresh: true,
+      line: lineOf(collection, item),
+      isConfirmed: dots.every(({ origin }) => origin === confirmed),
+      unchanged,
+    },
+    isOperation: !patchesRow(item),
+    countsTwice: item.operations !== null,
+  };
+}
+
+function earlier(attempt: Attempt, item: PatchItem, records: readonly PatchRecord[]): Committed {
+  const { id, shard, ifMatch, operations } = item;
+  const result = recordedResult(attempt, item, records);
+  const rows = records.filter(({ operation }) => !operation);
+  // In a leased collection the writer checks again, because it may know of another try.
+  const isFinal = ifMatch !== null && (attempt.collection.writers === undefined || operations !== null);
+  const lostText =
+    `another write has replaced version ${ifMatch} at the same time, and this patch has lost against it` +
+    (operations === null ? '' : '; only its operations on CRDT fields count');
+  return {
+    result,
+    write: { id, shard, dots: records.map(dotOf), coordinator: result.coordinator, fresh: false },
+    isOperation: rows.length === 0,
+    tries: rows.map(dotOf),
+    resultOf: (won) =>
+      recordedResult(
+        attempt,
+        item,
+        records.filter((record) => won[rows.indexOf(record)] ?? true),
+      ),
+    ifLost: isFinal ? new PgquorumError('version_mismatch', lostText) : undefined,
+  };
+}
+
+/**
+ * Whether a repeat fails if its earlier write has lost. Otherwise concurrent writes are all acknowledged, and leave a
+ * conflict.
+ */
+const mustHaveWon = ({ collection }: Attempt, { ifMatch }: PatchItem): boolean =>
+  collection.writers !== undefined || ifMatch !== null;
+
+/** The full version is known only while it is still the row's current one. */
+function recordedResult(attempt: Attempt, item: PatchItem, records: readonly PatchRecord[]): Written {
+  const { nodes } = attempt.router;
+  const rows = records.filter((record) => !record.operation);
+  const row = rows.find((record) => isNow(record, record.now)) ?? rows[0] ?? null;
+  const operation = records.find((record) => record.operation) ?? null;
+  const now = row === null ? latest(records) : isNow(row, row.now) ? row.now : null;
+  const dot = now ?? row ?? records[0]!;
+  const version: VersionView = {
+    text: versionText(dot.origin, dot.counter),
+    origin: nodes.nameOf(dot.origin),
+    counter: dot.counter,
+    hlc: now?.hlc ?? null,
+    clock: now === null ? null : clockView(now.clock),
+  };
+  return resultOf(attempt, item, {
+    version,
+    operation,
+    coordinator: nodes.nameOf((row ?? operation ?? dot).origin),
+  });
+}
+
+const resultOf = (
+  { router: { nodes } }: Attempt,
+  { id, shard }: PatchItem,
+  {
+    version,
+    operation,
+    coordinator,
+  }: { version: VersionView; operation: DotColumns | null; coordinator: string },
+): Written => ({
+  id,
+  shard,
+  version,
+  ...(operation === null
+    ? {}
+    : { operation: { origin: nodes.nameOf(operation.origin), counter: operation.counter } }),
+  coordinator,
+  acks: [coordinator],
+});
+
+/**
+ * Returns null if the version that has refused a patch will stay. The node may no longer be the writer, or it may be
+ * alone with that version. Then the expected version can still be the current one.
+ */
+async function doubtRefusal(
+  attempt: Attempt,
+  { id, shard, ifMatch }: PatchItem,
+  node: RoutedNode,
+  version: VersionColumns,
+): Promise<PgquorumError | null> {
+  const {
+    router: { nodes },
+    replicator,
+    collection,
+    keyed,
+  } = attempt;
+  const [origin, counter] = ifMatch!.split('.') as [string, string];
+  const expected = dotOf({ origin: Number(origin), counter });
+  const author = nodes.byName(nodes.nameOf(expected.origin));
+  if (keyed !== null && author?.isUp === false && !covers(version.clock, expected))
+    return new PgquorumError(
+      'write_outcome_unknown',
+      `only node ${author.name} can have version ${ifMatch}, and it does not answer; an earlier try of this ` +
+        'request may have been committed there',
+    );
+  const line = lineOf(collection, { shard });
+  const found = { id, shard, dots: [dotOf(version)], coordinator: node.name, fresh: false, line };
+  const confirming = { ...attempt, level: 'quorum', onTimeout: 'fail', fence: undefined } as const;
+  const { met, refusal } = (await replicator.replicate(confirming, [found])).get(id)!;
+  if (met && refusal === undefined) return null;
+  return new PgquorumError(
+    met ? 'writer_elsewhere' : 'replicas_unavailable',
+    `node ${node.name} has another version than the expected one, but ` +
+      `${met ? 'it may no longer be the writer' : 'too few replicas confirmed that version in time'}; nothing ` +
+      'was written',
+  );
+}
+
+const isNow = (dot: DotColumns, now: VersionColumns | null): boolean =>
+  now !== null && now.origin === dot.origin && now.counter === dot.counter;
+
+/** The newest version of the row on any of the nodes. */
+const latest = (records: readonly PatchRecord[]): VersionColumns | null =>
+  records
+    .flatMap(({ now }) => now ?? [])
+    .reduce<VersionColumns | null>(
+      (best, now) => (best === null || BigInt(now.hlc) > BigInt(best.hlc) ? now : best),
+      null,
+    );

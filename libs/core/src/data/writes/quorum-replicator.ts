@@ -1,0 +1,508 @@
+/**
+ * The second half of a write at QUORUM or ALL. One node, the coordinator, has committed the write. The change log is
+ * bringing it to the other replicas of its shard, and this class waits until enough of them have it. If the log is
+ * slow or stands still, it sends them the state of the key, without what a patch has left unchanged.
+ *
+ * A replica counts if two things hold. It expects the same replicas as the gateway, which its own transaction checks.
+ * And what it has seen of the key covers the write and is on its disk. Nothing here undoes a write: it is valid from
+ * its first commit. If too few replicas answer in time, the change log still brings it to the others.
+ */
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { shardLease } from '../../collections/writers.ts';
+import { keyText, type WriteChange } from '../../model/changes/change.ts';
+import { covers } from '../../model/clocks/clock.ts';
+import { dotText, sameDot } from '../../model/clocks/dot.ts';
+import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { retry, until } from '../../platform/loops.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
+import { isKind, isNodeFailure } from '../../postgres/classify.ts';
+import { isOver, remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
+import { staleMapTries, expectHolders, replicaSets } from '../../replica/expected-topology.ts';
+import type { LogPace } from '../../replica/log-pace.ts';
+import type { Winner, Arrived } from '../../replica/port.ts';
+import { keyOf, type Unchanged } from '../../replica/writes.ts';
+import { classifyFailure } from '../../replication/apply/parking/failure.ts';
+import { RowsNeeded } from '../../replication/apply/target/outcomes.ts';
+import { enough, type Router } from '../routing/router.ts';
+import {
+  acknowledgedBy,
+  type Acknowledgement,
+  type CommittedWrite,
+  type LevelContext,
+  type PendingKey,
+} from './acknowledgement.ts';
+import { awaitLog } from './await-log.ts';
+import type { Fencing } from './fencing.ts';
+
+/** Sends the states of keys to a node, in one transaction. */
+type Send = (node: RoutedNode, collection: CollectionRow, keys: readonly PendingKey[]) => Promise<Arrived>;
+
+/** Records that a node has the write, and its winner if that is another write. */
+function addHolder(key: PendingKey, { name }: RoutedNode, winner: Winner | null | undefined): void {
+  key.holders.add(name);
+  key.locks?.delete(name);
+  if (winner != null) key.winners?.set(name, winner);
+}
+
+/** Whether a node that merges this state remembers the request. */
+const namesRequest = ({ version, losers, requests }: WriteChange, request: string | undefined): boolean =>
+  request === undefined ||
+  [version, ...losers.map(({ loser }) => loser), ...requests].some((one) => one.request === request);
+
+/** Records a failure that is worth a retry. */
+function recordFailure(key: PendingKey, node: RoutedNode, cause: unknown): void {
+  key.isLost ||= isNodeFailure(cause) || hasCode(cause, 'table_busy');
+  if (hasCode(cause, 'table_busy')) (key.locks ??= new Map()).set(node.name, cause);
+}
+
+export class QuorumReplicator {
+  readonly #router: Router;
+  readonly #fencing: Fencing;
+  readonly #logger: Logger;
+
+  constructor(parts: { readonly router: Router; readonly fencing: Fencing; readonly logger: Logger }) {
+    this.#fencing = parts.fencing;
+    this.#router = parts.router;
+    this.#logger = parts.logger;
+  }
+
+  /** Called before anything is written. Throws `fenced` if most nodes say that the lease of the request is over. */
+  async checkFence({ fence, level }: Pick<LevelContext, 'fence' | 'level'>): Promise<void> {
+    if (fence !== undefined && level !== 'one') await this.#fencing.before(fence);
+  }
+
+  /**
+   * Called before anything is written. Returns why the level cannot be reached, or null if enough replicas are up. If a
+   * node counts as down only since a moment ago, this waits until it is up again or has been down for longer.
+   */
+  async unreachable(
+    { collection, level, deadline }: LevelContext,
+    shard: ShardNumber,
+  ): Promise<PgquorumError | null> {
+    if (level === 'one') return null;
+    const { nodes } = this.#router;
+    const sets = (): ReplicaSets => replicaSets(collection, shard, nodes);
+    const replicas = (): RoutedNode[] => everyReplica(sets()).flatMap((name) => nodes.byName(name) ?? []);
+    const areUp = (): boolean =>
+      isMet(
+        level,
+        sets(),
+        new Set(replicas().flatMap(({ takesWrites, name }) => (takesWrites ? [name] : []))),
+      );
+    const isKnown = (): boolean => areUp() || !replicas().some(({ isInDoubt }) => isInDoubt);
+    if (!isKnown())
+      await until(isKnown, {
+        everyMs: doubtPollMs,
+        withinMs: remainingMs(deadline),
+        signal: deadline.signal,
+      }).catch(() => undefined); // the caller is gone
+    if (areUp()) return null;
+    return new PgquorumError(
+      'replicas_unavailable',
+      `fewer replicas of the shard are available than the ${requiredOf(level, sets())} that consistency=${level} ` +
+        'needs; nothing was written',
+    );
+  }
+
+  /** Whether the state of a write that the node commits now will have to be sent, because the change log is slow. */
+  sendsState({ collection, level }: LevelContext, node: RoutedNode, shard: ShardNumber): boolean {
+    if (level === 'one') return false;
+    const key = { sets: replicaSets(collection, shard, this.#router.nodes), holders: new Set([node.name]) };
+    return this.#deliveredByLog(node, key, level).length === 0;
+  }
+
+  /**
+   * Returns the nearest replicas that the change log soon brings what `source` has written, as many as the level needs.
+   * Returns none if the log is not fast enough. The log may be fast to one node, and far behind to another.
+   */
+  #deliveredByLog(
+    source: RoutedNode,
+    { sets, holders }: Pick<PendingKey, 'sets' | 'holders'>,
+    level: Consistency,
+  ): RoutedNode[] {
+    const paceOf = (node: RoutedNode): LogPace => this.#router.replicas.of(node).paceFrom(source);
+    const coming = everyReplica(sets)
+      .filter((name) => !holders.has(name))
+      .flatMap((name) => this.#router.nodes.byName(name) ?? [])
+      .filter((node) => node.isUp && paceOf(node).isFast(monotonicMs()));
+    const chosen: RoutedNode[] = [];
+    const had = new Set(holders);
+    for (const node of coming.toSorted((a, b) => paceOf(a).usualMs - paceOf(b).usualMs)) {
+      if (isMet(level, sets, had)) break;
+      chosen.push(node);
+      had.add(node.name);
+    }
+    return isMet(level, sets, had) ? chosen : [];
+  }
+
+  /** Waits for the change log to deliver writes to other replicas, and adds those replicas to the holders. */
+  async #waitForLog(
+    source: RoutedNode,
+    keys: readonly PendingKey[],
+    { collection, deadline, level, isConfirmed }: LevelContext & { readonly isConfirmed: boolean },
+  ): Promise<void> {
+    const waits = keys.flatMap((key) =>
+      this.#deliveredByLog(source, key, level).map((node) => ({ node, key })),
+    );
+    if (waits.length === 0) return;
+    const confirmed = isConfirmed ? undefined : this.#router.replicas.of(source).confirmedNumber(deadline);
+    const arriving = [...Map.groupBy(waits, ({ node }) => node)].map(async ([node, ofNode]) => {
+      const some = ofNode.map(({ key }) => key);
+      const [number, arrived] = await Promise.all([
+        confirmed,
+        this.#router.replicas.of(node).awaitWrites(source, { collection, keys: some }),
+      ]);
+      for (const key of some)
+        if (arrived.has(key) && (isConfirmed || key.dots.every(({ origin }) => origin === number)))
+          addHolder(key, node, arrived.get(key));
+    });
+    await within(deadline, Promise.all(arriving)).catch(() => undefined); // the holders show what was reached
+  }
+
+  /** Replicates writes from their coordinators to the other replicas. Returns the nodes that have each write. */
+  async replicate(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    { wantsWinners, request }: Pick<PendingKey, 'request'> & { wantsWinners?: boolean } = {},
+  ): Promise<Map<string, Acknowledgement>> {
+    const { collection, level } = context;
+    const spreading = new Map(
+      writes.map((write): [string, PendingKey] => {
+        const { id, shard, dots, coordinator, fresh } = write;
+        // For a repeated write beyond ONE, ask the nodes which of them have it. At ONE, one node's record is enough.
+        const holders = new Set(fresh || level === 'one' ? [coordinator] : []);
+        const sets = replicaSets(collection, shard, this.#router.nodes);
+        return [
+          id,
+          { id, shard, dots, request, holders, sets, winners: wantsWinners ? new Map() : undefined },
+        ];
+      }),
+    );
+    if (level !== 'one') {
+      // The shards of repeated writes may have moved since, each to different nodes. So they are handled by shard.
+      const together = Map.groupBy(writes, ({ coordinator, fresh, shard }) =>
+        fresh ? coordinator : `${coordinator} ${shard}`,
+      );
+      await Promise.all(
+        [...together.values()].map((group) =>
+          this.#replicateAll(
+            context,
+            group,
+            group.map(({ id }) => spreading.get(id)!),
+          ),
+        ),
+      );
+    }
+    return this.#confirmLeases(context, writes, spreading);
+  }
+
+  /** Like `replicate`, but never sends a state: the writes must reach each replica together, as the log brings them. */
+  async awaitLog(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    { checksLeases }: { readonly checksLeases: boolean },
+  ): Promise<Map<string, Acknowledgement>> {
+    const spreading = await awaitLog(this.#router, context, writes);
+    if (checksLeases) return this.#confirmLeases(context, writes, spreading);
+    return acknowledgements(context, writes, spreading);
+  }
+
+  async #confirmLeases(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    spreading: ReadonlyMap<string, PendingKey>,
+  ): Promise<Map<string, Acknowledgement>> {
+    const { collection, level } = context;
+    const acknowledged = acknowledgements(context, writes, spreading);
+    if (level === 'one' || (context.fence === undefined && collection.writers === undefined))
+      return acknowledged;
+    const newer = (): Promise<CollectionRow> => this.#newerThan(collection, context.deadline);
+    const isOn = async (name: string, { id }: CommittedWrite): Promise<boolean> => {
+      const [node, key] = [this.#router.nodes.byName(name), spreading.get(id)!];
+      if (node?.isUp === true) await this.replicateFrom(node, [key], { ...context, committedHere: false });
+      return key.holders.has(name);
+    };
+    return confirmLeases({ ...context, fencing: this.#fencing, newer, isOn }, writes, acknowledged);
+  }
+
+  /** Replicates the writes of one coordinator. If a replica is unreachable, retries until the deadline. */
+  async #replicateAll(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    spreading: readonly PendingKey[],
+  ): Promise<void> {
+    const { level, deadline } = context;
+    const { coordinator, fresh, unchanged } = writes[0]!;
+    const source = this.#router.nodes.byName(coordinator);
+    const states = writes.flatMap(({ state }) => state ?? []);
+    let known = states.length === 0 ? undefined : new Map(states.map((state) => [keyText(state.key), state]));
+    const isConfirmed = writes.every((write) => write.isConfirmed === true);
+    if (source !== undefined && fresh && known === undefined)
+      await this.#waitForLog(source, spreading, { ...context, isConfirmed });
+    const isDone = async (): Promise<boolean> => {
+      const left = spreading.filter(({ sets, holders }) => !isMet(level, sets, holders));
+      if (left.length === 0 || isOver(deadline)) return true;
+      for (const key of left) key.isLost = false;
+      await this.#fromAnySource(context, left, { coordinator, fresh, known, unchanged });
+      known = undefined;
+      return !left.some(({ isLost, sets, holders }) => isLost === true && !isMet(level, sets, holders));
+    };
+    await until(isDone, { everyMs: lostPauseMs, deadline });
+  }
+
+  /** Reads the states from the coordinator. If that node is gone, reads them from another replica that has them. */
+  async #fromAnySource(
+    context: LevelContext,
+    spreading: readonly PendingKey[],
+    {
+      coordinator,
+      fresh,
+      known,
+      unchanged,
+    }: Pick<CommittedWrite, 'coordinator' | 'fresh' | 'unchanged'> & {
+      readonly known: ReadonlyMap<string, WriteChange> | undefined;
+    },
+  ): Promise<void> {
+    const { nodes } = this.#router;
+    const first = nodes.byName(coordinator);
+    const others = everyReplica(spreading[0]!.sets).filter((name) => name !== coordinator);
+    let left = spreading;
+    for (const source of [...(first ? [first] : []), ...nodes.inOrder(others).filter((node) => node.isUp)]) {
+      const committedHere = fresh && source === first;
+      await this.replicateFrom(source, left, {
+        ...context,
+        committedHere,
+        ...(committedHere ? { known, unchanged } : {}),
+      });
+      left = left.filter(({ sets, holders }) => !isMet(context.level, sets, holders));
+      if (left.length === 0 || isOver(context.deadline)) return;
+    }
+  }
+
+  /**
+   * Sends the states of keys from one node to the other replicas. Resolves when each key has reached its level, when no
+   * more replicas can be reached, or at the deadline. `holders` of each key then names the nodes that have it. Never
+   * rejects.
+   */
+  async replicateFrom(
+    source: RoutedNode,
+    keys: readonly PendingKey[],
+    options: Omit<LevelContext, 'onTimeout'> & {
+      /** The source committed the writes of this request, and checked the topology when it did. */
+      readonly committedHere: boolean;
+      /** States that were read from the source after it committed the writes. */
+      readonly known?: ReadonlyMap<string, WriteChange> | undefined;
+      readonly unchanged?: Unchanged | undefined;
+    },
+  ): Promise<void> {
+    const { deadline } = options;
+    const states = await this.#statesOf(source, keys, options);
+    for (const [key, { version, seen }] of states) {
+      const isOther = key.winners !== undefined && !sameDot(version.dot, key.dots[0]!);
+      addHolder(key, source, isOther ? { version, seen: seen ?? version.clock } : null);
+    }
+    let whole: Promise<typeof states> | undefined;
+    // Each replica falls back by itself, so one that does not answer delays no other.
+    const send: Send = async (node, collection, some) => {
+      const sendFrom = (from: typeof states): Promise<Arrived> =>
+        this.#router.replicas.of(node).mergeStates(
+          collection,
+          some.map((key) => from.get(key)!),
+          deadline,
+          some.filter(({ winners }) => winners !== undefined),
+        );
+      try {
+        return await sendFrom(states);
+      } catch (cause) {
+        if (!(cause instanceof RowsNeeded)) throw cause;
+        const found = await (whole ??= this.#statesOf(source, keys, { ...options, unchanged: undefined }));
+        if (!some.every((key) => found.has(key))) throw cause;
+        return sendFrom(found);
+      }
+    };
+    // The holders show what was reached.
+    await within(deadline, this.#send([...states.keys()], send, options)).catch(() => undefined);
+  }
+
+  /** Returns the states of those keys whose writes the source has. */
+  async #statesOf(
+    source: RoutedNode,
+    keys: readonly PendingKey[],
+    options: Parameters<QuorumReplicator['replicateFrom']>[2],
+  ): Promise<ReadonlyMap<PendingKey, WriteChange>> {
+    const { known, collection } = options;
+    const textOf = ({ id }: PendingKey): string => keyText(keyOf(collection, id));
+    const isKnown = (key: PendingKey): boolean =>
+      known?.has(textOf(key)) === true && namesRequest(known.get(textOf(key))!, key.request);
+    const states = keys.every(isKnown) ? known! : await this.#read(source, keys, options);
+    const found = new Map<PendingKey, WriteChange>();
+    for (const key of keys) {
+      const state = states.get(textOf(key));
+      const seen = state?.seen ?? state?.version.clock;
+      if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) continue;
+      // If the coordinator does not remember the request, no node does: a trigger has skipped the write.
+      const isCoordinator = key.dots.some(({ origin }) => this.#router.nodes.nameOf(origin) === source.name);
+      if (isCoordinator || namesRequest(state!, key.request)) found.set(key, state!);
+    }
+    return found;
+  }
+
+  /** Returns an empty map if the states cannot be read. */
+  async #read(
+    source: RoutedNode,
+    keys: readonly PendingKey[],
+    { collection, deadline, committedHere, unchanged }: Parameters<QuorumReplicator['replicateFrom']>[2],
+  ): Promise<ReadonlyMap<string, WriteChange>> {
+    let current = collection;
+    const read = () =>
+      this.#router.replicas.of(source).readStates({
+        table: current.table,
+        keys: keys.map(({ id }) => keyOf(current, id)),
+        // Only the node that committed the writes is known to have them on disk. Another node may have applied them
+        // without having flushed yet.
+        durable: new Set(committedHere ? keys.flatMap(({ dots }) => dots.map(dotText)) : []),
+        deadline,
+        expected: committedHere ? null : expectHolders(current, keys, this.#router.nodes),
+        unchanged,
+        request: keys[0]?.request,
+      });
+    try {
+      return await retry(read, {
+        on: (cause) => isKind(cause, 'stale-map'),
+        onRetry: async () => (current = await this.#newerThan(current, deadline)),
+        attempts: sourceRefusalsMax + 1,
+        deadline,
+      });
+    } catch (cause) {
+      for (const key of keys) recordFailure(key, source, cause);
+      this.#logger.debug({ err: cause, node: source.name }, 'a write could not be read for its replication');
+      return new Map();
+    }
+  }
+
+  /** Sends states to the replicas that lack them. Each node gets its states in one transaction. */
+  async #send(
+    keys: readonly PendingKey[],
+    send: Send,
+    { collection, level, deadline }: Omit<LevelContext, 'onTimeout'>,
+  ): Promise<void> {
+    const { nodes } = this.#router;
+    const isReached = (key: PendingKey): boolean => isMet(level, key.sets, key.holders);
+    const isDone = (): boolean => keys.every(isReached);
+    let current = collection;
+    for (let refusals = 0; ; refusals += 1) {
+      const lacking = keys.flatMap((key) => {
+        key.sets = replicaSets(current, key.shard, nodes);
+        const names = everyReplica(key.sets).filter((name) => !key.holders.has(name));
+        const up = names.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
+        key.isLost ||= up.length < names.length;
+        return up.map((node) => ({ node, key }));
+      });
+      if (isDone()) return;
+      let isRefused = false;
+      const deliver = async (node: RoutedNode, some: readonly PendingKey[]): Promise<unknown> => {
+        try {
+          const arrived = await send(node, current, some);
+          for (const key of some) addHolder(key, node, arrived.get(key));
+        } catch (cause) {
+          // A row that the node can never accept must not keep the others out. The change log does the same.
+          if (some.length > 1 && classifyFailure(cause).kind === 'poison')
+            return Promise.all(some.map((key) => deliver(node, [key])));
+          isRefused ||= isKind(cause, 'stale-map');
+          for (const key of some) recordFailure(key, node, cause);
+          const about = { err: cause, node: node.name, collection: current.name };
+          this.#logger.debug(about, 'a replica did not accept a write');
+        }
+        return undefined;
+      };
+      const sent = [...Map.groupBy(lacking, ({ node }) => node)]
+        .map(([node, ofNode]) => ({ node, some: ofNode.map(({ key }) => key) }))
+        .filter(({ some }) => !some.every(isReached))
+        .map(({ node, some }) => deliver(node, some));
+      await enough(sent, isDone);
+      if (isDone() || !isRefused || refusals >= staleMapTries || isOver(deadline)) return;
+      current = await this.#newerThan(current, deadline);
+    }
+  }
+
+  /** If no node can be asked, returns the same row, and the caller tries again with it. */
+  #newerThan(collection: CollectionRow, deadline: Deadline): Promise<CollectionRow> {
+    return this.#router.directory.newerThan(collection, deadline).catch(() => collection);
+  }
+}
+
+const acknowledgements = (
+  { level }: LevelContext,
+  writes: readonly CommittedWrite[],
+  spreading: ReadonlyMap<string, PendingKey>,
+): Map<string, Acknowledgement> =>
+  new Map(
+    writes.map(({ id, coordinator }) => {
+      const { holders, sets, locks, winners } = spreading.get(id)!;
+      return [id, { ...acknowledgedBy(holders, { level, sets, coordinator, locks }), winners }];
+    }),
+  );
+
+const sourceRefusalsMax = 5;
+/** The pause before a write is sent again to a replica that could not be reached. */
+const lostPauseMs = 100;
+const doubtPollMs = 10;
+
+/* The last step of a write beyond ONE that needs a lease: its caller's, or that of its shard's writer (fencing.ts). */
+
+export interface Confirming extends LevelContext {
+  readonly fencing: Fencing;
+  /** Reads the collection again. */
+  readonly newer: () => Promise<CollectionRow>;
+  /** Whether this node has the write on disk. */
+  readonly isOn: (node: string, write: CommittedWrite) => Promise<boolean>;
+}
+
+/** Adds a refusal to the acknowledgements of writes whose lease is over. */
+async function confirmLeases(
+  confirming: Confirming,
+  writes: readonly CommittedWrite[],
+  acknowledged: Map<string, Acknowledgement>,
+): Promise<Map<string, Acknowledgement>> {
+  const { collection, fence, onTimeout, fencing, newer } = confirming;
+  const done = writes.filter(({ id }) => acknowledged.get(id)!.met || onTimeout === 'degrade');
+  if (done.length === 0) return acknowledged;
+  const refusalsIn = ({ writers }: CollectionRow) =>
+    fencing.after(
+      fence,
+      done.map(({ id, shard, line }) => ({
+        acks: acknowledged.get(id)!.acks,
+        writer: writers === undefined ? undefined : { resource: shardLease(collection, shard), line },
+      })),
+    );
+  let refusals = await refusalsIn(collection);
+  if (collection.writers !== undefined && refusals.some((refusal) => refusal !== null)) {
+    // The leases also end when the collection stops being leased.
+    const now = await newer();
+    const repeated = done.filter(({ fresh }, at) => !fresh && refusals[at] !== null);
+    await Promise.all(
+      repeated.map((write) => askWriter({ ...confirming, collection: now }, write, acknowledged)),
+    );
+    if (now.writers === undefined || repeated.length > 0) refusals = await refusalsIn(now);
+  }
+  for (const [at, { id }] of done.entries())
+    if (refusals[at] !== null) acknowledged.set(id, { ...acknowledged.get(id)!, refusal: refusals[at]! });
+  return acknowledged;
+}
+
+/** A repeated write counts only if the writer has it, but the quorum may have been reached without the writer. */
+async function askWriter(
+  { collection, isOn }: Confirming,
+  write: CommittedWrite,
+  acknowledged: Map<string, Acknowledgement>,
+): Promise<void> {
+  const writer = collection.writers?.byShard[write.shard]?.node;
+  const before = acknowledged.get(write.id)!;
+  if (writer !== undefined && !before.acks.includes(writer) && (await isOn(writer, write)))
+    acknowledged.set(write.id, { ...before, acks: [...before.acks, writer] });
+}

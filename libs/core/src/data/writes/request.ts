@@ -1,0 +1,77 @@
+/** A request to write: its options, its identity, and its results. Pure. */
+import { createHash } from 'node:crypto';
+import type { RoutedNodes } from '../../cluster/nodes/routed-node.ts';
+import { keyedRequestId } from '../../model/versioning/request-id.ts';
+import type { VersionView } from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import type { PgquorumError } from '../../platform/errors/error.ts';
+import { randomId } from '../../platform/runtime.ts';
+import type { RequestIdentity } from '../../replica/writes.ts';
+import type { LevelContext } from './acknowledgement.ts';
+import type { WriteOrderOptions } from './write-order.ts';
+
+export interface WriteContext extends LevelContext, WriteOrderOptions {
+  /** Set for a request with an idempotency key: the caller, and the body that was sent. */
+  readonly keyed: {
+    readonly principal: string;
+    readonly idempotencyKey: string;
+    readonly verb: string;
+    readonly body: string | Uint8Array;
+    /** Whether the request may have been sent before. Undefined if the caller has not said so. */
+    readonly isRetry?: boolean | undefined;
+  } | null;
+  /** Set for a write without an idempotency key that is tried more than once. All tries then count as one write. */
+  readonly requestId?: string;
+}
+
+export type ItemResult =
+  | {
+      readonly id: string;
+      readonly shard: ShardNumber;
+      readonly version: VersionView;
+      /** The dot of a patch's operation on CRDT fields. It differs from the version of the row. */
+      readonly operation?: { readonly origin: string; readonly counter: string };
+      readonly coordinator: string;
+      readonly acks: readonly string[];
+      /** The level that was reached, if it is lower than the requested one. */
+      readonly reached?: Consistency;
+    }
+  | { readonly id: string | null; readonly error: PgquorumError };
+
+export type Written = Exclude<ItemResult, { readonly error: PgquorumError }>;
+
+export const isNotFound = (result: object | { readonly error: PgquorumError }): boolean =>
+  'error' in result && result.error.code === 'vector_not_found';
+
+/**
+ * Whether all nodes are asked about the idempotency key before anything is written. A request that is not marked either
+ * way counts as a retry in a process without a zone, and where a second write would break a promise: in a
+ * leased collection, and if it `isDelicate`.
+ */
+export const countsAsRetry = (
+  { keyed, collection }: WriteContext,
+  nodes: RoutedNodes,
+  isDelicate = false,
+): boolean =>
+  keyed !== null && (keyed.isRetry ?? (!nodes.hasZone || collection.writers !== undefined || isDelicate));
+
+/** The context for another try of the same request. */
+export const asRetry = (context: WriteContext): WriteContext => ({
+  ...context,
+  keyed: context.keyed && { ...context.keyed, isRetry: true },
+});
+
+/** Each repeat has the same id, whichever node takes it. The same key from two callers means two requests. */
+export function identify({ keyed, collection, requestId }: WriteContext): RequestIdentity {
+  if (keyed === null) return { id: requestId ?? randomId(), bodyHash: null };
+  const keyId = keyedRequestId(hashOf([keyed.principal, collection.name].join('\0'), keyed.idempotencyKey));
+  const bodyHash = hashOf(keyed.verb, keyed.body).toString('hex');
+  return { id: idWithBody(keyId, bodyHash), keyId, bodyHash };
+}
+
+export const idWithBody = (keyId: string, bodyHash: string): string =>
+  keyedRequestId(hashOf(keyId, bodyHash));
+
+export const hashOf = (first: string, second: string | Uint8Array): Buffer =>
+  createHash('sha256').update(first).update('\0').update(second).digest();

@@ -1,0 +1,163 @@
+/** Upserts and deletes, as kinds of writes (write-kind.ts). */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { lineOf } from '../../collections/writers.ts';
+import { keyText } from '../../model/changes/change.ts';
+import type { Dot } from '../../model/clocks/dot.ts';
+import { clockView, dotOf, versionText, versionView } from '../../model/versioning/version-view.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import {
+  keyOf,
+  type KeyItem,
+  type WriteItem,
+  type NodeOutcome,
+  type RecordedKey,
+  type WrittenKey,
+} from '../../replica/writes.ts';
+import { catchUpAll } from './catch-up.ts';
+import { replicasToAsk } from './earlier-tries.ts';
+import type { GroupWrite } from './group-commit.ts';
+import { recallRequest } from './idempotency.ts';
+import {
+  commitInGroup,
+  type Attempt,
+  type NodeAttempt,
+  type Outcome,
+  type BlindKind,
+  type WriteKind,
+} from './write-kind.ts';
+
+type RowWrite<T extends KeyItem> = GroupWrite<T, NodeOutcome>;
+
+/**
+ * A kind that writes whole keys, any number at once. If it `readsRows`, the coordinator first gets what a majority has
+ * of them. Keys that the write leaves out count as not found.
+ */
+export const rowKind = <T extends KeyItem>(
+  write: RowWrite<T>,
+  readsRows: (collection: CollectionRow) => boolean = () => true,
+): WriteKind<T> => ({
+  async commit(attempt, items) {
+    const { router, replicator, node, collection } = attempt;
+    if (readsRows(collection)) await catchUpAll(router, attempt, node, items);
+    const outcome = await commitInGroup(
+      attempt,
+      write,
+      items,
+      replicator.sendsState(attempt, node, items[0]!.shard),
+    );
+    return new Map(items.map((item) => [item.id, outcomeOf(attempt, item, outcome)]));
+  },
+  async recall(attempt, items) {
+    const {
+      router: { replicas, nodes },
+      request,
+      deadline,
+      collection,
+    } = attempt;
+    const asked = { replicas, request, deadline, sets: replicasToAsk(attempt, nodes, items) };
+    const recorded = await recallRequest(
+      asked,
+      collection.table,
+      items.map(({ id }) => id),
+    );
+    const found = items.filter(({ id }) => recorded.has(id));
+    return new Map(found.map((item) => [item.id, earlier(attempt, item, recorded.get(item.id)!)]));
+  },
+});
+
+function blindKind<T extends KeyItem>(
+  write: RowWrite<T>,
+  { deletes, readsRows }: { deletes: boolean; readsRows: (collection: CollectionRow) => boolean },
+): WriteKind<T> {
+  const blind: BlindKind<T> = {
+    deletes,
+    // No other request has this object, so none shares the transaction.
+    again: (second) =>
+      rowKind({
+        ...write,
+        commitOn: (replica, group) => write.commitOn(replica, { ...group, again: second(replica.node) }),
+      }),
+  };
+  return { ...rowKind(write, readsRows), blindIn: (collection) => (readsRows(collection) ? null : blind) };
+}
+
+/** An earlier write that the coordinator lacks would become a conflict, and the resolver might prefer it. */
+const hasResolver = ({ definition }: CollectionRow): boolean => definition.conflicts.strategy === 'custom';
+
+/** An upsert keeps the other columns of an attached table, and CRDT fields unless the row was deleted. */
+const keepsParts = ({ definition: { attached, conflicts } }: CollectionRow): boolean =>
+  attached !== undefined || Object.keys(conflicts.crdt ?? {}).length > 0;
+
+export const upsertRows: RowWrite<WriteItem> = {
+  commitOn: (replica, group) => replica.upsert(group),
+  bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
+};
+export const deleteRows: RowWrite<KeyItem> = {
+  commitOn: (replica, group) => replica.delete(group),
+  bytesOf: () => 0,
+};
+
+export const upserting = blindKind(upsertRows, {
+  deletes: false,
+  readsRows: (collection) => keepsParts(collection) || hasResolver(collection),
+});
+export const deleting = blindKind(deleteRows, { deletes: true, readsRows: hasResolver });
+
+const notFound = (): Outcome => ({
+  error: new PgquorumError('vector_not_found', 'there was nothing to delete'),
+});
+
+/** The dot of the row comes first. */
+const dotsOf = (row: Pick<WrittenKey, 'origin' | 'counter' | 'operation'>): Dot[] => [
+  dotOf(row),
+  ...(row.operation == null ? [] : [dotOf(row.operation)]),
+];
+
+function outcomeOf(
+  attempt: NodeAttempt,
+  item: KeyItem,
+  { written, recorded, refused, states }: NodeOutcome,
+): Outcome {
+  const { router, node, collection } = attempt;
+  const { id, shard } = item;
+  const row = written.get(id);
+  if (row === undefined) {
+    if (recorded.has(id)) return earlier(attempt, item, recorded.get(id)!);
+    return refused?.has(id) ? { error: refused.get(id)! } : notFound();
+  }
+  const version = versionView(row, (number) => router.nodes.nameOf(number));
+  return {
+    result: { id, shard, version, coordinator: node.name, acks: [node.name] },
+    write: {
+      id,
+      shard,
+      dots: dotsOf(row),
+      coordinator: node.name,
+      fresh: true,
+      line: lineOf(collection, item),
+      clock: row.clock,
+      isConfirmed: row.confirmed === true,
+      state: states?.get(keyText(keyOf(collection, id))),
+    },
+    record: row.own ? undefined : { id, origin: row.origin, counter: row.counter },
+  };
+}
+
+function earlier({ router }: Attempt, { id, shard }: KeyItem, found: RecordedKey): Outcome {
+  if (found.origin === null) return { ...notFound(), isRecorded: true };
+  const row = { hlc: null, clock: null, ...found };
+  const origin = router.nodes.nameOf(row.origin);
+  const version = {
+    text: versionText(row.origin, row.counter),
+    origin,
+    counter: row.counter,
+    hlc: row.hlc,
+    clock: row.clock === null ? null : clockView(row.clock),
+  };
+  return {
+    result: { id, shard, version, coordinator: origin, acks: [origin] },
+    write: { id, shard, dots: dotsOf(row), coordinator: origin, fresh: false },
+    record: found.isUnchanged ? { id, origin: found.origin, counter: found.counter } : undefined,
+    tries: [dotOf(row)],
+  };
+}

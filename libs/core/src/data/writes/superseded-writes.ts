@@ -1,0 +1,157 @@
+/**
+ * Keeps an upsert or delete beyond ONE from losing to a write that was acknowledged before it began.
+ *
+ * The coordinator may not have received that earlier write, and its clock may be behind. But a majority has the earlier
+ * write, so one of the replicas that acknowledge the new write has it too, and answers with another winner. Then the
+ * coordinator gets what a majority has of the key, and writes again. The second write has seen everything that was
+ * acknowledged before the request began, so it needs no check.
+ *
+ * A request must not take effect twice. So nothing is written again if a write that has seen the first one wins, or if
+ * the first one has been the row on a majority. The replicas remember the second fact by themselves. The first one may
+ * be over when the request is repeated, so it gets a record (records.ts). docs/internals/decisions.md has the reasons.
+ */
+import { covers, includes } from '../../model/clocks/clock.ts';
+import { sameDot } from '../../model/clocks/dot.ts';
+import { everyReplica, isMet } from '../../model/consistency.ts';
+import { compareVersions, type Version } from '../../model/versioning/version.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { remainingMs } from '../../postgres/deadline.ts';
+import { replicaSets } from '../../replica/expected-topology.ts';
+import type { Fate, Replicas } from '../../replica/port.ts';
+import type { Acknowledgement, CommittedWrite, LevelContext } from './acknowledgement.ts';
+import { askFates } from './lost-writes.ts';
+
+/** A request of upserts or of deletes. */
+export interface BlindRequest {
+  readonly id: string;
+  readonly deletes: boolean;
+}
+
+/** A write whose key has another winner on some of its replicas. */
+export interface Contested {
+  readonly write: CommittedWrite;
+  readonly winners: NonNullable<Acknowledgement['winners']>;
+}
+
+/** Whether the request has its effect if this version wins: it has seen the write, or does the same. */
+export const fulfils = (
+  { clock, request, deleted }: Pick<Version, 'clock' | 'request' | 'deleted'>,
+  { dots }: CommittedWrite,
+  { id, deletes }: BlindRequest,
+): boolean => covers(clock, dots[0]!) || request === id || (deleted && deletes);
+
+/**
+ * - `unopposed`: only the coordinator itself has written the key again. This is the usual case for a busy key.
+ * - `carried`: the winner fulfils the request, and a majority has that winner.
+ * - `followed`: it does, but too few replicas are known to have it. Without it an earlier write could still win.
+ * - `superseded`: a write that has not seen this one wins.
+ */
+type Verdict = 'unopposed' | 'carried' | 'followed' | 'superseded';
+
+function verdictOf(
+  { nodes }: Replicas,
+  { collection }: LevelContext,
+  { write, winners }: Contested,
+  request: BlindRequest,
+): Verdict {
+  const all = [...winners.values()];
+  const top = all.map(({ version }) => version).reduce((a, b) => (compareVersions(a, b) >= 0 ? a : b));
+  if (!fulfils(top, write, request)) return 'superseded';
+  const known = { ...write.clock, [write.dots[0]!.origin]: Infinity };
+  if (all.every(({ seen }) => includes(known, seen))) return 'unopposed';
+  const having = [...winners].flatMap(([name, { version }]) => (sameDot(version.dot, top.dot) ? name : []));
+  const holders = new Set([nodes.nameOf(top.dot.origin), ...having]);
+  return isMet('quorum', replicaSets(collection, write.shard, nodes), holders) ? 'carried' : 'followed';
+}
+
+export interface Judgement {
+  /** They can be acknowledged because of a later write. The request needs a record of that. */
+  readonly carried: CommittedWrite[];
+  /**
+   * If their winner on a majority fulfils the request, enough replicas must get it. Otherwise they are written again.
+   */
+  readonly again: CommittedWrite[];
+  /**
+   * Those of `again` that must not be written again, by id. Each has its answer for that case, or null if it is done.
+   */
+  readonly final: Map<string, PgquorumError | null>;
+}
+
+const fatesWithinMs = 2000;
+
+/** The writes that are in no list can be acknowledged. */
+export async function judge(
+  replicas: Replicas,
+  context: LevelContext,
+  contested: readonly Contested[],
+  request: BlindRequest,
+): Promise<Judgement> {
+  const judgement: Judgement = { carried: [], again: [], final: new Map() };
+  const repeated: { readonly write: CommittedWrite; readonly verdict: Verdict }[] = [];
+  for (const one of contested) {
+    const [{ write }, verdict] = [one, verdictOf(replicas, context, one, request)];
+    if (verdict === 'carried') judgement.carried.push(write);
+    else if (verdict !== 'unopposed') {
+      if (write.fresh) judgement.again.push(write);
+      else repeated.push({ write, verdict });
+    }
+  }
+  if (repeated.length === 0) return judgement;
+  // An earlier try may have been acknowledged. Other writes may have come after it then, and must not be undone.
+  const asked = repeated.map(({ write: { id, shard, dots } }) => ({ id, shard, dot: dots[0]! }));
+  const withinMs = Math.min(fatesWithinMs, remainingMs(context.deadline));
+  const answers = await askFates(replicas, context, asked, { request: request.id, withinMs });
+  for (const [at, { write, verdict }] of repeated.entries()) {
+    const past = pastOf(
+      replicas,
+      context,
+      write,
+      new Map([...answers].map(([name, fates]) => [name, fates[at]!])),
+    );
+    const isDone = past === 'won' || past === 'carried';
+    if (past === 'carried') judgement.carried.push(write);
+    if (isDone && verdict === 'superseded') continue;
+    judgement.again.push(write);
+    if (past !== 'lost') judgement.final.set(write.id, isDone ? null : past);
+  }
+  return judgement;
+}
+
+/** Whether an earlier try could have been acknowledged, and why. `fates` has the nodes that have answered. */
+function pastOf(
+  { nodes }: Replicas,
+  { collection }: LevelContext,
+  write: CommittedWrite,
+  fates: ReadonlyMap<string, Fate>,
+): 'won' | 'carried' | 'lost' | PgquorumError {
+  const all = [...fates.values()];
+  const sets = replicaSets(collection, write.shard, nodes);
+  // That may be another try than the one which the repeat has found.
+  const wonOn = [write.dots[0]!, ...all.flatMap(({ won }) => won)].map((dot) => [
+    nodes.nameOf(dot.origin),
+    ...[...fates].flatMap(([name, { won }]) => (won.some((one) => sameDot(one, dot)) ? name : [])),
+  ]);
+  const hasWonWith = (others: readonly string[]): boolean =>
+    wonOn.some((names) => isMet('quorum', sets, new Set([...names, ...others])));
+  if (hasWonWith([]) || all.some(({ isSecond }) => isSecond)) return 'won';
+  if (all.some(({ isCarried }) => isCarried)) return 'carried';
+  const silent = everyReplica(sets).filter((name) => !fates.has(name));
+  return hasWonWith(silent) ? cannotTell(silent) : 'lost';
+}
+
+const cannotTell = (silent: readonly string[]): PgquorumError =>
+  new PgquorumError(
+    'write_outcome_unknown',
+    'an earlier try of this request was committed, and another write wins against it; to tell which of them came ' +
+      `first, an answer of ${silent.join(' or ')} is needed`,
+  );
+
+/** The error for a request whose first write is committed, and whose second write has failed. */
+export const notWrittenAgain = (cause: PgquorumError): PgquorumError =>
+  cause.entry.retry || cause.code === 'vector_not_found'
+    ? new PgquorumError(
+        'write_outcome_unknown',
+        `the write is committed, but another write wins against it, and it could not be done again: ${cause.detail}`,
+        { cause },
+      )
+    : cause;

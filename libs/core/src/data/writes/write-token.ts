@@ -1,0 +1,62 @@
+/**
+ * Makes the token for a write. A small batch is named by the versions of its keys. A large one is named by the WAL
+ * positions of the nodes that committed it.
+ */
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import { deadlineIn, remainingMs, type Deadline } from '../../postgres/deadline.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import type { Replicas } from '../../replica/port.ts';
+import { fitsInToken, type Token, type TokenPosition } from '../../replica/token.ts';
+import type { CommittedWrite, LevelContext } from './acknowledgement.ts';
+
+/** The writes are valid without a token, so the caller does not wait long for one. */
+const positionTimeoutMs = 2000;
+
+/**
+ * Returns null if the token could not cover all writes. Must be called after the commits, so that the positions include
+ * them.
+ */
+export async function tokenOfWrites(
+  { collection: { name: collection }, deadline }: Pick<LevelContext, 'collection' | 'deadline'>,
+  done: readonly CommittedWrite[],
+  replicas: Replicas,
+): Promise<Token | null> {
+  if (fitsInToken(done.map(({ id }) => id)))
+    return {
+      collection,
+      // Sorted, so that a repeated request gets the same token.
+      writes: done
+        .flatMap(({ id, dots }) => dots.map((dot) => ({ id, dot })))
+        .toSorted((a, b) => (a.id < b.id ? -1 : a.id > b.id ? 1 : 0)),
+      positions: [],
+    };
+  const names = [...new Set(done.map(({ coordinator }) => coordinator))];
+  const positions = await positionsOf(
+    replicas,
+    names.map((name) => replicas.nodes.byName(name)),
+    deadline,
+  );
+  // A node that has taken a new number since cannot give a position for writes under its old number.
+  const origins = new Set(positions?.map(({ origin }) => origin));
+  const isAll = done.every(({ dots }) => dots.every(({ origin }) => origins.has(origin)));
+  return positions !== null && isAll ? { collection, writes: [], positions } : null;
+}
+
+/** The current WAL positions of the nodes. Null if one of them does not answer. */
+export async function positionsOf(
+  replicas: Replicas,
+  nodes: readonly (RoutedNode | undefined)[],
+  deadline: Deadline,
+): Promise<TokenPosition[] | null> {
+  const found = await Promise.all(
+    nodes.map(async (node) => {
+      if (node?.isUp !== true) return null;
+      const withinMs = Math.min(sessionTimeoutMs(node.address, positionTimeoutMs), remainingMs(deadline));
+      return replicas
+        .of(node)
+        .position(deadlineIn(withinMs, deadline.signal))
+        .catch(() => null); // no token then
+    }),
+  );
+  return found.every((one) => one !== null) ? found : null;
+}

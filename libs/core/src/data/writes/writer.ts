@@ -1,0 +1,162 @@
+/**
+ * The entry to all writes of a gateway or a job, except transactions. coordination.ts takes a request from its checked
+ * items to its results. This file adds what only some kinds need: a second node for deletes, and records for the keys
+ * that a request has left as they were.
+ */
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { requestError } from '../../postgres/request-error.ts';
+import { encodeToken, joinTokens, type Token } from '../../replica/token.ts';
+import type { PatchItem, KeyItem, WriteItem, UnchangedKey } from '../../replica/writes.ts';
+import { Coordination, writeError } from './coordination.ts';
+import { replicasOf } from './earlier-tries.ts';
+import { GroupCommit } from './group-commit.ts';
+import type { ParsedItem } from './item.ts';
+import { patching } from './patches.ts';
+import { recordTooLate, replicateRecord, storeRecord } from './records.ts';
+import { identify, isNotFound, hashOf, type WriteContext, type ItemResult, type Written } from './request.ts';
+import { upserting, deleting } from './row-writes.ts';
+import type { Attempt, WriteKind, WriterParts } from './write-kind.ts';
+import { writeOrder } from './write-order.ts';
+
+export interface WriteResults {
+  readonly results: ItemResult[];
+  /** Names all writes. Null if that is not possible. */
+  readonly token: Token | null;
+}
+
+/** For keys that their coordinator lacks: finds a node for each that has it. `unknown`: those for which that failed. */
+export type Locate = (missed: readonly ParsedItem<KeyItem>[]) => Promise<{
+  readonly preferred: ReadonlyMap<string, string>;
+  readonly unknown: readonly ItemResult[];
+}>;
+
+/** `records`: the written keys that need a record, with their versions. */
+type Results = WriteResults & { readonly records: ReadonlyMap<string, UnchangedKey> };
+
+export class Writer {
+  readonly #parts: WriterParts;
+  readonly #groups = new GroupCommit();
+
+  constructor(parts: WriterParts) {
+    this.#parts = parts;
+  }
+
+  upsert(context: WriteContext, parsed: readonly ParsedItem<WriteItem>[]): Promise<WriteResults> {
+    return this.write(context, parsed, upserting);
+  }
+
+  patch(context: WriteContext, item: PatchItem): Promise<Written & { readonly token: string }> {
+    return this.writeOne(context, item, patching);
+  }
+
+  /** Beyond ONE, a row may exist although its coordinator lacks it. Then a node that has it deletes it. */
+  async remove(
+    context: WriteContext,
+    parsed: readonly ParsedItem<KeyItem>[],
+    locate: Locate,
+  ): Promise<WriteResults> {
+    const first = await this.#coordinate(context, parsed, deleting);
+    const missed = parsed.filter((_, at) => isNotFound(first.results[at]!));
+    const { preferred, unknown } = await locate(missed);
+    const elsewhere = missed.filter((one) => one.ok && preferred.has(one.item.id));
+    const second = await this.#coordinate({ ...context, preferred }, elsewhere, deleting);
+    const again = new Map([...unknown, ...second.results].map((result) => [result.id, result]));
+    return this.#keepUnchanged(context, parsed, {
+      records: new Map([...first.records, ...second.records]),
+      results: first.results.map((result, at) => (parsed[at]!.ok ? again.get(result.id) : null) ?? result),
+      token: joinTokens(first.token, second.token),
+    });
+  }
+
+  async write<T extends KeyItem>(
+    context: WriteContext,
+    parsed: readonly ParsedItem<T>[],
+    kind: WriteKind<T>,
+  ): Promise<WriteResults> {
+    return this.#keepUnchanged(context, parsed, await this.#coordinate(context, parsed, kind));
+  }
+
+  /** Throws the error of the item. */
+  async writeOne<T extends KeyItem>(
+    context: WriteContext,
+    item: T,
+    kind: WriteKind<T>,
+  ): Promise<Written & { readonly token: string }> {
+    const coordination = new Coordination(this.#attempt(context), kind);
+    // The token of a single key always names its versions.
+    const token = (await coordination.run([item]))!;
+    const result = coordination.results.get(item.id)!;
+    if ('error' in result) throw result.error;
+    return { ...result, token: encodeToken(token) };
+  }
+
+  #attempt(context: WriteContext): Attempt {
+    return { ...context, ...this.#parts, groups: this.#groups, request: identify(context) };
+  }
+
+  async #coordinate<T extends KeyItem>(
+    context: WriteContext,
+    parsed: readonly ParsedItem<T>[],
+    kind: WriteKind<T>,
+  ): Promise<Results> {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    // With a far node a wave would take too long.
+    const answered = this.#parts.router.nodes.all.some(({ isUp, isFar }) => isUp && isFar)
+      ? undefined
+      : promise;
+    const coordination = new Coordination({ ...this.#attempt(context), answered }, kind);
+    const token = await coordination
+      .run(parsed.flatMap((one) => (one.ok ? [one.item] : [])))
+      .finally(resolve);
+    const { results, committed } = coordination;
+    return {
+      results: parsed.map((one) => (one.ok ? results.get(one.item.id)! : { id: one.id, error: one.error })),
+      token,
+      records: new Map([...committed].flatMap(([id, { record }]) => (record ? [[id, record]] : []))),
+    };
+  }
+
+  /** Without a record, a repeat would write these keys, and undo their later writes. */
+  async #keepUnchanged(
+    context: WriteContext,
+    parsed: readonly ParsedItem<KeyItem>[],
+    { results, token, records }: Results,
+  ): Promise<WriteResults> {
+    const { collection, deadline, level, keyed, onTimeout } = context;
+    const isUnchanged = (result: ItemResult): boolean =>
+      'error' in result ? isNotFound(result) : records.has(result.id);
+    const items = parsed.flatMap((one, at) => (one.ok && isUnchanged(results[at]!) ? [one.item] : []));
+    if (keyed === null || items.length === 0) return { results, token };
+    const attempt = this.#attempt(context);
+    const { router, request } = attempt;
+    const content = JSON.stringify(items.map(({ id }) => records.get(id) ?? { id }));
+    const name = hashOf('', content).toString('base64url');
+    const keep = async (): Promise<PgquorumError | null> => {
+      const record = {
+        request: request.id,
+        kind: 'unchanged',
+        name,
+        bodyHash: request.bodyHash!,
+        content,
+      } as const;
+      const stored = await storeRecord(
+        router.replicas,
+        writeOrder(router, collection, items[0]!, context),
+        deadline,
+        record,
+      );
+      const sets = replicasOf(context, router.nodes, items);
+      const reached = await replicateRecord(router.replicas, stored, { level, deadline, sets });
+      return reached === level || onTimeout === 'degrade' ? null : recordTooLate(level);
+    };
+    const error = await keep().catch((cause: unknown) => writeError(attempt, requestError(cause), null));
+    if (error === null) return { results, token };
+    const unrecorded = (result: ItemResult): ItemResult => {
+      if ('error' in result) return { id: result.id, error };
+      if (onTimeout === 'degrade') return { ...result, reached: 'one' };
+      const detail = `the write is committed, but its idempotency key could not be stored: ${error.detail}`;
+      return { id: result.id, error: new PgquorumError('write_outcome_unknown', detail, { cause: error }) };
+    };
+    return { results: results.map((one) => (isUnchanged(one) ? unrecorded(one) : one)), token };
+  }
+}

@@ -1,0 +1,108 @@
+/**
+ * What a gateway expects of the topology. Its shard map and its list of nodes may be a moment old. So each transaction
+ * that depends on them names them, and a node that knows newer ones refuses it with `stale-map`. Pure.
+ */
+import type { RoutedNodes } from '../cluster/nodes/routed-node.ts';
+import type { Fence } from '../cluster/topology/lease-names.ts';
+import type { CollectionRow } from '../collections/catalog.pg.ts';
+import { lineOf } from '../collections/writers.ts';
+import type { ReplicaSets } from '../model/consistency.ts';
+import type { ShardNumber } from '../model/versioning/version.ts';
+import type { Consistency } from '../platform/config/levels.ts';
+
+export type ExpectedTopology =
+  | {
+      /**
+       * `replicas`: the node holds the shards. `holders`: it holds them, or is still copying them. `writer`: it writes
+       * them, and the epochs are those of their lines (collections/writers.ts).
+       */
+      readonly kind: 'replicas' | 'holders' | 'writer';
+      readonly collection: string;
+      readonly shards: readonly number[];
+      /** Null: any epoch. */
+      readonly epochs: readonly (number | null)[];
+    }
+  /** The lease is held with this epoch, now and at the commit. If not, the node refuses with PQ040. */
+  | ({ readonly kind: 'lease' } & Fence)
+  /** The cluster has exactly these nodes. */
+  | { readonly kind: 'members'; readonly names: readonly string[] };
+
+type Sharded = Iterable<{ readonly shard: ShardNumber }>;
+
+/** Without a shard map every node holds every shard, except nodes that are still joining. */
+export function replicaSets({ map }: CollectionRow, shard: ShardNumber, nodes: RoutedNodes): ReplicaSets {
+  if (map === undefined) return [nodes.all.filter((node) => !node.isJoining).map(({ name }) => name)];
+  const entry = map.find((one) => one.shard === shard);
+  if (entry === undefined) return [[]];
+  return entry.next === null ? [entry.replicas] : [entry.replicas, entry.next];
+}
+
+/** The expectation for a node that sends or receives states of these shards. */
+export const expectHolders = (
+  collection: CollectionRow,
+  items: Sharded,
+  nodes: RoutedNodes,
+): ExpectedTopology =>
+  collection.map === undefined ? allNodes(nodes) : shardsOf(collection, items, 'holders');
+
+/** The expectation for the coordinator of a write. At ONE, a collection without a map needs no check of nodes. */
+export function expectWriting(
+  collection: CollectionRow,
+  items: readonly { readonly shard: ShardNumber }[],
+  {
+    level,
+    nodes,
+    fence,
+  }: { readonly level: Consistency; readonly nodes: RoutedNodes; readonly fence: Fence | undefined },
+): ExpectedTopology[] {
+  const { name, map, writers } = collection;
+  const expected: ExpectedTopology[] = [];
+  if (map !== undefined) expected.push(shardsOf(collection, items, 'replicas'));
+  else if (level !== 'one') expected.push(allNodes(nodes));
+  if (writers !== undefined) {
+    const shards = [...new Set(items.map(({ shard }) => shard))];
+    const epochs = shards.map((shard) => lineOf(collection, { shard }) ?? -1);
+    expected.push({ kind: 'writer', collection: name, shards, epochs });
+  }
+  if (fence !== undefined) expected.push({ kind: 'lease', ...fence });
+  return expected;
+}
+
+const allNodes = (nodes: RoutedNodes): ExpectedTopology => ({
+  kind: 'members',
+  names: nodes.all.map(({ name }) => name).toSorted(),
+});
+
+function shardsOf(
+  { name, map = [] }: CollectionRow,
+  items: Sharded,
+  kind: 'replicas' | 'holders',
+): ExpectedTopology {
+  const shards = [...new Set([...items].map(({ shard }) => shard))].toSorted((a, b) => a - b);
+  const epochs = shards.map((shard) => map.find((entry) => entry.shard === shard)?.epoch ?? -1);
+  return { kind, collection: name, shards, epochs };
+}
+
+/** Combines the expectations of several requests into as few checks as possible. */
+export function expectAll(all: readonly ExpectedTopology[]): ExpectedTopology[] {
+  const joined = new Map<string, ExpectedTopology>();
+  for (const one of all) {
+    if (!('shards' in one)) {
+      joined.set(one.kind === 'members' ? one.names.join() : `${one.resource};${one.epoch}`, one);
+      continue;
+    }
+    const name = `${one.kind} ${one.collection}`;
+    const before = joined.get(name);
+    if (before === undefined || !('shards' in before)) joined.set(name, one);
+    else
+      joined.set(name, {
+        ...one,
+        shards: [...before.shards, ...one.shards],
+        epochs: [...before.epochs, ...one.epochs],
+      });
+  }
+  return [...joined.values()];
+}
+
+/** How often a request reads a newer shard map and retries before it gives up. */
+export const staleMapTries = 20;

@@ -1,0 +1,246 @@
+/**
+ * The data of one node in memory, for memory.testing.ts. It uses the product's rules for local writes and for merging.
+ * Each method is one transaction. It has no locks, no leases, no embeddings, and only the strategy `lww`.
+ *
+ * As in Postgres, a local commit waits for the disk, and the apply of the change log does not.
+ */
+import type { CollectionRow } from '../collections/catalog.pg.ts';
+import type { RequestRecord, WriteChange, ConflictRecord } from '../model/changes/change.ts';
+import { covers } from '../model/clocks/clock.ts';
+import { sameDot, dotText, type Dot, type NodeNumber, type HlcValue } from '../model/clocks/dot.ts';
+import { hlcFromMs } from '../model/clocks/hlc.ts';
+import type { Operations } from '../model/crdt/operation.ts';
+import { writeLocally, operateLocally } from '../model/versioning/local-write.ts';
+import {
+  absentState,
+  mergeStates,
+  type KeyState,
+  type RememberedRequest,
+  type RequestWrite,
+} from '../model/versioning/merge.ts';
+import { noHorizon } from '../model/versioning/purge.ts';
+import { isKeyedRequest } from '../model/versioning/request-id.ts';
+import type { Version } from '../model/versioning/version.ts';
+import { wallClockMs } from '../platform/runtime.ts';
+import { requestsOf } from '../replication/apply/transaction/key-work.ts';
+import type { KeyItem, RequestIdentity } from './writes.ts';
+
+/** The metadata as JSON text. Null for a tombstone. */
+export type Row = string | null;
+
+export interface Remembered extends RememberedRequest {
+  /** As the column `came_beaten`. */
+  readonly cameSuperseded: boolean;
+}
+
+export interface StoredKey extends KeyState<Row> {
+  /** Operations on CRDT fields have the hlc 0. */
+  readonly requests: readonly Remembered[];
+  /** The versions that have ever had a conflict record here. */
+  readonly losses: readonly Version[];
+}
+
+/** One transaction in the change log of a node. */
+export type LogEntry = readonly WriteChange[] | RequestRecord;
+
+/** No value in these maps is ever changed, so a copy of the maps is a snapshot. */
+interface Tables {
+  readonly keys: Map<string, StoredKey>;
+  readonly records: Map<string, RequestRecord>;
+  /** The hash of the body, by idempotency key. */
+  readonly bodies: Map<string, string>;
+  /** How many entries of each origin's log are applied. */
+  readonly applied: Map<NodeNumber, number>;
+}
+
+const copyOf = ({ keys, records, bodies, applied }: Tables): Tables => ({
+  keys: new Map(keys),
+  records: new Map(records),
+  bodies: new Map(bodies),
+  applied: new Map(applied),
+});
+
+const absent: StoredKey = { ...absentState, requests: [], losses: [] };
+/** As `latestRequestsMax` in changelog/wal/reread.pg.ts. */
+const sentRequestsMax = 16;
+
+export class MemoryStore {
+  readonly name: string;
+  readonly number: NodeNumber;
+  /** The names of all nodes, sorted. */
+  readonly nodeNames: readonly string[];
+  readonly log: LogEntry[] = [];
+  tables: Tables = { keys: new Map(), records: new Map(), bodies: new Map(), applied: new Map() };
+  skewMs = 0;
+  /** False after a restart, until the other nodes have confirmed its identity. */
+  isConfirmed = true;
+  #disk = copyOf(this.tables);
+  #counter = 0;
+
+  constructor(number: number, nodeNames: readonly string[]) {
+    this.number = number as NodeNumber;
+    this.name = nodeNames[number - 1]!;
+    this.nodeNames = nodeNames;
+  }
+
+  get nowMs(): number {
+    return wallClockMs() + this.skewMs;
+  }
+
+  flush(): void {
+    this.#disk = copyOf(this.tables);
+  }
+
+  /** Loses what is not on disk. */
+  crash(): void {
+    this.tables = copyOf(this.#disk);
+    this.isConfirmed = false;
+  }
+
+  key(collection: string, id: string, from: 'memory' | 'disk' = 'memory'): StoredKey {
+    return (from === 'disk' ? this.#disk : this.tables).keys.get(`${collection} ${id}`) ?? absent;
+  }
+
+  /** Runs `work`, which adds its changes to the list. If it throws, nothing is written. */
+  commit<T>(work: (changes: WriteChange[]) => T): T {
+    const [before, changes] = [copyOf(this.tables), [] as WriteChange[]];
+    try {
+      const done = work(changes);
+      if (changes.length > 0) this.log.push(changes);
+      this.flush();
+      return done;
+    } catch (cause) {
+      this.tables = before;
+      throw cause;
+    }
+  }
+
+  /** As the triggers do it. A null `row` deletes. */
+  write({ name, definition }: CollectionRow, item: KeyItem, row: Row, request: RequestIdentity): WriteChange {
+    const before = this.key(name, item.id);
+    const { state, sequence } = writeLocally(before, {
+      node: this.number,
+      now: hlcFromMs(Math.max(this.nowMs, request.notBeforeMs ?? 0)),
+      drawn: this.#counter + 1,
+      deleted: row === null,
+      row,
+      request: request.id,
+      purgeHorizon: noHorizon,
+      ...(definition.conflicts.crdt === undefined ? {} : { lives: 'new' as const }),
+    });
+    this.#counter = sequence;
+    const { dot, hlc } = state.winner.version;
+    const requests = [...before.requests, { request: request.id, dot, hlc, cameSuperseded: false }];
+    this.tables.keys.set(`${name} ${item.id}`, { ...before, ...state, requests });
+    return { ...this.state(name, item)!, requests: [] };
+  }
+
+  /** Returns the dot of the operations. If the key already has those of this request, it returns their dot. */
+  operate(
+    { name, definition }: CollectionRow,
+    item: KeyItem,
+    operations: Operations,
+    { id, bodyHash }: RequestIdentity,
+  ): Dot {
+    const before = this.key(name, item.id);
+    const done = operateLocally(before, {
+      node: this.number,
+      now: hlcFromMs(this.nowMs),
+      drawn: this.#counter + 1,
+      fields: definition.conflicts.crdt!,
+      operations,
+      request: bodyHash === null ? null : id,
+    });
+    if (done === null) {
+      const places = Object.values(before.winner!.version.crdt!).flatMap((life) =>
+        Object.entries(life.k?.[id]?.at ?? {}),
+      );
+      return { origin: Number(places[0]![0]) as NodeNumber, counter: places[0]![1] };
+    }
+    this.#counter = done.sequence;
+    const remembered = { request: id, dot: done.dot, hlc: 0n as HlcValue, cameSuperseded: false };
+    const requests = bodyHash === null ? before.requests : [...before.requests, remembered];
+    this.tables.keys.set(`${name} ${item.id}`, { ...before, ...done.state, requests });
+    return done.dot;
+  }
+
+  /** The whole state of a key, with its latest requests, and always with `request`. Undefined if it has no version. */
+  state(collection: string, { id, shard }: KeyItem, request?: string): WriteChange | undefined {
+    const { winner, seen, losers, requests } = this.key(collection, id);
+    if (winner === null) return undefined;
+    const { version, row } = winner;
+    const replaced = requests.filter(({ hlc, dot }) => hlc > 0n && !sameDot(dot, version.dot));
+    const latest = replaced
+      .filter((one) => isKeyedRequest(one.request))
+      .toSorted((a, b) => Number(b.hlc - a.hlc))
+      .slice(0, sentRequestsMax);
+    const place = { collection, key: [id], shard };
+    return {
+      kind: 'write',
+      ...place,
+      version,
+      seen,
+      row: row === null ? null : { table: { collection, columns: [] }, values: [Buffer.from(row)] },
+      losers: losers.map((one): ConflictRecord => ({
+        ...place,
+        id: `${id} ${dotText(one.version.dot)}`,
+        kind: 'update-update',
+        loser: one.version,
+        row: one.row,
+        winner: version,
+        state: 'open',
+        stateHlc: version.hlc,
+        stateOrigin: version.dot.origin,
+        decidedBy: 'lww',
+        reason: 'concurrent',
+      })),
+      requests: [...new Set([...latest, ...replaced.filter((one) => one.request === request)])],
+    };
+  }
+
+  /** As apply does it. */
+  merge(change: WriteChange): void {
+    const { collection, key, version, row, seen, losers } = change;
+    const before = this.key(collection, key[0]!);
+    const heard = requestsOf([change]).map(({ write }) => write);
+    const known: ReadonlyMap<string, RequestWrite[]> = Map.groupBy(
+      [...before.requests, ...heard],
+      ({ request }) => request,
+    );
+    const incoming: KeyState<Row> = {
+      winner: { version, row: row?.values[0]!.toString() ?? null },
+      seen: seen ?? version.clock,
+      losers: losers.map((record) => ({ version: record.loser, row: record.row })),
+    };
+    const state = mergeStates(before, incoming, known);
+    const { clock } = state.winner!.version;
+    const isNew = ({ dot }: { readonly dot: Dot }, old: readonly { readonly dot: Dot }[]): boolean =>
+      !old.some((one) => sameDot(one.dot, dot));
+    const requests = [...before.requests];
+    for (const one of heard)
+      if (isNew(one, requests)) requests.push({ ...one, cameSuperseded: !covers(clock, one.dot) });
+    const losses = [
+      ...before.losses,
+      ...state.losers.map((one) => one.version).filter((one) => isNew(one, before.losses)),
+    ];
+    this.tables.keys.set(`${collection} ${key[0]}`, { ...state, requests, losses });
+  }
+
+  /** Returns the record that the node has under that name afterwards. */
+  keep(record: RequestRecord): RequestRecord {
+    const name = `${record.request} ${record.kind} ${record.name}`;
+    if (!this.tables.records.has(name)) this.tables.records.set(name, record);
+    return this.tables.records.get(name)!;
+  }
+
+  /** Applies the next entry of another node's log. Returns false if there is none. */
+  applyNext(origin: MemoryStore, holds: (change: WriteChange) => boolean): boolean {
+    const position = this.tables.applied.get(origin.number) ?? 0;
+    const entry = origin.log[position];
+    if (entry === undefined) return false;
+    if ('kind' in entry) this.keep(entry);
+    else for (const change of entry.filter(holds)) this.merge(change);
+    this.tables.applied.set(origin.number, position + 1);
+    return true;
+  }
+}

@@ -1,0 +1,524 @@
+/** The port (port.ts) with a node in memory (memory-store.testing.ts). The caller provides the network. */
+import { roundTripTo, type RoutedNode } from '../cluster/nodes/routed-node.ts';
+import type { CollectionRow } from '../collections/catalog.pg.ts';
+import type { CollectionTable } from '../collections/definition.ts';
+import type { RequestRecord, WriteChange } from '../model/changes/change.ts';
+import { covers, includes } from '../model/clocks/clock.ts';
+import { sameDot, dotText, type Dot, type NodeNumber } from '../model/clocks/dot.ts';
+import type { Operations } from '../model/crdt/operation.ts';
+import { valuesOf } from '../model/crdt/values.ts';
+import { shardOf } from '../model/placement/partitioning.ts';
+import { dotOf, type VersionColumns } from '../model/versioning/version-view.ts';
+import type { Version } from '../model/versioning/version.ts';
+import { backoffMs } from '../platform/backoff.ts';
+import { PgquorumError } from '../platform/errors/error.ts';
+import { until } from '../platform/loops.ts';
+import { isObject } from '../platform/requests/fields.ts';
+import { monotonicMs } from '../platform/runtime.ts';
+import { deadlineIn, timeOver, type Deadline } from '../postgres/deadline.ts';
+import { keyReused } from '../postgres/request-error.ts';
+import type { ExpectedTopology } from './expected-topology.ts';
+import { versionMismatch } from './if-match.ts';
+import { LogPace } from './log-pace.ts';
+import type { MemoryStore, Row } from './memory-store.testing.ts';
+import type {
+  Replica,
+  AskedKeys,
+  ExpectedKeys,
+  RowOptions,
+  DurableRows,
+  Digests,
+  Fate,
+  FateQuestion,
+  Recalled,
+  RequestQuestion,
+  StatesWanted,
+  Arrived,
+  AwaitedKey,
+  AwaitedWrites,
+  Winner,
+  StoredRow,
+} from './port.ts';
+import { writesOf, type Token, type TokenPosition } from './token.ts';
+import {
+  keyIdOf,
+  writeName,
+  patchesRow,
+  type DotColumns,
+  type WriteGroup,
+  type KeyItem,
+  type WriteItem,
+  type BasedPatch,
+  type NodeOutcome,
+  type PatchOutcome,
+  type PatchRecord,
+  type RecordedKey,
+  type RequestIdentity,
+  type UnchangedKey,
+  type WrittenKey,
+} from './writes.ts';
+
+/** The way from a gateway to a node. */
+export interface Link {
+  /**
+   * Runs `work` on the node, and brings back what it returns or throws. Rejects by itself if the node cannot be
+   * reached, or at the deadline. `onSent` is called when the request leaves.
+   */
+  call<T>(deadline: Deadline, work: () => T | Promise<T>, onSent?: () => void): Promise<T>;
+}
+
+const dotColumns = ({ origin, counter }: Dot) => ({ origin, counter: String(counter) });
+const columnsOf = ({ dot, hlc, clock }: Version): VersionColumns => ({
+  ...dotColumns(dot),
+  hlc: String(hlc),
+  clock,
+});
+
+/** RFC 7386. */
+function mergePatch(target: unknown, patch: unknown): unknown {
+  if (!isObject(patch)) return patch;
+  const merged = { ...(isObject(target) ? target : {}) };
+  for (const [name, value] of Object.entries(patch))
+    if (value === null) delete merged[name];
+    else merged[name] = mergePatch(merged[name], value);
+  return merged;
+}
+
+const polling = { firstMs: 2, maxMs: 1000 };
+const lateMs = 250;
+
+export class MemoryReplica implements Replica {
+  readonly node: RoutedNode;
+  readonly #store: MemoryStore;
+  readonly #link: Link;
+  readonly #paces = new Map<RoutedNode, LogPace>();
+
+  constructor(node: RoutedNode, store: MemoryStore, link: Link) {
+    this.node = node;
+    this.#store = store;
+    this.#link = link;
+  }
+
+  upsert(group: WriteGroup<WriteItem>): Promise<NodeOutcome> {
+    return this.#writeRows(group, ({ metadata }, old) => metadata ?? old ?? '{}');
+  }
+
+  delete(group: WriteGroup<KeyItem>): Promise<NodeOutcome> {
+    return this.#writeRows(group, () => null);
+  }
+
+  #writeRows<T extends KeyItem>(
+    group: WriteGroup<T>,
+    rowOf: (item: T, old: Row) => Row,
+  ): Promise<NodeOutcome> {
+    const [store, { collection, parts, again }] = [this.#store, group];
+    return this.#commit(group, (changes) => {
+      const outcome = { written: new Map<string, WrittenKey>(), recorded: new Map<string, RecordedKey>() };
+      const states = new Map<string, WriteChange>();
+      for (const { request, items, readsBack } of parts)
+        for (const item of items) {
+          const { id } = item;
+          const { winner } = store.key(collection.name, id);
+          if (again?.isDone(id, winner?.version) === true) continue;
+          const earlier = (
+            request.bodyHash === null ? [] : this.#writesOf(collection.name, request.id, id)
+          ).findLast((one) => one.isUnchanged || !isLost(request, id, one));
+          if (earlier !== undefined) outcome.recorded.set(id, earlier);
+          const [old, row] = [winner?.row ?? null, rowOf(item, winner?.row ?? null)];
+          if (earlier !== undefined || (old === null && row === null)) continue;
+          const change = store.write(collection, item, row, request);
+          changes.push(change);
+          outcome.written.set(id, {
+            id,
+            ...columnsOf(change.version),
+            own: true,
+            deleted: row === null,
+            confirmed: store.isConfirmed,
+          });
+          if (readsBack === true && store.isConfirmed) states.set(id, store.state(collection.name, item)!);
+        }
+      return { ...outcome, states };
+    });
+  }
+
+  patch(group: WriteGroup<BasedPatch>): Promise<ReadonlyMap<string, PatchOutcome>> {
+    return this.#commit(group, (changes) => {
+      const patches = group.parts.flatMap(({ request, items }) => items.map((item) => ({ request, item })));
+      return new Map(
+        patches.map(({ request, item }) => [
+          item.id,
+          this.#patchOne(group.collection, request, item, changes),
+        ]),
+      );
+    });
+  }
+
+  #patchOne(
+    collection: CollectionRow,
+    request: RequestIdentity,
+    item: BasedPatch,
+    changes: WriteChange[],
+  ): PatchOutcome {
+    const [store, { id, needs = {}, ifMatch, metadata, operations }] = [this.#store, item];
+    const isRepeat = request.bodyHash !== null || request.mayBeCommitted === true;
+    const records = (isRepeat ? this.#patchesOf(collection.name, request.id, id) : []).filter(
+      (one) => !isLost(request, id, one),
+    );
+    if (records.some(({ operation }) => request.lost === undefined || !operation))
+      return { kind: 'recorded', records };
+    const { winner, seen } = store.key(collection.name, id);
+    if (!includes(seen, needs)) return { kind: 'behind' };
+    if (winner?.row == null)
+      return {
+        kind: 'refused',
+        error: new PgquorumError('vector_not_found', `vector ${JSON.stringify(id)}`),
+      };
+    if (ifMatch !== null && ifMatch !== dotText(winner.version.dot))
+      return { kind: 'refused', error: versionMismatch(columnsOf(winner.version)) };
+    if (patchesRow(item))
+      store.write(
+        collection,
+        item,
+        JSON.stringify(mergePatch(JSON.parse(winner.row), JSON.parse(metadata ?? '{}'))),
+        request,
+      );
+    const operation =
+      operations === null
+        ? null
+        : dotColumns(store.operate(collection, item, JSON.parse(operations) as Operations, request));
+    const state = store.state(collection.name, item)!;
+    changes.push({ ...state, requests: [] });
+    const confirmed = store.isConfirmed ? store.number : null;
+    return { kind: 'written', version: columnsOf(state.version), operation, unchanged: undefined, confirmed };
+  }
+
+  async #commit<T extends KeyItem, R>(
+    { collection, parts, expected, deadline, progress }: WriteGroup<T>,
+    work: (changes: WriteChange[]) => R,
+  ): Promise<R> {
+    const store = this.#store;
+    const transaction = (changes: WriteChange[]): R => {
+      for (const one of expected) this.#assertTopology(one, collection);
+      for (const { request } of parts.filter((part) => part.request.bodyHash !== null)) {
+        if ((store.tables.bodies.get(keyIdOf(request)) ?? request.bodyHash) !== request.bodyHash)
+          throw new PgquorumError(...keyReused);
+        store.tables.bodies.set(keyIdOf(request), request.bodyHash!);
+      }
+      return work(changes);
+    };
+    const answer = await this.#link.call<{ done: R } | { refusal: unknown }>(
+      deadline,
+      () => {
+        try {
+          return { done: store.commit(transaction) };
+        } catch (refusal) {
+          return { refusal };
+        }
+      },
+      () => (progress.commitSent = true),
+    );
+    if ('done' in answer) return answer.done;
+    progress.commitSent = false;
+    throw answer.refusal;
+  }
+
+  /** The topology never changes, so the shard map of the caller is that of the node. */
+  #assertTopology(expected: ExpectedTopology, { map }: Pick<CollectionRow, 'map'>): void {
+    const { name, nodeNames } = this.#store;
+    const holds = (shard: number): boolean => map?.[shard]!.replicas.includes(name) ?? true;
+    const agrees =
+      'names' in expected
+        ? expected.names.join() === nodeNames.join()
+        : 'shards' in expected && expected.shards.every(holds);
+    if (!agrees) throw new PgquorumError('stale_shard_map', `node ${name} has another topology`);
+  }
+
+  readRows(
+    { collection, items, deadline }: AskedKeys,
+    { token }: RowOptions,
+  ): Promise<ReadonlyMap<string, StoredRow> | null> {
+    return this.#link.call(deadline, () => {
+      const writes =
+        token === null
+          ? []
+          : writesOf(
+              token,
+              items.map(({ id }) => id),
+            );
+      const hasWrites = writes.every(({ id, dot }) => covers(this.#store.key(collection.name, id).seen, dot));
+      return hasWrites && this.#hasPositions(token) ? this.#rowsOf(collection, items) : null;
+    });
+  }
+
+  readDurableRows(keys: ExpectedKeys, { token }: RowOptions): Promise<DurableRows> {
+    return this.#link.call(keys.deadline, () => {
+      const rows = this.#readConfirmed(keys);
+      this.#store.flush();
+      return { rows, reached: this.#hasPositions(token), purged: new Set<string>() };
+    });
+  }
+
+  async readVersions(keys: ExpectedKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests> {
+    const digests = await this.#link.call(keys.deadline, () => {
+      const rows = this.#readConfirmed(keys);
+      if (beforeFlush !== undefined) this.#store.flush();
+      return rows;
+    });
+    beforeFlush?.(digests);
+    return digests;
+  }
+
+  #readConfirmed({ collection, items, expected }: ExpectedKeys): Map<string, StoredRow> {
+    this.#assertTopology(expected, collection);
+    if (!this.#store.isConfirmed)
+      throw new PgquorumError('node_unreachable', 'the node is not confirmed yet');
+    return this.#rowsOf(collection, items);
+  }
+
+  #rowsOf(
+    { name, definition: { conflicts } }: CollectionRow,
+    items: readonly KeyItem[],
+  ): Map<string, StoredRow> {
+    const rows = new Map<string, StoredRow>();
+    for (const { id } of items) {
+      const { winner, seen } = this.#store.key(name, id);
+      if (winner === null) continue;
+      const { version, row } = winner;
+      const crdt = conflicts.crdt && valuesOf(version.crdt, conflicts.crdt);
+      rows.set(id, {
+        id,
+        present: row !== null,
+        embedding: null,
+        metadata: row,
+        rank: 0,
+        crdt,
+        seen,
+        ...columnsOf(version),
+      });
+    }
+    return rows;
+  }
+
+  #hasPositions(token: Token | null): boolean {
+    const { number, tables } = this.#store;
+    return (token?.positions ?? []).every(
+      ({ origin, position }) => origin === number || (tables.applied.get(origin) ?? 0) >= Number(position),
+    );
+  }
+
+  readFates({ collection, deadline, writes, request }: FateQuestion): Promise<readonly Fate[]> {
+    return this.#link.call(deadline, () =>
+      writes.map(({ id, dot }): Fate => {
+        const { winner, seen, losses, requests } = this.#store.key(collection.name, id);
+        const version = winner?.version;
+        const own = requests.filter((one) => one.request === request && one.hlc > 0n);
+        return {
+          fields: version
+            ? [
+                version.rank,
+                String(version.epoch),
+                String(version.hlc),
+                version.dot.origin,
+                String(version.dot.counter),
+              ]
+            : null,
+          clock: version?.clock ?? null,
+          hasSeen: covers(seen, dot),
+          isLost: losses.some((one) => sameDot(one.dot, dot)),
+          mayBeLost: losses.some(({ clock }) => covers(clock, dot)),
+          won: own.flatMap((one) => (one.cameSuperseded ? [] : one.dot)),
+          isSecond: own.some((one) => one.dot.origin === dot.origin && one.dot.counter < dot.counter),
+          isCarried: this.#unchangedOf(request ?? '', id).some(({ origin }) => origin !== null),
+          line: null,
+        };
+      }),
+    );
+  }
+
+  async readStates({
+    table,
+    keys,
+    deadline,
+    expected,
+    request,
+  }: StatesWanted): Promise<ReadonlyMap<string, WriteChange>> {
+    const store = this.#store;
+    const read = (): Map<string, WriteChange> | null => {
+      if (expected !== null) this.#assertTopology(expected, {});
+      if (!store.isConfirmed) return null;
+      store.flush();
+      const states = keys.flatMap(
+        ([id]) => store.state(table.collection, { id: id!, shard: shardOf(id!, table) }, request) ?? [],
+      );
+      return new Map(states.map((state) => [state.key[0]!, state]));
+    };
+    const states = await until(() => this.#link.call(deadline, read), {
+      everyMs: 50,
+      deadline,
+      reserveMs: 0,
+    });
+    if (states === null) throw timeOver(deadline);
+    return states;
+  }
+
+  mergeStates(
+    collection: CollectionRow,
+    states: readonly WriteChange[],
+    deadline: Deadline,
+    asked: readonly AwaitedKey[] = [],
+  ): Promise<Arrived> {
+    return this.#link.call(deadline, () => {
+      for (const state of states) this.#store.merge(state);
+      this.#store.flush();
+      return this.#arrived(collection, asked);
+    });
+  }
+
+  async awaitWrites(source: RoutedNode, { collection, keys }: AwaitedWrites): Promise<Arrived> {
+    const [pace, beganMs] = [this.paceFrom(source), monotonicMs()];
+    const { patienceMs } = pace;
+    const wait = async (): Promise<Arrived> => {
+      await until(() => this.#arrived(collection, keys).size === keys.length, {
+        everyMs: (pauses) => backoffMs(polling, pauses),
+        withinMs: patienceMs,
+      });
+      this.#store.flush();
+      return this.#arrived(collection, keys);
+    };
+    const deadline = deadlineIn(roundTripTo(this.node) + 2 * patienceMs + lateMs);
+    const arrived = await this.#link.call(deadline, wait).catch((): Arrived => new Map()); // they are sent instead
+    const times = { atMs: monotonicMs(), tookMs: monotonicMs() - beganMs };
+    if (arrived.size === keys.length) pace.arrived(times);
+    else pace.timedOut(times);
+    return arrived;
+  }
+
+  #arrived({ name }: CollectionRow, keys: readonly AwaitedKey[]): Arrived {
+    const arrived = new Map<AwaitedKey, Winner | null>();
+    for (const key of keys) {
+      const { winner, seen, requests } = this.#store.key(name, key.id);
+      if (winner === null || !key.dots.every((dot) => covers(seen, dot))) continue;
+      if (sameDot(winner.version.dot, key.dots[0]!)) arrived.set(key, null);
+      else if (key.request === undefined || requests.some(({ request }) => request === key.request))
+        arrived.set(key, { version: winner.version, seen });
+    }
+    return arrived;
+  }
+
+  paceFrom(source: RoutedNode): LogPace {
+    if (!this.#paces.has(source)) this.#paces.set(source, new LogPace(() => roundTripTo(this.node)));
+    return this.#paces.get(source)!;
+  }
+
+  recallWrites(
+    question: RequestQuestion,
+    { collection }: CollectionTable,
+    ids: readonly string[],
+  ): Promise<Recalled<RecordedKey>> {
+    return this.#recall(question, () =>
+      ids.flatMap((id) => this.#writesOf(collection, question.request.id, id)),
+    );
+  }
+
+  recallPatch(
+    question: RequestQuestion,
+    { collection }: CollectionTable,
+    id: string,
+  ): Promise<Recalled<PatchRecord>> {
+    return this.#recall(question, () => this.#patchesOf(collection, question.request.id, id));
+  }
+
+  recallRecords(question: RequestQuestion): Promise<Recalled<RequestRecord>> {
+    const { id, bodyHash } = question.request;
+    return this.#recall(question, () => this.#recordsOf(id).filter((record) => record.bodyHash === bodyHash));
+  }
+
+  #recall<R>({ request, deadline }: RequestQuestion, read: () => readonly R[]): Promise<Recalled<R>> {
+    const store = this.#store;
+    return this.#link.call(deadline, () => {
+      const hashes = [
+        store.tables.bodies.get(keyIdOf(request)) ?? [],
+        this.#recordsOf(keyIdOf(request)).map(({ bodyHash }) => bodyHash),
+      ];
+      return { isComplete: store.isConfirmed, bodyHashes: [...new Set(hashes.flat())], recorded: read() };
+    });
+  }
+
+  #recordsOf(request: string): RequestRecord[] {
+    return [...this.#store.tables.records.values()].filter((record) => record.request === request);
+  }
+
+  #unchangedOf(request: string, id: string): UnchangedKey[] {
+    return this.#recordsOf(request)
+      .flatMap(({ kind, content }) =>
+        kind === 'unchanged' ? (JSON.parse(content!) as { id: string }[]) : [],
+      )
+      .flatMap((one) => (one.id === id ? { origin: null, counter: null, ...one } : []));
+  }
+
+  /** As `requestStatement`. */
+  #writesOf(collection: string, request: string, id: string): RecordedKey[] {
+    const { winner, requests } = this.#store.key(collection, id);
+    const writes = requests
+      .filter((one) => one.request === request && one.hlc > 0n)
+      .toSorted((a, b) => Number(a.hlc - b.hlc));
+    return [
+      ...this.#unchangedOf(request, id).map((one) => ({ ...one, isUnchanged: true as const })),
+      ...writes.map(({ dot }) => ({
+        id,
+        isUnchanged: false as const,
+        ...(sameDot(dot, winner!.version.dot)
+          ? columnsOf(winner!.version)
+          : { ...dotColumns(dot), hlc: null, clock: null }),
+      })),
+    ];
+  }
+
+  /** As `patchRecords`. */
+  #patchesOf(collection: string, request: string, id: string): PatchRecord[] {
+    const { winner, requests } = this.#store.key(collection, id);
+    return requests
+      .filter((one) => one.request === request)
+      .map(({ dot, hlc }) => ({
+        ...dotColumns(dot),
+        operation: hlc === 0n,
+        now: columnsOf(winner!.version),
+      }));
+  }
+
+  createRecord(given: Omit<RequestRecord, 'atMs'>, deadline: Deadline): Promise<RequestRecord> {
+    const store = this.#store;
+    return this.#link.call(deadline, () => {
+      const record = { ...given, atMs: Math.floor(store.nowMs) };
+      const kept = store.commit(() => store.keep(record));
+      if (kept === record) store.log.push(record);
+      return kept;
+    });
+  }
+
+  copyRecord(record: RequestRecord, deadline: Deadline): Promise<boolean> {
+    const store = this.#store;
+    return this.#link.call(
+      deadline,
+      () => store.commit(() => store.keep(record)).content === record.content || record.kind !== 'plan',
+    );
+  }
+
+  confirmedNumber(deadline: Deadline): Promise<NodeNumber | null> {
+    return this.#link.call(deadline, () => (this.#store.isConfirmed ? this.#store.number : null));
+  }
+
+  position(deadline: Deadline): Promise<TokenPosition> {
+    return this.#link.call(deadline, () => ({
+      origin: this.#store.number,
+      position: String(this.#store.log.length),
+    }));
+  }
+
+  findTableChange(_collection: string, deadline: Deadline): Promise<null> {
+    return this.#link.call(deadline, () => null);
+  }
+}
+
+const isLost = ({ lost }: RequestIdentity, id: string, write: DotColumns): boolean =>
+  lost?.has(writeName(id, dotOf(write))) === true;

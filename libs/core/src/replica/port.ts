@@ -1,0 +1,251 @@
+/**
+ * The port to one node's keys and positions. Writes, reads by id and routing ask a node only through this interface.
+ * So they know no SQL, and the simulation runs them as they are (docs/internals/simulation.md).
+ *
+ * postgres/replica.pg.ts implements it with Postgres, and memory.testing.ts in memory. Both pass the same contract
+ * (test/replica/contract.ts). Each call takes one round trip, unless it meets a lock or an earlier try.
+ *
+ * Every call may reject with:
+ * - an error for which `isNodeFailure` is true. Then ask another node. A commit may still have taken effect.
+ * - `stale-map`, if the node does not have the expected topology. Then nothing was done.
+ * - `table_busy`, `overloaded` or `timeout`.
+ */
+import type { RoutedNode, RoutedNodes } from '../cluster/nodes/routed-node.ts';
+import type { CollectionRow } from '../collections/catalog.pg.ts';
+import type { CollectionTable } from '../collections/definition.ts';
+import type { KeyTexts, WriteChange, RequestRecord } from '../model/changes/change.ts';
+import type { Clock } from '../model/clocks/clock.ts';
+import type { Dot, NodeNumber } from '../model/clocks/dot.ts';
+import type { VersionColumns } from '../model/versioning/version-view.ts';
+import type { Version, VersionFields } from '../model/versioning/version.ts';
+import type { PgquorumError } from '../platform/errors/error.ts';
+import type { Deadline } from '../postgres/deadline.ts';
+import type { ExpectedTopology } from './expected-topology.ts';
+import type { LogPace } from './log-pace.ts';
+import type { Token, TokenPosition } from './token.ts';
+import type {
+  KeyItem,
+  WriteItem,
+  BasedPatch,
+  WriteGroup,
+  NodeOutcome,
+  PatchOutcome,
+  PatchRecord,
+  RecordedKey,
+  RequestIdentity,
+  Unchanged,
+} from './writes.ts';
+
+export interface Replicas<N extends RoutedNode = RoutedNode> {
+  readonly nodes: RoutedNodes<N>;
+  of(node: N): Replica;
+}
+
+export interface Replica {
+  readonly node: RoutedNode;
+
+  // Each of these commits all of its writes or none, and resolves when they are on disk. A new version has seen all
+  // that the node has of its key. A key that a request with an idempotency key has written before is not written again.
+
+  upsert(group: WriteGroup<WriteItem>): Promise<NodeOutcome>;
+  /** Keys that have no row are in no map of the outcome. */
+  delete(group: WriteGroup<KeyItem>): Promise<NodeOutcome>;
+  /** The outcomes by id. May also reject with the refusal of a group's only patch. */
+  patch(group: WriteGroup<BasedPatch>): Promise<ReadonlyMap<string, PatchOutcome>>;
+
+  // Reads leave out keys that have neither a row nor a version.
+
+  /** For ONE. Returns null if the node lacks writes that the token names. */
+  readRows(keys: AskedKeys, options: RowOptions): Promise<ReadonlyMap<string, StoredRow> | null>;
+  /**
+   * For the other levels. Resolves when the rows are on disk. Rejects if the node may have lost acknowledged writes.
+   */
+  readDurableRows(keys: ExpectedKeys, options: RowOptions): Promise<DurableRows>;
+  /**
+   * Rejects like `readDurableRows`. With `beforeFlush`, it calls that as soon as the versions are read, and resolves
+   * when they are on disk.
+   */
+  readVersions(keys: ExpectedKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests>;
+  /** Returns what has become of earlier writes, in their order. */
+  readFates(question: FateQuestion): Promise<readonly Fate[]>;
+
+  /** Returns whole states by the text of their key. They are on disk, and the identity of the node is confirmed. */
+  readStates(wanted: StatesWanted): Promise<ReadonlyMap<string, WriteChange>>;
+  /**
+   * Resolves when the node has merged the states and has them on disk, with its winners of the keys `asked`. Rejects
+   * with RowsNeeded if it lacks values that a state has left out.
+   */
+  mergeStates(
+    collection: CollectionRow,
+    states: readonly WriteChange[],
+    deadline: Deadline,
+    asked?: readonly AwaitedKey[],
+  ): Promise<Arrived>;
+  /**
+   * Waits for a while until the change log has brought writes of `source`, and they are on disk. Never rejects. This
+   * proves something only if the identity of `source` is confirmed. Otherwise the node may know another write by the
+   * same name.
+   */
+  awaitWrites(source: RoutedNode, writes: AwaitedWrites, patient?: Patient): Promise<Arrived>;
+  /** How fast the change log brings the writes of `source`. */
+  paceFrom(source: RoutedNode): LogPace;
+
+  // What the node remembers of a request with an idempotency key.
+
+  recallWrites(
+    question: RequestQuestion,
+    table: CollectionTable,
+    ids: readonly string[],
+  ): Promise<Recalled<RecordedKey>>;
+  recallPatch(question: RequestQuestion, table: CollectionTable, id: string): Promise<Recalled<PatchRecord>>;
+  recallRecords(question: RequestQuestion): Promise<Recalled<RequestRecord>>;
+  /** Stores a record that the change log then brings to the others. If there is one of that name, returns that one. */
+  createRecord(record: Omit<RequestRecord, 'atMs'>, deadline: Deadline): Promise<RequestRecord>;
+  /** Stores a record of another node. Returns false if the node has another plan of that name. */
+  copyRecord(record: RequestRecord, deadline: Deadline): Promise<boolean>;
+
+  /**
+   * The number of the node, or null if its identity is not confirmed. A write that it has committed under this number
+   * has a name that no other write has.
+   */
+  confirmedNumber(deadline: Deadline): Promise<NodeNumber | null>;
+  /** The end of the node's log. */
+  position(deadline: Deadline): Promise<TokenPosition>;
+  /** Returns `table_changed` if the table of the collection was renamed or dropped on this node. */
+  findTableChange(collection: string, deadline: Deadline): Promise<PgquorumError | null>;
+}
+
+export interface AskedKeys {
+  readonly collection: CollectionRow;
+  readonly items: readonly KeyItem[];
+  readonly deadline: Deadline;
+}
+
+export interface ExpectedKeys extends AskedKeys {
+  readonly expected: ExpectedTopology;
+}
+
+export interface RowOptions {
+  readonly siblings: boolean;
+  readonly token: Token | null;
+}
+
+/** An open conflict of a key. */
+export interface SiblingJson extends VersionColumns {
+  readonly id: string;
+  readonly deleted: boolean;
+  readonly row: { readonly embedding?: string | null; readonly metadata?: string | null } | null;
+}
+
+export interface StoredRow extends Partial<VersionColumns> {
+  readonly id: string;
+  /** False for a tombstone. */
+  readonly present: boolean;
+  readonly embedding: string | null;
+  readonly metadata: string | null;
+  readonly rank: number | null;
+  readonly crdt?: unknown;
+  readonly siblings?: readonly SiblingJson[];
+  /** All writes of the key that the node has merged, if requested. Null if the key has no version. */
+  readonly seen?: Clock | null;
+}
+
+export interface DurableRows {
+  /** They say what was seen of their keys. */
+  readonly rows: ReadonlyMap<string, StoredRow>;
+  /** Whether the node has applied the logs up to the positions in the token. */
+  readonly reached: boolean;
+  /** Keys that were deleted and purged after the token's write. No version can show that write any more. */
+  readonly purged: ReadonlySet<string>;
+}
+
+/**
+ * If two nodes have the same digest of a key, they have the same state: the same winner, merged from the same writes.
+ */
+export type Digest = Pick<StoredRow, 'id' | 'origin' | 'counter' | 'seen'>;
+export type Digests = ReadonlyMap<string, Digest>;
+
+export interface FateQuestion {
+  readonly collection: CollectionRow;
+  readonly deadline: Deadline;
+  /** `lease` is the resource that guards the shard of the key, if there is one. */
+  readonly writes: readonly { readonly id: string; readonly dot: Dot; readonly lease?: string | undefined }[];
+  /** The id of their request, for `won`, `isSecond` and `isCarried`. */
+  readonly request?: string | undefined;
+}
+
+/** The facts that one node has about one write. */
+export interface Fate {
+  /** The current version of the key. */
+  readonly fields: VersionFields | null;
+  readonly clock: Clock | null;
+  readonly hasSeen: boolean;
+  readonly isLost: boolean;
+  /** A write that had seen this one has lost. */
+  readonly mayBeLost: boolean;
+  /** The writes of its request that won when they came to this node. */
+  readonly won: readonly Dot[];
+  /** It is the second write of its request. */
+  readonly isSecond: boolean;
+  /** A record of its request says that it needs no second write. */
+  readonly isCarried: boolean;
+  /** The number of the line of the shard's writer. */
+  readonly line: number | null;
+}
+
+export interface StatesWanted {
+  readonly table: CollectionTable;
+  readonly keys: readonly KeyTexts[];
+  /**
+   * Names of versions that are known to be on disk. If a state still has one of them, there is no need to wait for a
+   * flush.
+   */
+  readonly durable: ReadonlySet<string> | 'all';
+  readonly deadline: Deadline;
+  readonly expected: ExpectedTopology | null;
+  /** The states are returned without these values, if that is possible. */
+  readonly unchanged?: Unchanged | undefined;
+  /** The states name this request, also if its writes were replaced long ago. */
+  readonly request?: string | undefined;
+}
+
+/** The version of a key on a replica, and everything that the replica has seen of the key. */
+export interface Winner {
+  readonly version: Version;
+  readonly seen: Clock;
+}
+
+export interface AwaitedKey extends KeyItem {
+  /** The writes that a replica must have seen. Empty: whatever the source has. */
+  readonly dots: readonly Dot[];
+  /**
+   * The id of their request, if it has an idempotency key. A replica must remember it too, even if it has got the
+   * writes only inside a later one. Otherwise a retry that asks a majority could miss them, and write again.
+   */
+  readonly request?: string | undefined;
+}
+
+/** The writes of one request that one node has committed. */
+export interface AwaitedWrites {
+  readonly collection: CollectionRow;
+  readonly keys: readonly AwaitedKey[];
+}
+
+/** The keys whose writes a node has, each with the node's winner. Null: the winner is the first of those writes. */
+export type Arrived = ReadonlyMap<AwaitedKey, Winner | null>;
+
+/** For writes that cannot be sent instead. They wait until they arrive, or the caller calls these functions. */
+export type Patient = Set<() => void>;
+
+export interface RequestQuestion {
+  readonly request: RequestIdentity;
+  readonly deadline: Deadline;
+}
+
+export interface Recalled<R> {
+  /** False if the node may have lost what it has acknowledged. It then does not count for a majority. */
+  readonly isComplete: boolean;
+  /** The hashes of the bodies with which the node has seen the idempotency key. */
+  readonly bodyHashes: readonly string[];
+  readonly recorded: readonly R[];
+}

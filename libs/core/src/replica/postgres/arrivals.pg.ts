@@ -1,0 +1,384 @@
+/**
+ * Waits until the change log has brought writes to one node, for requests that need the node's acknowledgement.
+ *
+ * The question leaves at once and waits on the node, so it travels beside the write and costs one round trip. All
+ * questions share one connection of the node's pool, on which they do not wait for the answers to earlier ones.
+ *
+ * A write has arrived when one transaction finds that the node has seen it, remembers its request and expects the same
+ * replicas as the gateway, and that transaction is on disk: replication commits without waiting for the disk.
+ */
+import type pg from 'pg';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { roundTripTo } from '../../cluster/nodes/routed-node.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { inVersions } from '../../collections/key-sql.ts';
+import { hasIdSql } from '../../collections/row-address.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { statement, type NamedStatement } from '../../collections/write-statements.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import { versionFrom, type Version, type VersionFields } from '../../model/versioning/version.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { clearTimer, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
+import { isConnectionError, isStalePlan } from '../../postgres/classify.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
+import { runPrepared, type Prepared, type Querying } from '../../postgres/driver/statements.pg.ts';
+import { quoteText } from '../../postgres/identifier.ts';
+import { settled } from '../../postgres/settled.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
+import { expectHolders, type ExpectedTopology } from '../expected-topology.ts';
+import type { LogPace } from '../log-pace.ts';
+import type { AwaitedKey, AwaitedWrites, Arrived, Patient, Winner } from '../port.ts';
+import { topologyCheck } from './topology-check.pg.ts';
+
+interface Waiting extends AwaitedWrites {
+  readonly pace: LogPace;
+  readonly beganMs: number;
+  /** The nodes from which the caller needs acknowledgements. If this set has changed, the result is invalid. */
+  readonly among: readonly Node[];
+  readonly isPatient: boolean;
+  /** How long the question may wait on the node. It is 0 for a repeated question, which must not delay others. */
+  patienceMs: number;
+  isOver: boolean;
+  readonly end: (arrived: Arrived) => void;
+}
+
+/** The connection, for as long as there are questions. */
+interface Line {
+  /** Null while the pool has not provided it. */
+  client: pg.PoolClient | null;
+  /** The times at which the questions without an answer were sent. */
+  readonly askedAtMs: number[];
+  /** Returns the connection to the pool, or closes it after an error. */
+  readonly release: PromiseWithResolvers<void>;
+  readonly cut: AbortController;
+}
+
+/**
+ * While a question has no answer, the next one leaves this long after it. Each costs the node a wait for its disk. A
+ * near node answers sooner, so it gets one question at a time.
+ */
+const apartMs = 10;
+const questionsMax = 200;
+/** Further requests are left for the next question. */
+const questionKeysMax = 1000;
+/** A node that needs this much longer than expected for its answer may be gone. Then the writes are sent. */
+const lateMs = 250;
+/** A connection on which a question has waited this long is closed. */
+const silentMs = 5000;
+/** The connection is replaced after this time, even if it is always busy. */
+const lineMsMax = 1_800_000;
+
+const nothing: Arrived = new Map();
+
+export class ArrivalWatcher {
+  readonly #node: Node;
+  readonly #nodes: Nodes;
+  readonly #logger: Logger;
+  /** Requests whose question has not left yet. */
+  readonly #next = new Set<Waiting>();
+  #line: Line | null = null;
+  #timer: Timer | undefined;
+  #isStarting = false;
+  #isClosed = false;
+
+  constructor(parts: { readonly node: Node; readonly nodes: Nodes; readonly logger: Logger }) {
+    this.#node = parts.node;
+    this.#nodes = parts.nodes;
+    this.#logger = parts.logger;
+  }
+
+  /**
+   * Resolves with the keys whose writes the node has on its disk. The others have to be sent: the log is late, the node
+   * cannot be asked, or it knows another topology.
+   */
+  wait(writes: AwaitedWrites, pace: LogPace, patient?: Patient): Promise<Arrived> {
+    const beganMs = monotonicMs();
+    const isPatient = patient !== undefined;
+    if (this.#isClosed || !(isPatient || pace.isFast(beganMs))) return Promise.resolve(nothing);
+    return new Promise((resolve) => {
+      const end = (arrived: Arrived): void => {
+        waiting.isOver = true;
+        this.#next.delete(waiting);
+        clearTimer(timer);
+        resolve(arrived);
+      };
+      const { patienceMs } = pace;
+      const among = this.#nodes.all;
+      const waiting: Waiting = { ...writes, pace, beganMs, among, isPatient, patienceMs, isOver: false, end };
+      const timer = isPatient
+        ? undefined
+        : setTimer(() => this.#take(waiting, nothing), roundTripTo(this.#node) + patienceMs + lateMs);
+      patient?.add(() => end(nothing));
+      this.#enqueue(waiting);
+    });
+  }
+
+  /** Requests that were committed together come in the same turn of the event loop, and share a question. */
+  #enqueue(waiting: Waiting): void {
+    if (waiting.isOver) return;
+    if (this.#isClosed) return waiting.end(nothing);
+    this.#next.add(waiting);
+    if (this.#isStarting) return;
+    this.#isStarting = true;
+    setImmediate(() => {
+      this.#isStarting = false;
+      this.#proceed();
+    });
+  }
+
+  /** Takes the connection, sends the next questions, or returns the connection. */
+  #proceed(): void {
+    clearTimer(this.#timer);
+    const line = this.#line;
+    if (line === null) return this.#next.size > 0 ? this.#open() : undefined;
+    if (line.client === null) return;
+    const { askedAtMs } = line;
+    if (askedAtMs.length === 0 && this.#next.size === 0) {
+      this.#line = null;
+      return line.release.resolve();
+    }
+    const nowMs = monotonicMs();
+    const leftMs = (askedAtMs[0] ?? nowMs) + answerTimeoutMs(this.#node.address, silentMs) - nowMs;
+    if (leftMs <= 0) return line.cut.abort();
+    const mayAsk = this.#next.size > 0 && askedAtMs.length < questionsMax;
+    const waitMs = mayAsk ? (askedAtMs.at(-1) ?? -Infinity) + apartMs - nowMs : leftMs;
+    if (waitMs > 0) {
+      this.#timer = setTimer(() => this.#proceed(), waitMs);
+      return;
+    }
+    // An error may concern only one collection, so each has its own question.
+    for (const some of Map.groupBy(this.#takeNext(), ({ collection }) => collection).values())
+      void this.#ask(line, some);
+    this.#proceed();
+  }
+
+  #takeNext(): Waiting[] {
+    const taken: Waiting[] = [];
+    let keys = 0;
+    for (const waiting of this.#next) {
+      if (keys >= questionKeysMax) break;
+      keys += waiting.keys.length;
+      taken.push(waiting);
+      this.#next.delete(waiting);
+    }
+    return taken;
+  }
+
+  #open(): void {
+    const line: Line = {
+      client: null,
+      askedAtMs: [],
+      release: Promise.withResolvers(),
+      cut: new AbortController(),
+    };
+    this.#line = line;
+    const held = this.#node.run(deadlineIn(lineMsMax, line.cut.signal), (client) => {
+      line.client = client;
+      this.#proceed();
+      return line.release.promise;
+    });
+    held.catch((cause: unknown) => {
+      if (line.client !== null) return; // the questions have reported it
+      this.#line = null;
+      this.#giveUp([...this.#next], cause);
+    });
+  }
+
+  async #ask(line: Line, asked: readonly Waiting[]): Promise<void> {
+    const client = line.client!;
+    const { collection } = asked[0]!;
+    const keys = asked.flatMap((waiting) => waiting.keys);
+    line.askedAtMs.push(monotonicMs());
+    try {
+      const expected = expectHolders(collection, keys, this.#nodes);
+      const arrived = await waitForWrites(client, collection.table, keys, {
+        expected,
+        ...this.#limitsOf(asked),
+      });
+      for (const waiting of asked)
+        if (waiting.among === this.#nodes.all) this.#take(waiting, arrived);
+        else waiting.end(nothing);
+    } catch (cause) {
+      this.#giveUp(asked, cause);
+      if (
+        this.#line === line &&
+        (isConnectionError(cause) || isStalePlan(cause) || line.cut.signal.aborted)
+      ) {
+        this.#line = null;
+        line.release.reject(cause);
+      }
+    }
+    line.askedAtMs.shift();
+    this.#proceed();
+  }
+
+  /** Questions wait one after the other. The time on the node's clock keeps their waits from adding up. */
+  #limitsOf(asked: readonly Waiting[]): WaitLimits {
+    const { nowMs } = this.#node;
+    const withinMs = Math.max(...asked.map(({ patienceMs }) => patienceMs));
+    const aheadMs = roundTripTo(this.#node) / 2 + withinMs + lateMs / 2;
+    return { withinMs, untilMs: nowMs === null ? null : nowMs + aheadMs };
+  }
+
+  /** Handles an answer, which may also have the keys of other requests. */
+  #take(waiting: Waiting, all: Arrived): void {
+    if (waiting.isOver) return;
+    const { keys, pace, beganMs, isPatient, patienceMs } = waiting;
+    const arrived = new Map(keys.filter((key) => all.has(key)).map((key) => [key, all.get(key)!]));
+    const atMs = monotonicMs();
+    const times = { atMs, tookMs: atMs - beganMs };
+    if (arrived.size === keys.length) {
+      if (patienceMs > 0) pace.arrived(times);
+    } else if (isPatient) {
+      waiting.patienceMs = 0;
+      setTimer(() => this.#enqueue(waiting), times.tookMs / 8);
+      return;
+    } else pace.timedOut(times);
+    waiting.end(arrived);
+  }
+
+  /** The node could not be asked, which says nothing about the log. */
+  #giveUp(asked: readonly Waiting[], cause: unknown): void {
+    this.#logger.debug({ err: cause, node: this.#node.name }, 'a node does not say which writes it has');
+    for (const waiting of asked) waiting.end(nothing);
+  }
+
+  /** Ends the waiting of all requests. */
+  close(): void {
+    this.#isClosed = true;
+    clearTimer(this.#timer);
+    for (const waiting of this.#next) waiting.end(nothing);
+    this.#line?.cut.abort();
+  }
+}
+
+type WinnerColumns = Pick<Version, 'clock' | 'deleted' | 'request'> & {
+  readonly fields: VersionFields;
+  readonly seen: Clock | null;
+};
+
+interface Found {
+  /** The writes that are not the winner, by their place. They are null if the node lacks them. */
+  readonly others: Readonly<Record<number, WinnerColumns | null>> | null;
+}
+
+/** $1 ids, $2 origins, $3 counters, $4 requests. `offset 0` keeps the lookups separate. */
+const foundStatement = (table: CollectionTable): NamedStatement =>
+  statement(
+    `select not bool_and(w.has) as lacks_any, bool_or(w.has) as has_any,
+      jsonb_object_agg(u.place, case when w.has then jsonb_build_object(
+          'fields', jsonb_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text),
+          'clock', v.clock, 'seen', v.seen, 'deleted', v.deleted, 'request', v.request) end)
+        filter (where not w.has or (v.origin, v.counter) <> (u.origin, u.counter)) as others
+    from unnest($1::text[], $2::smallint[], $3::bigint[], $4::uuid[]) with ordinality
+      u(id, origin, counter, request, place)
+    left join lateral (select * from ${versionTable(table)} v
+      where ${hasIdSql(inVersions(table), 'v', 'u.id')} offset 0) v on true
+    cross join lateral (select coalesce((coalesce(v.seen, v.clock) ->> u.origin::text)::bigint >= u.counter, false)
+      and (u.request is null or (v.origin, v.counter) = (u.origin, u.counter) or exists (select from pgquorum.request r
+        where r.collection = ${quoteText(table.collection)} and r.key = u.id collate "C" and r.request = u.request
+        offset 0)) as has offset 0) w`,
+  );
+
+/** For a single write, arrays are shorter as text than in the binary format. */
+function valuesOf(keys: readonly AwaitedKey[]): unknown[] {
+  const dots = keys.flatMap((key) => key.dots);
+  const requests = keys.flatMap((key) => key.dots.map(() => key.request ?? null));
+  return [
+    keys.flatMap((key) => key.dots.map(() => key.id)),
+    `{${dots.map(({ origin }) => origin).join()}}`,
+    `{${dots.map(({ counter }) => counter).join()}}`,
+    requests.every((request) => request === null) ? null : requests,
+  ];
+}
+
+interface WaitLimits {
+  readonly withinMs: number;
+  /** A time on the clock of the node, in ms since 1970. */
+  readonly untilMs: number | null;
+}
+
+/** A locked version table must not delay the questions about other collections for long. */
+const settingsStatement = statement(
+  `select set_config('lock_timeout', '50', true), set_config('plan_cache_mode', 'force_generic_plan', true)`,
+);
+
+/**
+ * The question is one statement, because each further one would cost about a hundred bytes. Its subqueries run from the
+ * inside out. The check of the topology takes a lock, so it comes after the wait. Then the writes are looked up again,
+ * and the commit waits until those that were found are on disk (flushSql).
+ */
+function questionStatement(found: NamedStatement, check: Prepared): NamedStatement {
+  const [ids, origins, counters, requests, withinMs, untilMs] = [1, 2, 3, 4, 5, 6].map(
+    (place) => `$${check.values.length + place}`,
+  );
+  const wait = (until: string): string =>
+    `pgquorum.wait_for_writes('${found.name}', ${ids}, ${origins}, ${counters}, ${requests}, ${until})`;
+  const until = `least(clock_timestamp() + ${withinMs}::int * interval '1 ms',
+    to_timestamp(${untilMs}::float8 / 1000))`;
+  return statement(
+    `select case when not (f.found).has_any or pg_logical_emit_message(true, 'pgquorum', 'flush') is not null
+      then (f.found).others end as others
+    from (select ${wait(`'-infinity'`)} as found
+      from (${check.text}
+        from (select ${wait(until)} from (${settingsStatement.text} offset 0) s offset 0) w
+        offset 0) c
+      offset 0) f`,
+  );
+}
+
+/** The names of the statements that each connection has prepared for `wait_for_writes`. */
+const preparedFor = new WeakMap<Querying, Set<string>>();
+
+/**
+ * The server runs a prepared statement until it finds the writes, because planning would cost more than the test. Only
+ * the first wait on a connection runs it from here: the function has another search path, and each change needs a plan.
+ */
+async function waitForWrites(
+  client: Querying,
+  table: CollectionTable,
+  keys: readonly AwaitedKey[],
+  { expected, withinMs, untilMs }: WaitLimits & { readonly expected: ExpectedTopology },
+): Promise<Arrived> {
+  const [found, check] = [foundStatement(table), topologyCheck(expected)];
+  const prepared = preparedFor.get(client) ?? new Set();
+  const isNew = !prepared.has(found.name);
+  const values = [...check.values, ...valuesOf(keys), Math.ceil(withinMs), untilMs && Math.ceil(untilMs)];
+  const [, , { rows }] = await inOneAnswer(client, () =>
+    settled([
+      isNew ? runPrepared(client, { ...settingsStatement, values: [] }) : undefined,
+      isNew ? runPrepared(client, { ...found, values: valuesOf([]) }) : undefined,
+      runPrepared<Found>(client, { ...questionStatement(found, check), values }),
+    ]),
+  );
+  preparedFor.set(client, prepared.add(found.name));
+  return arrivedOf(keys, rows[0]!);
+}
+
+/** For a transaction that has merged the states of the keys, and with them their requests. */
+export async function findWrites(
+  client: Querying,
+  table: CollectionTable,
+  keys: readonly AwaitedKey[],
+): Promise<Arrived> {
+  const values = valuesOf(keys.map((key) => ({ ...key, request: undefined })));
+  return arrivedOf(keys, (await runPrepared<Found>(client, { ...foundStatement(table), values })).rows[0]!);
+}
+
+function arrivedOf(keys: readonly AwaitedKey[], { others }: Found): Arrived {
+  const arrived = new Map<AwaitedKey, Winner | null>();
+  let place = 0;
+  for (const key of keys) {
+    const found = key.dots.map((_, at) => others?.[place + at + 1]);
+    place += found.length;
+    if (!found.includes(null)) arrived.set(key, found[0] == null ? null : winnerFrom(found[0]));
+  }
+  return arrived;
+}
+
+const winnerFrom = ({ fields, seen, ...version }: WinnerColumns): Winner => ({
+  version: versionFrom(fields, { ...version, crdt: null }),
+  seen: seen ?? version.clock,
+});

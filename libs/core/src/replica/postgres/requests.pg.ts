@@ -1,0 +1,122 @@
+/** Looks up what a node remembers of idempotency keys. Lookups that wait together share a transaction. */
+import type pg from 'pg';
+import { recordColumnsSql } from '../../changelog/request-records.pg.ts';
+import { hasAcknowledgedSql } from '../../changelog/wal/confirmed.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { statement } from '../../collections/write-statements.ts';
+import type { RequestRecord } from '../../model/changes/change.ts';
+import { hasCode, type PgquorumError } from '../../platform/errors/error.ts';
+import { uuidArray } from '../../postgres/binary-array.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { GroupQueue, lastDeadline, classifyGroupFailure, type Grouped } from '../group-queue.ts';
+import type { Recalled, RequestQuestion } from '../port.ts';
+import { keyIdOf } from '../writes.ts';
+import { run } from './transaction.pg.ts';
+
+/** One request's lookup. */
+interface Lookup extends Grouped, RequestQuestion {
+  readonly read: (client: pg.PoolClient) => Promise<readonly unknown[]>;
+}
+
+type Answers = ReadonlyMap<string, Recalled<unknown>>;
+
+const sessionsMax = 2;
+
+export class RequestLookups {
+  readonly #node: Node;
+  readonly #queue: GroupQueue<Lookup, Answers>;
+
+  constructor(node: Node) {
+    this.#node = node;
+    this.#queue = new GroupQueue({
+      groupsMax: sessionsMax,
+      aloneMax: sessionsMax,
+      mayShare: () => true,
+      runGroup: (group, lockTimeoutMs) =>
+        node.run(lastDeadline(group), (client) => answer(client, group, lockTimeoutMs)),
+      runAlone: (one, lockTimeoutMs) =>
+        node.run(one.deadline, (client) => answer(client, [one], lockTimeoutMs)),
+      classify: classifyGroupFailure,
+      node,
+    });
+  }
+
+  /**
+   * `table` is the one whose versions `read` needs. If it is locked, this waits: only this node may know the request.
+   */
+  async ask<R>(
+    { request, deadline }: RequestQuestion,
+    table: CollectionTable | null,
+    read: (client: pg.PoolClient) => Promise<readonly R[]>,
+  ): Promise<Recalled<R>> {
+    let busy: PgquorumError | undefined;
+    const stop =
+      table &&
+      this.#node.locks.watch(
+        { collection: table.collection, access: 'read versions' },
+        (error) => (busy = error),
+      );
+    try {
+      // A lookup writes nothing, so it is never in doubt.
+      const lookup = { request, read, deadline, keys: [request.id], bytes: 0, inDoubt: () => undefined };
+      return (await this.#queue.run(lookup)).get(request.id) as Recalled<R>;
+    } catch (cause) {
+      throw isNodeFailure(cause) || hasCode(cause, 'overloaded') ? cause : (busy ?? cause);
+    } finally {
+      stop?.();
+    }
+  }
+}
+
+const bodiesStatement = statement(
+  `select r.request::text as request, r.body_hash from pgquorum.gateway_request r where r.request = any($1::uuid[])
+   union select r.request::text, r.body_hash from pgquorum.request_record r where r.request = any($1::uuid[])`,
+);
+
+const beginStatement = statement(
+  `select set_config('lock_timeout', $1, true), set_config('plan_cache_mode', 'force_generic_plan', true),
+    (select ${hasAcknowledgedSql} from pgquorum.node n) as "isComplete"`,
+);
+
+/** All statements are one transaction, and get one answer. */
+async function answer(
+  client: pg.PoolClient,
+  group: readonly Lookup[],
+  lockTimeoutMs: number,
+): Promise<Answers> {
+  const requests = group.map(({ request }) => request);
+  const [begun, bodies, ...recorded] = await inOneAnswer(client, () =>
+    settled([
+      run<{ isComplete: boolean }>(client, beginStatement, [String(lockTimeoutMs)]),
+      run<{ request: string; body_hash: string }>(client, bodiesStatement, [
+        uuidArray(requests.map(keyIdOf)),
+      ]),
+      ...group.map(({ read }) => read(client)),
+    ]),
+  );
+  const hashes = Map.groupBy(bodies.rows, (row) => row.request);
+  const { isComplete } = begun.rows[0]!;
+  return new Map(
+    requests.map((request, at) => [
+      request.id,
+      {
+        isComplete,
+        bodyHashes: hashes.get(keyIdOf(request))?.map((row) => row.body_hash) ?? [],
+        recorded: recorded[at]!,
+      },
+    ]),
+  );
+}
+
+const recordsStatement = statement(
+  `select ${recordColumnsSql} from pgquorum.request_record r where r.request = $1 and r.body_hash = $2`,
+);
+
+/** The records of a key on one node. */
+export const recordsOn = async (
+  client: pg.PoolClient,
+  { request, bodyHash }: Pick<RequestRecord, 'request' | 'bodyHash'>,
+): Promise<RequestRecord[]> => (await run<RequestRecord>(client, recordsStatement, [request, bodyHash])).rows;

@@ -1,0 +1,493 @@
+/**
+ * One node's part of one or more writes, as one transaction. No two of them have a common key.
+ *
+ * Usually everything leaves at once, the commit included, and the server answers once. What must hold is checked by
+ * statements that refuse the commit otherwise. Then, or if something has to be decided before the commit, the
+ * transaction runs in steps. If the connection is lost, `progress.commitSent` tells the caller whether the writes may
+ * have been committed.
+ */
+import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { findChange } from '../../collections/changed-table.pg.ts';
+import type { CollectionTable, VectorType } from '../../collections/definition.ts';
+import {
+  deletedVersionsStatement,
+  deleteStatement,
+  insertStatement,
+  lockRowsStatement,
+  newRequestsStatement,
+  ranksStatement,
+  requestStatement,
+  statement,
+  upsertStatement,
+  versionsStatement,
+  writtenVersionsStatement,
+  type NamedStatement,
+} from '../../collections/write-statements.ts';
+import { hlcFromMs } from '../../model/clocks/hlc.ts';
+import { dotOf } from '../../model/versioning/version-view.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { int8Array, jsonbArray, textArray, uuidArray } from '../../postgres/binary-array.ts';
+import { runBulk } from '../../postgres/bulk-statement.pg.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import { throwIfRefused } from '../../postgres/refusal.ts';
+import { SendBuffer } from '../../postgres/send-buffer.ts';
+import { settled } from '../../postgres/settled.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import {
+  committing,
+  committingAtOnce,
+  beginPipelined,
+  beginRefusable,
+  commitUnlessRefused,
+  type CommitProgress,
+} from '../../postgres/transaction.pg.ts';
+import type { ExpectedTopology } from '../expected-topology.ts';
+import { modelOutdated, rankLimit, type Models } from '../models.ts';
+import {
+  keyIdOf,
+  writeName,
+  type RequestIdentity,
+  type WrittenKey,
+  type NodeOutcome,
+  type RecordedKey,
+  type WritePart,
+  type KeyItem,
+  type WriteItem,
+} from '../writes.ts';
+import { assertTopology } from './topology-check.pg.ts';
+
+export interface TransactionOptions {
+  readonly client: pg.PoolClient;
+  readonly table: CollectionTable;
+  readonly timeoutMs: number;
+  /** How long a statement waits for a lock. Undefined: as long as it has time. */
+  readonly lockTimeoutMs?: number;
+  /**
+   * Allows the commit to leave with the writes, if the transaction begins before this time on the clock of the node.
+   * Otherwise a node that was frozen would still commit when it continues. Such a late write would win against
+   * everything that was written on other nodes meanwhile.
+   */
+  readonly beginsBeforeMs?: number;
+  /** The earliest time that versions may get. 0: that of the node's clock. */
+  readonly notBeforeMs?: number;
+  readonly progress: CommitProgress;
+  /** The topology that the node must agree with. */
+  readonly expected: readonly ExpectedTopology[];
+}
+
+/**
+ * Sends queries that read the written rows. They are sent together with the commit and run after it. Never rejects.
+ */
+export type ReadWritten = (client: pg.PoolClient, written: readonly WrittenKey[]) => Promise<void>;
+
+export interface WriteOptions<T extends KeyItem> extends TransactionOptions {
+  readonly parts: readonly WritePart<T>[];
+  /** Gets the written keys of the parts that read back. */
+  readonly readBack?: ReadWritten | undefined;
+}
+
+export const byBytes = (a: string, b: string): number => Buffer.compare(Buffer.from(a), Buffer.from(b));
+
+export const run = <R extends pg.QueryResultRow>(
+  client: pg.PoolClient,
+  prepared: NamedStatement,
+  values: unknown[],
+) => runPrepared<R>(client, { ...prepared, values });
+
+/**
+ * Begins the transaction and checks the topology, before anything is written or read. `request` is the id of the
+ * request, or that of each key as JSON. Plans are generic: for arrays the server would otherwise plan every time.
+ */
+export function beginWrite(
+  { client, timeoutMs, lockTimeoutMs, expected, notBeforeMs = 0 }: TransactionOptions,
+  request: string,
+  begin = beginPipelined,
+): Promise<unknown> {
+  const statementMs = Math.max(1, Math.ceil(timeoutMs));
+  const begun = settled([
+    begin(client, {
+      'pgquorum.request': request,
+      statement_timeout: String(statementMs),
+      idle_in_transaction_session_timeout: String(statementMs + 1000),
+      plan_cache_mode: 'force_generic_plan',
+      ...(lockTimeoutMs === undefined ? {} : { lock_timeout: String(lockTimeoutMs) }),
+      ...(notBeforeMs === 0 ? {} : { 'pgquorum.least_hlc': String(hlcFromMs(notBeforeMs)) }),
+    }),
+    ...expected.map((one) => assertTopology(client, one)),
+  ]);
+  begun.catch(() => undefined); // no unhandled rejection: callers await it later
+  return begun;
+}
+
+/** The setting `pgquorum.request` for a transaction. */
+export function requestSetting(parts: readonly WritePart<KeyItem>[]): string {
+  if (parts.length === 1) return parts[0]!.request.id;
+  return JSON.stringify(
+    Object.fromEntries(parts.flatMap(({ request, items }) => items.map(({ id }) => [id, request.id]))),
+  );
+}
+
+/**
+ * Throws `table_changed` if rows were written to a table that lacks the collection's triggers: such rows have no
+ * version of this transaction. Versions that are missing for other reasons are ignored here.
+ */
+export async function checkVersioned(
+  { client, table }: TransactionOptions,
+  keys: readonly string[],
+  versions: readonly WrittenKey[],
+): Promise<void> {
+  if (versions.filter(({ own }) => own).length >= keys.length) return;
+  const changed = await findChange(client, table.collection);
+  if (changed !== null) throw changed;
+}
+
+/** Sends the statements that write the items and those that verify the result. Returns the versions. */
+type SendWrite<T> = (items: readonly T[]) => Promise<readonly WrittenKey[]>;
+
+const inKeyOrder = <T extends KeyItem>(parts: readonly WritePart<T>[]): T[] =>
+  parts.flatMap(({ items }) => items).toSorted((a, b) => byBytes(a.id, b.id));
+
+const outcomeOf = (
+  written: readonly WrittenKey[],
+  recorded: NodeOutcome['recorded'] = new Map(),
+): NodeOutcome => ({ written: new Map(written.map((row) => [row.id, row])), recorded });
+
+/** Returns null if a statement refused the commit. In that case nothing was written. */
+async function writeAtOnce<T extends KeyItem>(
+  options: WriteOptions<T>,
+  send: SendWrite<T>,
+): Promise<NodeOutcome | null> {
+  const { client, parts, progress } = options;
+  try {
+    const [, , written] = await committingAtOnce(
+      client,
+      progress,
+      () =>
+        settled([
+          beginWrite(options, requestSetting(parts), beginRefusable),
+          proveNew(options),
+          send(inKeyOrder(parts)),
+        ]),
+      commitUnlessRefused,
+    );
+    return outcomeOf(written);
+  } catch (cause) {
+    if (hasCondition(cause, 'commit_refused')) return null;
+    throw cause;
+  }
+}
+
+const keyedParts = <T extends KeyItem>(parts: readonly WritePart<T>[]): WritePart<T>[] =>
+  parts.filter(({ request }) => request.bodyHash !== null);
+
+/** Refuses the commit if a request with an idempotency key has written a key before. */
+export function proveNew<T extends KeyItem>({
+  client,
+  table,
+  parts,
+}: WriteOptions<T>): Promise<unknown> | undefined {
+  const keyed = keyedParts(parts);
+  if (keyed.length === 0) return undefined;
+  const pairs = keyed.flatMap(({ request, items }) => items.map(({ id }) => [request.id, id] as const));
+  return settled([
+    lockRequests(
+      client,
+      keyed.map(({ request }) => request),
+    ),
+    throwIfRefused(
+      run(client, newRequestsStatement(), [
+        table.collection,
+        uuidArray(pairs.map(([request]) => request)),
+        textArray(pairs.map(([, id]) => id)),
+      ]),
+    ),
+  ]);
+}
+
+/** Writes in several round trips, so that `write` can send statements that depend on earlier results. */
+export function writeInSteps<T extends KeyItem>(
+  options: WriteOptions<T>,
+  write: (items: readonly T[]) => Promise<readonly WrittenKey[]>,
+): Promise<NodeOutcome> {
+  const { client, parts, progress } = options;
+  const work = async (): Promise<NodeOutcome> => {
+    const begun = beginWrite(options, requestSetting(parts));
+    // Waits for an answer only if there is something to recall.
+    const recorded =
+      keyedParts(parts).length === 0
+        ? new Map<string, RecordedKey>()
+        : (await settled([begun, recall(options)]))[1];
+    const left = inKeyOrder(parts).filter(({ id }) => !recorded.has(id));
+    const [, written] = await settled([begun, left.length === 0 ? [] : write(left)]);
+    return outcomeOf(written, recorded);
+  };
+  return committing(client, progress, work, ({ written }) => readBack(options, written));
+}
+
+async function readBack<T extends KeyItem>(
+  { client, parts, readBack: read }: WriteOptions<T>,
+  written: NodeOutcome['written'],
+): Promise<void> {
+  const rows = parts.flatMap(({ items, readsBack }) =>
+    readsBack ? items.flatMap(({ id }) => written.get(id) ?? []) : [],
+  );
+  if (rows.length > 0) await read?.(client, rows);
+}
+
+/** Reads what earlier attempts of these requests wrote on this node. */
+async function recall<T extends KeyItem>({
+  client,
+  table,
+  parts,
+}: WriteOptions<T>): Promise<Map<string, RecordedKey>> {
+  const keyed = keyedParts(parts);
+  const [, ...found] = await settled([
+    lockRequests(
+      client,
+      keyed.map(({ request }) => request),
+    ),
+    ...keyed.map(({ request, items }) =>
+      runPrepared<RecordedKey>(
+        client,
+        requestStatement(
+          table,
+          request.id,
+          items.map(({ id }) => id),
+        ),
+      ),
+    ),
+  ]);
+  const counting = found.flatMap(({ rows }, at) =>
+    rows.filter(
+      (row) => row.isUnchanged || keyed[at]!.request.lost?.has(writeName(row.id, dotOf(row))) !== true,
+    ),
+  );
+  return new Map(counting.map((row) => [row.id, row]));
+}
+
+/** The key of a request's advisory lock. */
+const lockOf = (request: RequestIdentity): bigint =>
+  BigInt.asIntN(64, BigInt(`0x${keyIdOf(request).replaceAll('-', '').slice(0, 16)}`));
+
+/**
+ * Takes advisory locks, so that a concurrent repeat waits for the first request to end. Records the idempotency keys,
+ * and fails if this node knows one of them with another body.
+ */
+export async function lockRequests(
+  client: pg.PoolClient,
+  requests: readonly RequestIdentity[],
+): Promise<void> {
+  await run(client, statement('select pgquorum.claim_requests($1, $2, $3)'), [
+    uuidArray(requests.map(keyIdOf)),
+    textArray(requests.map(({ bodyHash }) => bodyHash)),
+    int8Array(requests.map(lockOf).toSorted((a, b) => (a < b ? -1 : a > b ? 1 : 0))),
+  ]);
+}
+
+export interface UpsertOptions extends WriteOptions<WriteItem> {
+  readonly vectorType: VectorType;
+  /** The oid of the type that embeddings are sent as. */
+  readonly vectorOid: number;
+  readonly models: Models;
+  /** Keys that have a row are left as they are. */
+  readonly onlyNew?: boolean;
+}
+
+/**
+ * Until when the transaction must begin if its commit leaves with the writes. Null if it must not: somebody reads the
+ * rows along with it, or the transaction may take long. Then a caller whose time is over would not know whether
+ * the write was done.
+ */
+const atOnceUntil = ({ readBack: read, beginsBeforeMs }: WriteOptions<KeyItem>): string | null =>
+  beginsBeforeMs === undefined || read !== undefined ? null : String(beginsBeforeMs);
+
+export async function upsertOn(options: UpsertOptions): Promise<NodeOutcome> {
+  const { table, parts } = options;
+  const until = atOnceUntil(options);
+  if (
+    until !== null &&
+    parts.every(({ items }) => items.every((item) => rankLimit(item, options.models) === null))
+  ) {
+    const done = await writeAtOnce(options, (items) =>
+      sendUpsert(options, items, writtenVersionsStatement(table, confirmedSql), [until, items.length]),
+    );
+    if (done !== null) return done;
+  }
+  let refused: NodeOutcome['refused'] = new Map();
+  const outcome = await writeInSteps(options, async (items) => {
+    const done = await upsertItems(options, items);
+    refused = done.refused;
+    return done.written;
+  });
+  return { ...outcome, refused };
+}
+
+/** Writes items, which are in key order, in a transaction that has begun. */
+export async function upsertItems(
+  options: UpsertOptions,
+  items: readonly WriteItem[],
+): Promise<{ written: readonly WrittenKey[]; refused: ReadonlyMap<string, PgquorumError> }> {
+  const { client, table } = options;
+  if (byModel(items).size > 1)
+    await run(client, lockRowsStatement(table, 'no key update'), [textArray(items.map(({ id }) => id))]);
+  const refused = await outdated(options, items);
+  const writable = items.filter(({ id }) => !refused.has(id));
+  if (writable.length === 0) return { written: [], refused };
+  const written = await sendUpsert(options, writable, versionsStatement(table), []);
+  await checkVersioned(
+    options,
+    writable.map(({ id }) => id),
+    written,
+  );
+  // A trigger that only skips an update without effect leaves the row, and its version.
+  if (written.filter(({ own, deleted }) => own || !deleted).length < writable.length)
+    throw new PgquorumError(
+      'constraint_violated',
+      'a trigger of the table prevents the write of the row, or changes its key',
+    );
+  return { written, refused };
+}
+
+async function sendUpsert(
+  options: UpsertOptions,
+  items: readonly WriteItem[],
+  versionsOf: NamedStatement,
+  proof: readonly unknown[],
+): Promise<WrittenKey[]> {
+  const upserted = settled(
+    [...byModel(items)].flatMap(([model, group]) => upsertGroup(options, model, group)),
+  );
+  const [, assigned, versions] = await settled([
+    upserted,
+    assignFields(options, items),
+    run<WrittenKey>(options.client, versionsOf, [textArray(items.map(({ id }) => id)), ...proof]),
+  ]);
+  const operations = new Map(assigned?.rows.map(({ id, ...dot }) => [id, dot]));
+  return versions.rows.map((row) =>
+    operations.has(row.id) ? { ...row, operation: operations.get(row.id)! } : row,
+  );
+}
+
+/**
+ * Always passes the id of the request. If another node repeats the write before it has received these values, the id
+ * keeps them from counting twice.
+ */
+function assignFields(
+  { client, table, parts }: UpsertOptions,
+  items: readonly WriteItem[],
+): Promise<pg.QueryResult<{ id: string; origin: number; counter: string }>> | undefined {
+  const having = items.filter(({ crdt }) => crdt !== undefined);
+  if (having.length === 0) return undefined;
+  const requests = new Map(parts.flatMap((part) => part.items.map(({ id }) => [id, part.request.id])));
+  return run(client, assignStatement, [
+    table.collection,
+    textArray(having.map(({ id }) => id)),
+    jsonbArray(having.map(({ crdt }) => crdt!)),
+    uuidArray(having.map(({ id }) => requests.get(id)!)),
+  ]);
+}
+
+const assignStatement = statement(
+  `select w.id, a.origin, a.counter::text as counter
+    from unnest($2::text[], $3::jsonb[], $4::uuid[]) w(id, crdt, request),
+    lateral pgquorum.crdt_assign($1, w.id, w.crdt, w.request) a`,
+);
+
+/** Groups items by model. Items without a model come first, while `pgquorum.model` is still unset. */
+function byModel(items: readonly WriteItem[]): Map<string, WriteItem[]> {
+  const groups = new Map<string, WriteItem[]>();
+  for (const item of items.toSorted((a, b) => (a.model?.rank ?? 0) - (b.model?.rank ?? 0))) {
+    const name = item.model?.name ?? '';
+    const group = groups.get(name);
+    if (group === undefined) groups.set(name, [item]);
+    else group.push(item);
+  }
+  return groups;
+}
+
+/**
+ * Finds items whose key already has a later model. If another transaction commits a later model after this check, the
+ * trigger refuses the write, and the whole write is repeated.
+ */
+async function outdated(
+  { client, table, models }: UpsertOptions,
+  items: readonly WriteItem[],
+): Promise<Map<string, PgquorumError>> {
+  const named = new Map(
+    items.filter((item) => rankLimit(item, models) !== null).map((item) => [item.id, item]),
+  );
+  if (named.size === 0) return new Map();
+  const ranks = await run<{ id: string; rank: number }>(client, ranksStatement(table), [
+    textArray([...named.keys()]),
+  ]);
+  return new Map(
+    ranks.rows
+      .filter(({ id, rank }) => rank > rankLimit(named.get(id)!, models)!)
+      .map(({ id, rank }) => [id, modelOutdated(named.get(id)!.model, rank, models)]),
+  );
+}
+
+/** Shared by all requests. */
+const buffer = new SendBuffer();
+
+function upsertGroup(
+  { client, table, vectorType, vectorOid, onlyNew = false }: UpsertOptions,
+  model: string,
+  items: readonly WriteItem[],
+): Promise<unknown>[] {
+  if (items.length === 0) return [];
+  const embeddings = { elementOid: vectorOid, values: items.map((item) => item.embedding) };
+  const ids = textArray(items.map((item) => item.id));
+  const columns = [ids, embeddings, jsonbArray(items.map((item) => item.metadata))];
+  return [
+    ...(model === '' ? [] : [nameModel(client, model)]),
+    ...(table.attached === undefined ? [] : [run(client, lockRowsStatement(table, 'no key update'), [ids])]),
+    runBulk(client, { ...(onlyNew ? insertStatement : upsertStatement)(table, vectorType), columns, buffer }),
+  ];
+}
+
+/** Applies to the rest of the transaction. */
+export const nameModel = (client: pg.ClientBase, model: string): Promise<unknown> =>
+  client.query(`select set_config('pgquorum.model', $1, true)`, [model]);
+
+async function sendDelete(
+  { client, table }: TransactionOptions,
+  items: readonly KeyItem[],
+  versions: NamedStatement,
+  proof: readonly unknown[],
+) {
+  const ids = textArray(items.map(({ id }) => id));
+  const [, deleted, found] = await settled([
+    run(client, lockRowsStatement(table, 'update'), [ids]),
+    run<{ id: string }>(client, deleteStatement(table), [ids]),
+    run<WrittenKey>(client, versions, [ids, ...proof]),
+  ]);
+  const gone = new Set(deleted.rows.map((row) => row.id));
+  return { gone, written: found.rows.filter((row) => gone.has(row.id)) };
+}
+
+/** Deletes rows in a transaction that has begun. Returns the versions of those that were there. */
+export async function deleteItems(
+  options: TransactionOptions,
+  items: readonly KeyItem[],
+): Promise<WrittenKey[]> {
+  const { gone, written } = await sendDelete(options, items, versionsStatement(options.table), []);
+  await checkVersioned(options, [...gone], written);
+  return written;
+}
+
+/** Keys that have no row are in neither map. */
+export async function deleteOn(options: WriteOptions<KeyItem>): Promise<NodeOutcome> {
+  const until = atOnceUntil(options);
+  const done =
+    until === null
+      ? null
+      : await writeAtOnce(
+          options,
+          async (items) =>
+            (await sendDelete(options, items, deletedVersionsStatement(options.table, confirmedSql), [until]))
+              .written,
+        );
+  return done ?? writeInSteps(options, (items) => deleteItems(options, items));
+}

@@ -1,0 +1,141 @@
+/**
+ * The token that a write returns. A later read, on any gateway, can send it to ask for a result that includes the
+ * write.
+ *
+ * For a small batch the token has the version of each key. For a large one it has the WAL positions of the nodes that
+ * committed it. Users treat it as opaque. Nobody learns anything from a forged token that they could not ask for
+ * anyway, as long as it names only keys of their tenant. Pure.
+ */
+import { z } from 'zod';
+import { PgquorumError } from '../platform/errors/error.ts';
+import { isCount, valuesIn } from '../platform/requests/fields.ts';
+import type { Dot, NodeNumber } from '../model/clocks/dot.ts';
+import { isOfTenant } from '../collections/tenants.ts';
+
+export interface TokenWrite {
+  /** Text of the key. */
+  readonly id: string;
+  readonly dot: Dot;
+}
+
+/** A position that covers everything that an origin had committed at some time after the write. */
+export interface TokenPosition {
+  readonly origin: NodeNumber;
+  /** End of its WAL, a number as text. */
+  readonly position: string;
+}
+
+export interface Token {
+  readonly collection: string;
+  readonly writes: readonly TokenWrite[];
+  readonly positions: readonly TokenPosition[];
+}
+
+/**
+ * A token is part of the query of a GET, and the head of a request is limited to 16 KiB. Larger batches use positions
+ * instead.
+ */
+const tokenWritesMax = 50;
+const tokenIdBytesMax = 4 * 1024;
+const tokenLengthMax = 64 * 1024;
+/** Enough for the longest lists. */
+const tokenValuesMax = 4000;
+
+const number = z.int().min(0).max(32_767);
+const counter = z.int().min(1);
+const shape = z.strictObject({
+  c: z.string().min(1).max(48),
+  w: z
+    .array(
+      z.tuple([
+        z
+          .string()
+          .min(1)
+          .refine((id) => !id.includes('\0')),
+        number,
+        counter,
+      ]),
+    )
+    .max(2 * tokenWritesMax)
+    .default([]),
+  p: z
+    .array(z.tuple([number, z.string().refine(isCount)]))
+    .max(1024)
+    .default([]),
+});
+
+export function encodeToken({ collection, writes, positions }: Token): string {
+  const value: z.input<typeof shape> = {
+    c: collection,
+    ...(writes.length === 0 ? {} : { w: writes.map(({ id, dot }) => [id, dot.origin, dot.counter]) }),
+    ...(positions.length === 0 ? {} : { p: positions.map(({ origin, position }) => [origin, position]) }),
+  };
+  return Buffer.from(JSON.stringify(value)).toString('base64url');
+}
+
+export function decodeToken(text: unknown): Token {
+  const no = () => new PgquorumError('invalid_token', 'token: must be the token from the answer to a write');
+  if (typeof text !== 'string' || text.length > tokenLengthMax || !/^[\w-]+$/.test(text)) throw no();
+  let value: unknown;
+  try {
+    value = JSON.parse(Buffer.from(text, 'base64url').toString('utf8'));
+  } catch {
+    throw no();
+  }
+  if (valuesIn(value, tokenValuesMax) > tokenValuesMax) throw no();
+  const parsed = shape.safeParse(value);
+  if (!parsed.success) throw no();
+  const { c, w, p } = parsed.data;
+  return {
+    collection: c,
+    writes: w.map(([id, origin, count]) => ({ id, dot: { origin: origin as NodeNumber, counter: count } })),
+    positions: p.map(([origin, position]) => ({ origin: origin as NodeNumber, position })),
+  };
+}
+
+/** Whether a token can name the writes of these keys one by one. */
+export const fitsInToken = (ids: readonly string[]): boolean =>
+  ids.length <= tokenWritesMax && Buffer.byteLength(JSON.stringify(ids)) <= tokenIdBytesMax;
+
+/**
+ * Returns a token for the writes of both. Null stands for writes that could not be named, so null with anything is
+ * null.
+ */
+export function joinTokens(a: Token | null, b: Token | null): Token | null {
+  if (a === null || b === null) return null;
+  const positions = new Map<NodeNumber, TokenPosition>();
+  for (const one of [...a.positions, ...b.positions]) {
+    const other = positions.get(one.origin);
+    if (other === undefined || BigInt(one.position) > BigInt(other.position)) positions.set(one.origin, one);
+  }
+  return {
+    collection: a.collection,
+    writes: [...a.writes, ...b.writes],
+    positions: [...positions.values()],
+  };
+}
+
+/** The token as callers get it. Null if there is nothing to name, or if not everything could be named. */
+export const tokenText = (token: Token | null): string | null =>
+  token === null || (token.writes.length === 0 && token.positions.length === 0) ? null : encodeToken(token);
+
+/** The versions in a token say nothing about the keys of another collection. */
+export function checkTokenOf(token: Token, collection: string): void {
+  if (token.collection !== collection)
+    throw new PgquorumError('invalid_token', `token: belongs to collection ${token.collection}`);
+}
+
+/** Whether a read waits for a write would tell a tenant which keys the others have. */
+export function checkTokenTenant(token: Token | null, tenant: string | null): void {
+  if (token?.writes.some(({ id }) => !isOfTenant(tenant, id)) === true)
+    throw new PgquorumError('invalid_token', 'token: belongs to another tenant');
+}
+
+/** The writes of these keys only. */
+export const writesOf = (token: Token, ids: readonly string[]): readonly TokenWrite[] => {
+  const wanted = new Set(ids);
+  return token.writes.filter(({ id }) => wanted.has(id));
+};
+
+export const notYetVisible = (): PgquorumError =>
+  new PgquorumError('not_yet_visible', 'no available node has the write that the token names');

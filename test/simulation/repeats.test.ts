@@ -1,0 +1,143 @@
+/** Repeats of requests, in the schedules in which the simulation (requests.test.ts) has found faults. */
+import { expect, test } from '@jest/globals';
+import { identify, type WriteContext } from '#core/data/writes/request.ts';
+import { dotText } from '#core/model/clocks/dot.ts';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { sleep, randomId } from '#core/platform/runtime.ts';
+import { deadlineIn } from '#core/postgres/deadline.ts';
+import type { MemoryStore } from '#core/replica/memory-store.testing.ts';
+import type { Replica } from '#core/replica/port.ts';
+import { Prng } from './prng.ts';
+import { onVirtualClock } from './requests/clock.ts';
+import { MemoryCluster } from './requests/cluster.ts';
+
+/** Three nodes whose change logs stand still, one key, and a gateway beside n3 that gets the tries of one request. */
+function stage() {
+  const cluster = new MemoryCluster(3);
+  const [n1, n2, n3] = cluster.stores as [MemoryStore, MemoryStore, MemoryStore];
+  const collection = cluster.create('docs');
+  const gateway = cluster.gateway('g', 'n3');
+  const item = { id: 'k', shard: shardOf('k', collection.table) };
+  const contextOf = (isRetry: boolean): WriteContext => ({
+    collection,
+    level: 'quorum',
+    onTimeout: 'fail',
+    coordinator: 'nearest',
+    deadline: deadlineIn(5000),
+    keyed: { principal: 'client', idempotencyKey: 'key', verb: 'write', body: '', isRetry },
+  });
+  const request = identify(contextOf(false));
+  return {
+    n1,
+    n2,
+    n3,
+    cluster,
+    request,
+    /** Commits on one node, at a time that is so many seconds ahead. */
+    write: (store: MemoryStore, aheadS: number, id = randomId()) =>
+      store.commit((changes) => {
+        const notBeforeMs = store.nowMs + 1000 * aheadS;
+        changes.push(store.write(collection, item, '{}', { id, bodyHash: null, notBeforeMs }));
+        return dotText(changes[0]!.version.dot);
+      }),
+    copy: (from: MemoryStore, ...to: MemoryStore[]) =>
+      to.forEach((one) => one.merge(from.state('docs', item)!)),
+    winnerOn: (store: MemoryStore) => dotText(store.key('docs', 'k').winner!.version.dot),
+    writesOfRequest: () =>
+      cluster.stores
+        .flatMap(({ log }) => log.flat())
+        .filter((one) => one.kind === 'write' && one.version.request === request.id).length,
+    upsert: async (isRetry: boolean) => {
+      const row = { ...item, embedding: null, model: null, metadata: '{}' };
+      return (await gateway.writer.upsert(contextOf(isRetry), [{ ok: true, item: row }])).results[0]!;
+    },
+    swap: (ifMatch: string) =>
+      gateway.writer.patch(contextOf(true), {
+        ...item,
+        embedding: undefined,
+        model: null,
+        metadata: '{}',
+        operations: null,
+        ifMatch,
+      }),
+    /** Runs `then` when the node has answered its next call of this method, before the gateway gets the answer. */
+    after: (store: MemoryStore, method: keyof Replica, then: () => unknown) => {
+      const replica = gateway.byName(store.name)!.replica as unknown as Record<
+        string,
+        (...args: unknown[]) => Promise<unknown>
+      >;
+      replica[method] = (...args) => {
+        delete replica[method];
+        return replica[method]!(...args).finally(then);
+      };
+    },
+  };
+}
+
+const play = (schedule: (scene: ReturnType<typeof stage>) => Promise<void>) => () =>
+  onVirtualClock(new Prng(1), 60_000, () => schedule(stage()));
+
+function loseAnswer(): never {
+  throw Object.assign(new Error('the answer was lost'), { code: 'ECONNRESET' });
+}
+
+test(
+  'a write that a later one has carried past a concurrent write is not done again when that one has lost too',
+  play(async ({ n1, n2, n3, cluster, write, copy, after, upsert, writesOfRequest }) => {
+    cluster.down.add('n1');
+    write(n2, 5);
+    after(n3, 'upsert', () => {
+      copy(n3, n2);
+      copy(n2, n3);
+      write(n3, 0);
+      copy(n3, n2);
+    });
+    expect(await upsert(false)).toMatchObject({ acks: ['n3', 'n2'] });
+    write(n1, 10);
+    copy(n1, n2, n3);
+    cluster.down.clear();
+    await sleep(2000);
+    expect(await upsert(true)).not.toHaveProperty('error');
+    expect(writesOfRequest()).toBe(1);
+  }),
+);
+
+test(
+  'a write that was the row on a majority is not done again, also if too few replicas have the write after it',
+  play(async ({ n1, n2, n3, cluster, request, write, copy, after, upsert, writesOfRequest }) => {
+    write(n3, 0, request.id);
+    copy(n3, n1);
+    write(n1, 0);
+    write(n2, 5);
+    cluster.down.add('n2');
+    after(n1, 'mergeStates', () => copy(n2, n1, n3));
+    expect(await upsert(true)).not.toHaveProperty('error');
+    expect(writesOfRequest()).toBe(1);
+  }),
+);
+
+test(
+  'if a later try wins on one replica, a majority gets it before the earlier try is acknowledged',
+  play(async ({ n1, n2, n3, cluster, request, write, copy, after, upsert, winnerOn }) => {
+    write(n3, 0, request.id);
+    copy(n3, n2);
+    const later = write(n1, 5, request.id);
+    after(n1, 'recallWrites', loseAnswer);
+    after(n3, 'readStates', () => cluster.cut.add('g n2'));
+    expect(await upsert(true)).not.toHaveProperty('error');
+    expect([n1, n3].map(winnerOn)).toEqual([later, later]);
+  }),
+);
+
+test(
+  'a compare-and-set is not refused because one of its tries has lost against another',
+  play(async ({ n1, n2, n3, request, write, copy, after, swap }) => {
+    const base = write(n1, 0);
+    copy(n1, n2, n3);
+    write(n1, 0, request.id);
+    const later = write(n3, 5, request.id);
+    after(n3, 'recallPatch', loseAnswer);
+    await expect(swap(base)).rejects.toMatchObject({ code: 'write_outcome_unknown' });
+    expect(await swap(base)).toMatchObject({ version: { text: later } });
+  }),
+);

@@ -1,0 +1,302 @@
+/**
+ * Nodes in memory, their change logs, and gateways that run the product's own code for writes and reads. Everything
+ * between them goes through a network that can lose it. Time comes from platform/runtime.ts.
+ */
+import type { LeaseReader } from '#core/cluster/leases/reader.ts';
+import { Breaker } from '#core/cluster/nodes/breaker.ts';
+import { inOrderOf, type RoutedNode, type RoutedNodes } from '#core/cluster/nodes/routed-node.ts';
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import type { CollectionRow } from '#core/collections/catalog.pg.ts';
+import type { CollectionDefinition } from '#core/collections/definition.ts';
+import { LevelReader } from '#core/data/reads/level-reader.ts';
+import { Reader } from '#core/data/reads/reader.ts';
+import { Router } from '#core/data/routing/router.ts';
+import { Fencing } from '#core/data/writes/fencing.ts';
+import { QuorumReplicator } from '#core/data/writes/quorum-replicator.ts';
+import { Writer } from '#core/data/writes/writer.ts';
+import type { WriteChange } from '#core/model/changes/change.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { clearTimer, monotonicMs, setTimer, sleep, random } from '#core/platform/runtime.ts';
+import { deadlineIn, remainingMs, timeOver, isOver, type Deadline } from '#core/postgres/deadline.ts';
+import { MemoryStore } from '#core/replica/memory-store.testing.ts';
+import { MemoryReplica, type Link } from '#core/replica/memory.testing.ts';
+import type { Replicas } from '#core/replica/port.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+
+const logger = createLogger({ app: 'simulation', level: 'silent' });
+const lostConnection = (): Error =>
+  Object.assign(new Error('the connection was lost'), { code: 'ECONNRESET' });
+
+export class MemoryCluster {
+  readonly stores: readonly MemoryStore[];
+  readonly collections = new Map<string, CollectionRow>();
+  /** `<from> <to>`: nothing gets from one node or gateway to another. */
+  readonly cut = new Set<string>();
+  /** `<origin> <target>`: the change log stands still. */
+  readonly stalled = new Set<string>();
+  readonly down = new Set<string>();
+  /** The share of the answers that are replaced by a lost connection. */
+  lossRate = 0;
+  latencyMs = 1;
+  isClosed = false;
+  readonly #placement: ShardPlacement;
+
+  constructor(count: number) {
+    const names = Array.from({ length: count }, (_, at) => `n${at + 1}`);
+    this.stores = names.map((_, at) => new MemoryStore(at + 1, names));
+    this.#placement = new ShardPlacement(
+      this.stores.map(({ name, number }) => ({ name, number, address: { zone: name, weight: 1 } })),
+      { placement: 'rendezvous', virtualNodes: 1 },
+    );
+  }
+
+  create(name: string, given: Partial<CollectionDefinition> = {}): CollectionRow {
+    const definition = { ...testDefinition, shards: 4, ...given };
+    const { shards, replicationFactor } = definition;
+    const map = Array.from({ length: shards }, (_, at) => {
+      const shard = at as ShardNumber;
+      return {
+        collection: name,
+        shard,
+        epoch: 1,
+        next: null,
+        replicas: this.#placement.nodesOf(name, shard).slice(0, replicationFactor),
+      };
+    });
+    const table = {
+      collection: name,
+      schema: 'public',
+      table: name,
+      key: [{ name: 'id', type: 'text' }],
+      shards,
+    };
+    const collection = {
+      name,
+      table,
+      definition,
+      createdAt: new Date(0),
+      epoch: 1,
+      ...(replicationFactor === undefined ? {} : { map }),
+    };
+    this.collections.set(name, collection);
+    return collection;
+  }
+
+  /** The nodes that hold a shard. */
+  holdersOf({ collection, shard }: Pick<WriteChange, 'collection' | 'shard'>): MemoryStore[] {
+    const replicas = this.collections.get(collection)!.map?.[shard]!.replicas;
+    return this.stores.filter(({ name }) => replicas?.includes(name) ?? true);
+  }
+
+  /** Calls `arrive` after the time that a message takes, unless the message is lost. */
+  send(from: string, to: string, arrive: () => void): void {
+    const deliver = () => this.isClosed || this.cut.has(`${from} ${to}`) || arrive();
+    setTimer(deliver, this.latencyMs * (0.5 + random()));
+  }
+
+  /** Lets each change log that can do so bring its entries. Returns whether all logs are applied. */
+  replicate(share = 1): boolean {
+    let isDone = true;
+    for (const origin of this.stores)
+      for (const target of this.stores.filter((one) => one !== origin)) {
+        const edge = `${origin.name} ${target.name}`;
+        const isOpen =
+          origin.isConfirmed &&
+          !this.cut.has(edge) &&
+          !this.stalled.has(edge) &&
+          !this.down.has(origin.name) &&
+          !this.down.has(target.name);
+        const holds = (change: WriteChange): boolean => this.holdersOf(change).includes(target);
+        while (isOpen && random() < share && target.applyNext(origin, holds));
+        isDone &&= (target.tables.applied.get(origin.number) ?? 0) === origin.log.length;
+      }
+    return isDone;
+  }
+
+  /** `zone` is the name of the node beside it. */
+  gateway(name: string, zone?: string): Gateway {
+    return new Gateway(this, this.#placement, name, zone);
+  }
+}
+
+const [probeUpMs, probeDownMs, probeTimeoutMs, inDoubtMs] = [1000, 200, 2000, 3000];
+
+/** A node as one gateway sees it. It behaves like `Node`, with the same breaker. */
+class SeenNode implements RoutedNode, Link {
+  readonly name: string;
+  readonly address: RoutedNode['address'];
+  readonly replica: MemoryReplica;
+  readonly isAside = false;
+  readonly isJoining = false;
+  readonly isFar = false;
+  readonly connectionsMax = 10;
+  readonly connectionWaitMs = 5000;
+  readonly commits = { isStalled: false, sent: () => () => undefined };
+  readonly locks = {
+    stopsWrites: () => false,
+    stoppedWrites: () => false,
+    errorFor: () => undefined,
+    checkKnown: () => Promise.resolve(),
+  };
+  clock: { readonly roundTripMs: number; readonly offsetMs: number } | null = null;
+  readonly #cluster: MemoryCluster;
+  readonly #gateway: string;
+  readonly #store: MemoryStore;
+  readonly #breaker = new Breaker();
+  readonly #inflight = new Set<(cause: Error) => void>();
+  #probe: { readonly beganMs: number; readonly ended: Promise<void> } | null = null;
+  #timer: ReturnType<typeof setTimer> | undefined;
+  #lostAtMs = -Infinity;
+
+  constructor(cluster: MemoryCluster, gateway: string, store: MemoryStore) {
+    [this.#cluster, this.#gateway, this.#store, this.name] = [cluster, gateway, store, store.name];
+    this.address = { name: store.name, url: `memory://${store.name}`, zone: store.name, weight: 1 };
+    this.replica = new MemoryReplica(this, store, this);
+    void this.#ask();
+  }
+
+  get isUp(): boolean {
+    return this.#breaker.state === 'closed';
+  }
+
+  get takesWrites(): boolean {
+    return this.isUp;
+  }
+
+  get isInDoubt(): boolean {
+    return this.#breaker.state === 'open' ? monotonicMs() - this.#lostAtMs < inDoubtMs : !this.isUp;
+  }
+
+  get nowMs(): number | null {
+    return this.clock && monotonicMs() + this.clock.offsetMs;
+  }
+
+  get silentMs(): number {
+    return this.#probe === null ? 0 : monotonicMs() - this.#probe.beganMs;
+  }
+
+  isProbed(withinMs: number): Promise<boolean> {
+    return Promise.race([this.#ask().then(() => true), sleep(withinMs).then(() => false)]);
+  }
+
+  allBusy(): PgquorumError {
+    return new PgquorumError('overloaded', `all connections to node ${this.name} are busy`);
+  }
+
+  async call<T>(deadline: Deadline, work: () => T | Promise<T>, onSent?: () => void): Promise<T> {
+    if (this.#breaker.rejectsRequests)
+      throw new PgquorumError('node_unreachable', `node ${this.name} does not answer`);
+    if (isOver(deadline)) throw timeOver(deadline);
+    onSent?.();
+    try {
+      return await this.#exchange(deadline, work);
+    } catch (cause) {
+      if ((cause as { code?: string }).code === 'ECONNRESET') {
+        if (this.isUp) this.#lostAtMs = monotonicMs();
+        this.#breaker.lost();
+        void this.#ask();
+      }
+      throw cause;
+    }
+  }
+
+  #exchange<T>(deadline: Deadline, work: () => T | Promise<T>): Promise<T> {
+    const cluster = this.#cluster;
+    const { promise, resolve, reject } = Promise.withResolvers<T>();
+    const timer = setTimer(() => reject(timeOver(deadline)), remainingMs(deadline));
+    this.#inflight.add(reject);
+    const answer = (settle: () => void): void =>
+      cluster.send(
+        this.name,
+        this.#gateway,
+        cluster.down.has(this.name) || random() < cluster.lossRate ? () => reject(lostConnection()) : settle,
+      );
+    cluster.send(this.#gateway, this.name, () => {
+      if (cluster.down.has(this.name)) return answer(() => reject(lostConnection()));
+      new Promise<T>((done) => done(work())).then(
+        (value) => answer(() => resolve(value)),
+        (cause: unknown) => answer(() => reject(cause)),
+      );
+    });
+    return promise.finally(() => {
+      clearTimer(timer);
+      this.#inflight.delete(reject);
+    });
+  }
+
+  #ask(): Promise<void> {
+    clearTimer(this.#timer);
+    this.#probe ??= { beganMs: monotonicMs(), ended: this.#runProbe() };
+    return this.#probe.ended;
+  }
+
+  async #runProbe(): Promise<void> {
+    const beganMs = monotonicMs();
+    try {
+      const nowMs = await this.#exchange(deadlineIn(probeTimeoutMs), () => this.#store.nowMs);
+      const tookMs = monotonicMs() - beganMs;
+      this.clock = { roundTripMs: tookMs, offsetMs: nowMs - (beganMs + tookMs / 2) };
+      this.#breaker.answered({ atMs: monotonicMs(), tookMs });
+    } catch {
+      if (this.isUp) this.#lostAtMs = monotonicMs();
+      this.#breaker.failed(monotonicMs());
+      for (const cut of this.#inflight)
+        cut(new PgquorumError('node_unreachable', 'the node no longer answers'));
+    }
+    this.#probe = null;
+    if (!this.#cluster.isClosed)
+      this.#timer = setTimer(() => void this.#ask(), this.isUp ? probeUpMs : probeDownMs).unref();
+  }
+}
+
+export class Gateway implements RoutedNodes<SeenNode> {
+  readonly name: string;
+  readonly all: readonly SeenNode[];
+  readonly counted: readonly SeenNode[];
+  readonly hasZone: boolean;
+  readonly replicas: Replicas<SeenNode> = { nodes: this, of: (node) => node.replica };
+  readonly writer: Writer;
+  readonly reader: Reader;
+  readonly #zone: string | undefined;
+
+  constructor(cluster: MemoryCluster, placement: ShardPlacement, name: string, zone: string | undefined) {
+    [this.name, this.#zone, this.hasZone] = [name, zone, zone !== undefined];
+    this.all = this.counted = cluster.stores.map((store) => new SeenNode(cluster, name, store));
+    const directory = {
+      newerThan: (collection: CollectionRow) => sleep(25).then(() => collection),
+      forget: () => undefined,
+    };
+    const router = new Router({ replicas: this.replicas, placement, directory });
+    // No request here names a lease. leases.slow.test.ts simulates those.
+    const replicator = new QuorumReplicator({ router, logger, fencing: new Fencing({} as LeaseReader) });
+    this.writer = new Writer({ router, replicator });
+    this.reader = new Reader({ router, levels: new LevelReader({ router, replicator }) });
+  }
+
+  byName(name: string): SeenNode | undefined {
+    return this.all.find((node) => node.name === name);
+  }
+
+  nameOf(number: number): string {
+    return `n${number}`;
+  }
+
+  inOrder(names: readonly string[], choice: 'primary' | 'nearest' = 'primary'): SeenNode[] {
+    return inOrderOf(this, names, choice);
+  }
+
+  isNear({ name }: SeenNode): boolean {
+    return name === this.#zone;
+  }
+
+  /** A node that returns is used at once, which is the harder case. */
+  isBehind(): boolean {
+    return false;
+  }
+
+  lacks(): boolean {
+    return false;
+  }
+}
