@@ -20,6 +20,14 @@ async function cloneBeside({ cluster, servers }: WrittenCluster): Promise<void> 
   const [first] = servers as [TestServer];
   const before = await identityOf(first);
   const clone = await cloneOf(cluster, first);
+  // Until the original has sent a token that the clone lacks, the other nodes cannot tell the two apart.
+  await eventually('the original has identified itself again', async () => {
+    const sql = 'select token from pgquorum.remembered where name = $1';
+    const [remembered] = await query<{ token: string }>(servers[1]!, sql, [first.name]);
+    return (
+      (await query(clone, 'select from pgquorum.token where token = $1', [remembered!.token])).length === 0
+    );
+  });
   const node = (server: TestServer, number: number) => ({
     name: server.name,
     number: number as NodeNumber,
