@@ -111,6 +111,9 @@ test('a throttled rebalance shows the time left, keeps others out, and is taken 
   const throttle = (bytesPerSecond: number | null) =>
     gateway.send('PUT', '/v1/replication/throttle', { body: { bytesPerSecond } });
   await throttle(20_000);
+  await eventually('the limit has reached the replicator', () =>
+    cluster.replicator.log.includes('the bandwidth limits of edges have changed'),
+  );
   const id = await started();
   const { state, progress } = await jobWhen(id, (job) => job.progress.secondsLeft !== undefined);
   expect(state).toBe('running');
