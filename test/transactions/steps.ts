@@ -102,7 +102,7 @@ export class Steps {
       'transactions are waited for',
       place,
       `select from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()
-        and query like 'select l.virtualtransaction as id%'`,
+        and query like '%l.virtualtransaction = any%'`,
     );
     // That statement runs for the first time while the gates are still closed.
     await this.finds(
