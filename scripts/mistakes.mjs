@@ -16,6 +16,11 @@ const simulated = {
   test: 'under partitions, crashes, lost answers and wrong clocks, requests keep their guarantees',
 };
 
+const simulatedTransactions = {
+  ...simulated,
+  test: 'under the same faults, transactions are atomic, lose no update, and commit once',
+};
+
 export const mistakes = [
   {
     guarantee: 'Durable',
@@ -240,7 +245,7 @@ export const mistakes = [
   {
     guarantee: 'Atomic',
     name: 'two-nodes-commit-in-one-phase',
-    file: `${core}/data/transactions/commit.pg.ts`,
+    file: `${core}/data/transactions/commit.ts`,
     text: 'if (others.length > 0 ||',
     replacement: 'if (others.length > 1 ||',
     testFile: 'test/transactions/coordinator.test.ts',
@@ -249,7 +254,7 @@ export const mistakes = [
   {
     guarantee: 'Atomic',
     name: 'any-verdict-commits',
-    file: `${core}/data/transactions/commit.pg.ts`,
+    file: `${core}/data/transactions/commit.ts`,
     text: 'if (!verdict.isCommitted)',
     replacement: 'if (verdict.isCommitted === null)',
     testFile: 'test/transactions/coordinator.test.ts',
@@ -258,11 +263,43 @@ export const mistakes = [
   {
     guarantee: 'No lost update',
     name: 'locking-read-does-not-catch-up',
-    file: `${core}/data/transactions/catch-up.pg.ts`,
-    text: '!includes(seenBy(own, id), seenBy(other, id))',
-    replacement: '!includes(seenBy(other, id), seenBy(own, id))',
+    file: `${core}/data/writes/catch-up.ts`,
+    text: '!includes(own.get(id)?.seen ?? emptyClock, others.get(id) ?? emptyClock)',
+    replacement: '!includes(others.get(id) ?? emptyClock, own.get(id)?.seen ?? emptyClock)',
     testFile: 'test/transactions/coordinator.test.ts',
     test: 'a locking read at QUORUM sees a write that a majority has and its own node lacks',
+  },
+  {
+    guarantee: 'No lost update',
+    name: 'locks-need-no-lease',
+    file: `${core}/data/transactions/transaction.ts`,
+    text: 'collection.definition.replicationFactor !== 1 &&',
+    replacement: 'collection.definition.replicationFactor === 1 &&',
+    ...simulatedTransactions,
+  },
+  {
+    guarantee: 'Once only',
+    name: 'repeat-ignores-earlier-attempt',
+    file: `${core}/data/transactions/keys.ts`,
+    text: 'if (members.length === 0) continue;',
+    replacement: 'if (members.length >= 0) continue;',
+    ...simulatedTransactions,
+  },
+  {
+    guarantee: 'Once only',
+    name: 'key-of-transaction-stays-on-its-node',
+    file: `${core}/data/transactions/coordinator.ts`,
+    text: 'level: level ?? settings.consistencyLevel };',
+    replacement: "level: 'one' };",
+    ...simulatedTransactions,
+  },
+  {
+    guarantee: 'Atomic',
+    name: 'recovery-commits-an-abort',
+    file: `${core}/cluster/transactions/standing.ts`,
+    text: "newest.isCommitted ? 'commit' : 'rollback'",
+    replacement: "newest.isCommitted ? 'commit' : 'commit'",
+    ...simulatedTransactions,
   },
   {
     guarantee: 'No way in without a way out',

@@ -3,7 +3,7 @@
  * by the rules of the client. It starts no replicator.
  */
 import { fenceText } from '#core/cluster/topology/lease-names.ts';
-import type { CommitCall } from '#core/data/transactions/coordinator.pg.ts';
+import type { CommitCall } from '#core/data/transactions/coordinator.ts';
 import { anonymous } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

@@ -1,4 +1,4 @@
-/** What every implementation of the port to a replica must do (libs/core/src/replica/port.ts). */
+/** The contract that every implementation of the port to a replica must pass (libs/core/src/replica/port.ts). */
 import { expect, test } from '@jest/globals';
 import { randomBytes, randomUUID } from 'node:crypto';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';

@@ -1,6 +1,6 @@
 /**
- * Runs the product's code for writes and reads by id on nodes in memory, with several gateways and a virtual clock
- * (docs/internals/simulation.md).
+ * Runs the product's code for writes, reads by id and transactions on nodes in memory, with several gateways and a
+ * virtual clock (docs/internals/simulation.md).
  *
  *   PGQUORUM_TEST_SEED=<seed>    the seed of the first history. By default the histories are always the same; the long
  *                                form uses new ones each time
@@ -8,26 +8,43 @@
  */
 import { randomInt } from 'node:crypto';
 import { expect, test } from '@jest/globals';
-import { playHistory } from './requests/history.ts';
+import { Bank } from './requests/bank.ts';
+import { playHistory, type WorkloadClass } from './requests/history.ts';
+import { Rows } from './requests/rows.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const firstSeed = Number(process.env['PGQUORUM_TEST_SEED'] ?? (isLong ? randomInt(2 ** 31) : 1));
 const runs = Number(process.env['PGQUORUM_TEST_RUNS'] ?? (isLong ? 20_000 : 40));
 
-test('under partitions, crashes, lost answers and wrong clocks, requests keep their guarantees', async () => {
+/** `hard` must all have happened in some history. */
+async function play(workload: WorkloadClass, hard: readonly string[]): Promise<void> {
   const happened = new Set<string>();
   for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
-    const { violations, counts, trace } = await playHistory(seed).catch((cause: unknown) => {
+    const { violations, counts, trace } = await playHistory(workload, seed).catch((cause: unknown) => {
       throw new Error(`PGQUORUM_TEST_SEED=${seed}: ${String(cause)}`, { cause });
     });
     if (violations.length > 0) process.stderr.write(`${trace.join('\n')}\n`);
     expect({ seed, violations }).toEqual({ seed, violations: [] });
     for (const what of Object.keys(counts)) happened.add(what);
   }
-  const hard = ['write_outcome_unknown', 'consistency_not_met', 'replicas_unavailable', 'version_mismatch'];
-  if (runs >= 40) expect([...happened]).toEqual(expect.arrayContaining(hard));
+  if (runs >= 40) expect([...happened]).toEqual(expect.arrayContaining([...hard]));
+}
+
+test('under partitions, crashes, lost answers and wrong clocks, requests keep their guarantees', async () => {
+  await play(Rows, [
+    'write_outcome_unknown',
+    'consistency_not_met',
+    'replicas_unavailable',
+    'version_mismatch',
+  ]);
+}, 36_000_000);
+
+test('under the same faults, transactions are atomic, lose no update, and commit once', async () => {
+  const byRecovery = ['committed', 'aborted', 'redone'].map((what) => `${what} by recovery`);
+  await play(Bank, [...byRecovery, 'takeover', 'hand-over', 'commit on several nodes', 'repeated commit']);
 }, 36_000_000);
 
 test('the same seed gives the same history', async () => {
-  expect(await playHistory(firstSeed)).toEqual(await playHistory(firstSeed));
+  for (const workload of [Rows, Bank])
+    expect(await playHistory(workload, firstSeed)).toEqual(await playHistory(workload, firstSeed));
 });

@@ -13,7 +13,7 @@ const exceptions: Readonly<Record<string, string>> = {
   'cluster/leases/reader.ts': 'runs on the timers of the port of leases, which the simulation replaces',
   'cluster/leases/store.ts': 'runs on the timers of the port of leases, which the simulation replaces',
   'cluster/leases/session.ts': 'runs on the timers of the port of leases, which the simulation replaces',
-  'cluster/transactions/decide.pg.ts': 'fails over between nodes',
+  'cluster/transactions/decide.ts': 'fails over between nodes',
   'replication/apply/parking/apply-in-parts.pg.ts': 'reacts to each kind of failure in another way',
   'replication/apply/transaction/transaction.pg.ts': 'reacts to each kind of failure in another way',
   'platform/bandwidth/keep-pace.ts': 'waits for a time that is known',

@@ -74,21 +74,23 @@ describe('circles of imports', () => {
   });
 });
 
-test('writes and reads by id stand above the port to a replica, and load no file that talks to Postgres', () => {
+test('writes, reads by id and transactions stand above the port to a replica, and load no file that talks to Postgres', () => {
   const loadedBy = (...first: string[]): string[] => {
-    const loaded = new Set(first.map((path) => `libs/core/src/data/${path}`));
+    const loaded = new Set(first.map((path) => `libs/core/src/${path}`));
     for (const file of loaded.values().flatMap((path) => files.filter((one) => one.path === path)))
       for (const { from, typeOnly } of importsOf(file)) if (!typeOnly) loaded.add(target(file, from));
     return [...loaded].filter((path) => path.endsWith('.pg.ts'));
   };
   const above = [
-    'writes/writer.ts',
-    'writes/quorum-replicator.ts',
-    'reads/reader.ts',
-    'reads/level-reader.ts',
+    'data/writes/writer.ts',
+    'data/writes/quorum-replicator.ts',
+    'data/reads/reader.ts',
+    'data/reads/level-reader.ts',
+    'data/transactions/coordinator.ts',
+    'cluster/transactions/recovery.ts',
   ];
   expect(loadedBy(...above)).toEqual([]);
-  expect(loadedBy('search/statement.ts')).not.toEqual([]);
+  expect(loadedBy('data/search/statement.ts')).not.toEqual([]);
 });
 
 describe('sizes', () => {

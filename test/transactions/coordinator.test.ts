@@ -5,7 +5,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { parseTransactionId, type Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { parseTransactionId, type Coordinator } from '#core/data/transactions/coordinator.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';

@@ -4,7 +4,7 @@ import { NestFactory } from '@nestjs/core';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { Aliases } from '#core/data/collections/aliases.pg.ts';
-import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { Coordinator } from '#core/data/transactions/coordinator.ts';
 import { Relay } from '#core/data/transactions/relay.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';

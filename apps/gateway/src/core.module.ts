@@ -17,15 +17,16 @@ import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
 import { resolverCheck } from '#core/data/conflicts/resolvers.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { Coordinator, type TransactionEnd } from '#core/data/transactions/coordinator.pg.ts';
+import { Coordinator, type TransactionEnd } from '#core/data/transactions/coordinator.ts';
 import { Relay } from '#core/data/transactions/relay.ts';
 import { Fencing } from '#core/data/writes/fencing.ts';
 import { QuorumReplicator } from '#core/data/writes/quorum-replicator.ts';
+import { postgresTransactions } from '#core/data/transactions/replica.pg.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { Writer } from '#core/data/writes/writer.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
-import { connectionShares } from '#core/postgres/connection-shares.ts';
+import { connectionShares, transactionsAtOnce } from '#core/postgres/connection-shares.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
 import { GatewayMetrics } from './metrics.ts';
 
@@ -95,8 +96,9 @@ const shared = [
     [settingsToken, ReplicaRouter, QuorumReplicator, ReplicaStates, RenewedLeases, GatewayMetrics],
     (settings, router, replicator, states, { reader: leases }, metrics) => {
       const onEnd = (end: TransactionEnd): void => metrics.countTransaction(end);
+      const replicas = postgresTransactions(router, states, transactionsAtOnce(settings));
       return metrics.watchTransactions(
-        new Coordinator({ settings, router, replicator, states, leases, onEnd }),
+        new Coordinator({ settings, router, replicator, replicas, leases, onEnd }),
       );
     },
   ),

@@ -4,7 +4,7 @@ import { NestFactory } from '@nestjs/core';
 import { api, type Input } from '#api/catalog.ts';
 import { parseInput } from '#api/input.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { Coordinator } from '#core/data/transactions/coordinator.ts';
 import { Relay } from '#core/data/transactions/relay.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';

@@ -9,7 +9,7 @@ import type { NestFastifyApplication } from '@nestjs/platform-fastify';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 import { Aliases } from '#core/data/collections/aliases.pg.ts';
-import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { Coordinator } from '#core/data/transactions/coordinator.ts';
 import { Relay } from '#core/data/transactions/relay.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';

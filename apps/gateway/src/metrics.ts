@@ -1,7 +1,7 @@
 /** The gateway's metrics. Values from the databases are read when somebody asks for the metrics. */
 import type { SecondRead } from '#core/cluster/nodes/first-answer.ts';
 import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import type { TransactionEnd } from '#core/data/transactions/coordinator.pg.ts';
+import type { TransactionEnd } from '#core/data/transactions/coordinator.ts';
 import { HealthMetrics } from '#core/health/problems/metrics.ts';
 import type { ClusterStatus, StatusBoard } from '#core/health/status.pg.ts';
 import { replicaStatuses } from '#core/health/status/replica-status.ts';

@@ -7,8 +7,9 @@ import { until, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/nodes/clock-drift.pg.ts';
-import type { TransactionEvent } from '#core/cluster/transactions/events.pg.ts';
-import { runRecovery } from '#core/cluster/transactions/recovery.pg.ts';
+import type { TransactionEvent } from '#core/cluster/transactions/port.ts';
+import { postgresDecisions } from '#core/cluster/transactions/replica.pg.ts';
+import { runRecovery } from '#core/cluster/transactions/recovery.ts';
 import { samplePeriodMs } from '#core/health/traffic/samples.ts';
 import { watchReplication } from '#core/health/watch/watch.pg.ts';
 import { witnessesOf, type TopologyNode } from '#core/cluster/topology/topology.ts';
@@ -372,7 +373,7 @@ function recoverTransactions({ view, members, logger, metrics }: Replication) {
   const isFirst = (): boolean => [...members].some(({ raft }) => raft.isLeader);
   const onEvent = ({ happened }: TransactionEvent): void => metrics.recovered.inc({ outcome: happened });
   return (schedule: Schedule): Promise<void> =>
-    runRecovery({ nodes: view.nodes, isFirst, logger, onEvent }, schedule);
+    runRecovery({ replicas: postgresDecisions(view.nodes), isFirst, logger, onEvent }, schedule);
 }
 
 function settleClashes({ nodes, view, settings, logger, metrics }: Replication) {

@@ -3,9 +3,9 @@
  * is valid. So operations are passed on as they were sent, and the core checks them.
  */
 import { z } from 'zod';
-import { operationsMax, transactionMsMax, type Begun } from '#core/data/transactions/coordinator.pg.ts';
+import { operationsMax, transactionMsMax, type Begun } from '#core/data/transactions/coordinator.ts';
 import { operationNames, type TransactionVector } from '#core/data/transactions/operations.ts';
-import type { CommitAnswer } from '#core/data/transactions/outcome.pg.ts';
+import type { CommitAnswer } from '#core/data/transactions/outcome.ts';
 import { consistencySchema } from '#core/platform/config/levels.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';

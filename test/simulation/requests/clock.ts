@@ -6,7 +6,7 @@ import type { Prng } from '../prng.ts';
 
 interface Event {
   readonly atMs: number;
-  work: (() => void) | null;
+  readonly work: () => void;
 }
 
 class VirtualClock implements Simulated {
@@ -20,10 +20,25 @@ class VirtualClock implements Simulated {
   }
 
   setTimer(work: () => void, ms: number): Timer {
+    const { events } = this;
     const event: Event = { atMs: this.nowMs + Math.max(0, Math.ceil(ms)), work };
-    this.events.splice(this.events.findLastIndex(({ atMs }) => atMs > event.atMs) + 1, 0, event);
-    const timer: Timer = { unref: () => timer, [Symbol.dispose]: () => void (event.work = null) };
+    events.splice(this.#countLater(event), 0, event);
+    const clear = (): void => {
+      const at = events.indexOf(event, this.#countLater(event));
+      if (at !== -1) events.splice(at, 1);
+    };
+    const timer: Timer = { unref: () => timer, [Symbol.dispose]: clear };
     return timer;
+  }
+
+  #countLater({ atMs }: Event): number {
+    let [low, high] = [0, this.events.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (this.events[middle]!.atMs > atMs) low = middle + 1;
+      else high = middle;
+    }
+    return low;
   }
 
   random(): number {
@@ -44,12 +59,11 @@ export async function onVirtualClock<T>(prng: Prng, withinMs: number, work: () =
     const end = () => (isOver = true);
     result.then(end, end);
     for (await settle(); !isOver; await settle()) {
-      while (clock.events.at(-1)?.work === null) clock.events.pop();
       const next = clock.events.pop();
       if (next === undefined || next.atMs > endMs)
         throw new Error(`the work has not ended within ${withinMs} ms`);
       clock.nowMs = next.atMs;
-      next.work!();
+      next.work();
     }
     return result;
   });

@@ -1,6 +1,6 @@
 /**
- * Nodes in memory, their change logs, and gateways that run the product's own code for writes and reads. Everything
- * between them goes through a network that can lose it. Time comes from platform/runtime.ts.
+ * Nodes in memory, their change logs, and gateways that run the product's own code for writes, reads and
+ * transactions. Everything between them goes through a network that can lose it. Time comes from platform/runtime.ts.
  */
 import type { LeaseReader } from '#core/cluster/leases/reader.ts';
 import { Breaker } from '#core/cluster/nodes/breaker.ts';
@@ -24,12 +24,31 @@ import { MemoryStore } from '#core/replica/memory-store.testing.ts';
 import { MemoryReplica, type Link } from '#core/replica/memory.testing.ts';
 import type { Replicas } from '#core/replica/port.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
+import { newestOf, type NodeTopology } from '#core/cluster/topology/topology.ts';
+import type { DecisionReplicas } from '#core/cluster/transactions/port.ts';
+import { Coordinator } from '#core/data/transactions/coordinator.ts';
+import type { MemoryNode } from '#core/data/transactions/memory-node.testing.ts';
+import { memoryDecisions, memoryTransactions } from '#core/data/transactions/memory.testing.ts';
+import type { TransactionReplicas } from '#core/data/transactions/port.ts';
+import type { TransactionSettings } from '#core/data/transactions/transaction.ts';
+import { failureTimeoutMs, MemoryControl } from './control.ts';
 
 const logger = createLogger({ app: 'simulation', level: 'silent' });
-const lostConnection = (): Error =>
-  Object.assign(new Error('the connection was lost'), { code: 'ECONNRESET' });
+const lostConnection = Object.assign(new Error('the connection was lost'), { code: 'ECONNRESET' });
+
+const settings: TransactionSettings = {
+  consistencyLevel: 'quorum',
+  failureTimeoutMs,
+  openTransactionsMax: 100,
+  openTransactionsPerCallerMax: 100,
+  transactionLockTimeoutMs: 2000,
+  transactionTimeoutMs: 15_000,
+  wholeTransactionBytesMax: 1 << 20,
+};
 
 export class MemoryCluster {
+  /** It does nothing by itself until it is run. */
+  readonly control: MemoryControl;
   readonly stores: readonly MemoryStore[];
   readonly collections = new Map<string, CollectionRow>();
   /** `<from> <to>`: nothing gets from one node or gateway to another. */
@@ -46,6 +65,7 @@ export class MemoryCluster {
   constructor(count: number) {
     const names = Array.from({ length: count }, (_, at) => `n${at + 1}`);
     this.stores = names.map((_, at) => new MemoryStore(at + 1, names));
+    this.control = new MemoryControl(this.stores, this);
     this.#placement = new ShardPlacement(
       this.stores.map(({ name, number }) => ({ name, number, address: { zone: name, weight: 1 } })),
       { placement: 'rendezvous', virtualNodes: 1 },
@@ -55,16 +75,15 @@ export class MemoryCluster {
   create(name: string, given: Partial<CollectionDefinition> = {}): CollectionRow {
     const definition = { ...testDefinition, shards: 4, ...given };
     const { shards, replicationFactor } = definition;
-    const map = Array.from({ length: shards }, (_, at) => {
-      const shard = at as ShardNumber;
-      return {
+    const map = this.#placement
+      .newReplicas({ name, definition })
+      .map((replicas, shard) => ({
         collection: name,
-        shard,
+        shard: shard as ShardNumber,
         epoch: 1,
         next: null,
-        replicas: this.#placement.nodesOf(name, shard).slice(0, replicationFactor),
-      };
-    });
+        replicas,
+      }));
     const table = {
       collection: name,
       schema: 'public',
@@ -81,6 +100,7 @@ export class MemoryCluster {
       ...(replicationFactor === undefined ? {} : { map }),
     };
     this.collections.set(name, collection);
+    this.control.create(collection);
     return collection;
   }
 
@@ -88,6 +108,11 @@ export class MemoryCluster {
   holdersOf({ collection, shard }: Pick<WriteChange, 'collection' | 'shard'>): MemoryStore[] {
     const replicas = this.collections.get(collection)!.map?.[shard]!.replicas;
     return this.stores.filter(({ name }) => replicas?.includes(name) ?? true);
+  }
+
+  connects(one: string, other: string): boolean {
+    const { cut, down } = this;
+    return !down.has(one) && !down.has(other) && !cut.has(`${one} ${other}`) && !cut.has(`${other} ${one}`);
   }
 
   /** Calls `arrive` after the time that a message takes, unless the message is lost. */
@@ -126,7 +151,9 @@ const [probeUpMs, probeDownMs, probeTimeoutMs, inDoubtMs] = [1000, 200, 2000, 30
 /** A node as one gateway sees it. It behaves like `Node`, with the same breaker. */
 class SeenNode implements RoutedNode, Link {
   readonly name: string;
+  readonly number: number;
   readonly address: RoutedNode['address'];
+  readonly server: MemoryNode;
   readonly replica: MemoryReplica;
   readonly isAside = false;
   readonly isJoining = false;
@@ -141,6 +168,8 @@ class SeenNode implements RoutedNode, Link {
     checkKnown: () => Promise.resolve(),
   };
   clock: { readonly roundTripMs: number; readonly offsetMs: number } | null = null;
+  /** As of the last probe. */
+  topology: NodeTopology;
   readonly #cluster: MemoryCluster;
   readonly #gateway: string;
   readonly #store: MemoryStore;
@@ -150,7 +179,9 @@ class SeenNode implements RoutedNode, Link {
   #timer: ReturnType<typeof setTimer> | undefined;
   #lostAtMs = -Infinity;
 
-  constructor(cluster: MemoryCluster, gateway: string, store: MemoryStore) {
+  constructor(cluster: MemoryCluster, gateway: string, server: MemoryNode) {
+    const { store } = server;
+    [this.server, this.number, this.topology] = [server, store.number, server.log.topology];
     [this.#cluster, this.#gateway, this.#store, this.name] = [cluster, gateway, store, store.name];
     this.address = { name: store.name, url: `memory://${store.name}`, zone: store.name, weight: 1 };
     this.replica = new MemoryReplica(this, store, this);
@@ -193,13 +224,15 @@ class SeenNode implements RoutedNode, Link {
     try {
       return await this.#exchange(deadline, work);
     } catch (cause) {
-      if ((cause as { code?: string }).code === 'ECONNRESET') {
-        if (this.isUp) this.#lostAtMs = monotonicMs();
-        this.#breaker.lost();
-        void this.#ask();
-      }
+      if ((cause as { code?: string }).code === 'ECONNRESET') this.noticeLoss();
       throw cause;
     }
+  }
+
+  noticeLoss(): void {
+    if (this.isUp) this.#lostAtMs = monotonicMs();
+    this.#breaker.lost();
+    void this.#ask();
   }
 
   #exchange<T>(deadline: Deadline, work: () => T | Promise<T>): Promise<T> {
@@ -211,10 +244,10 @@ class SeenNode implements RoutedNode, Link {
       cluster.send(
         this.name,
         this.#gateway,
-        cluster.down.has(this.name) || random() < cluster.lossRate ? () => reject(lostConnection()) : settle,
+        cluster.down.has(this.name) || random() < cluster.lossRate ? () => reject(lostConnection) : settle,
       );
     cluster.send(this.#gateway, this.name, () => {
-      if (cluster.down.has(this.name)) return answer(() => reject(lostConnection()));
+      if (cluster.down.has(this.name)) return answer(() => reject(lostConnection));
       new Promise<T>((done) => done(work())).then(
         (value) => answer(() => resolve(value)),
         (cause: unknown) => answer(() => reject(cause)),
@@ -235,7 +268,9 @@ class SeenNode implements RoutedNode, Link {
   async #runProbe(): Promise<void> {
     const beganMs = monotonicMs();
     try {
-      const nowMs = await this.#exchange(deadlineIn(probeTimeoutMs), () => this.#store.nowMs);
+      const probe = () => ({ nowMs: this.#store.nowMs, topology: this.server.log.topology });
+      const { nowMs, topology } = await this.#exchange(deadlineIn(probeTimeoutMs), probe);
+      this.topology = topology;
       const tookMs = monotonicMs() - beganMs;
       this.clock = { roundTripMs: tookMs, offsetMs: nowMs - (beganMs + tookMs / 2) };
       this.#breaker.answered({ atMs: monotonicMs(), tookMs });
@@ -257,14 +292,26 @@ export class Gateway implements RoutedNodes<SeenNode> {
   readonly counted: readonly SeenNode[];
   readonly hasZone: boolean;
   readonly replicas: Replicas<SeenNode> = { nodes: this, of: (node) => node.replica };
+  readonly decisions: DecisionReplicas<SeenNode> = {
+    nodes: this,
+    of: (node) => memoryDecisions(node.server, node),
+    openRedoer: () => ({
+      redo: (node, writeSet, shares) => node.call(deadlineIn(5000), () => node.server.redo(writeSet, shares)),
+      [Symbol.asyncDispose]: () => Promise.resolve(),
+    }),
+  };
+  readonly transactions: TransactionReplicas<SeenNode>;
+  readonly coordinator: Coordinator;
+  readonly haveTransactions = true;
   readonly writer: Writer;
   readonly reader: Reader;
   readonly #zone: string | undefined;
 
   constructor(cluster: MemoryCluster, placement: ShardPlacement, name: string, zone: string | undefined) {
     [this.name, this.#zone, this.hasZone] = [name, zone, zone !== undefined];
-    this.all = this.counted = cluster.stores.map((store) => new SeenNode(cluster, name, store));
+    this.all = this.counted = cluster.control.nodes.map((server) => new SeenNode(cluster, name, server));
     const directory = {
+      get: (collection: string) => Promise.resolve(cluster.collections.get(collection)!),
       newerThan: (collection: CollectionRow) => sleep(25).then(() => collection),
       forget: () => undefined,
     };
@@ -273,7 +320,29 @@ export class Gateway implements RoutedNodes<SeenNode> {
     const replicator = new QuorumReplicator({ router, logger, fencing: new Fencing({} as LeaseReader) });
     this.writer = new Writer({ router, replicator });
     this.reader = new Reader({ router, levels: new LevelReader({ router, replicator }) });
+    const replicas = (this.transactions = {
+      decisions: this.decisions,
+      of: (node: SeenNode) => memoryTransactions(node.server, node),
+      findOnMajority: () => Promise.reject(new Error('a node in memory has no filters')),
+      requestLeases: (collection: CollectionRow) => cluster.control.requestLeases(name, collection),
+      close: () => Promise.resolve(),
+    });
+    const leases = { read: () => cluster.control.readLeases(name) };
+    this.coordinator = new Coordinator({ settings, router, replicator, replicas, leases });
   }
+
+  get topology(): NodeTopology {
+    return newestOf(this.all.map(({ topology }) => topology));
+  }
+
+  anyOrder(): SeenNode[] {
+    return this.inOrder(
+      this.all.map(({ name }) => name),
+      'nearest',
+    );
+  }
+
+  checkTables(): void {}
 
   byName(name: string): SeenNode | undefined {
     return this.all.find((node) => node.name === name);

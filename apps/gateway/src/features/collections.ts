@@ -24,7 +24,6 @@ import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { RowScanner } from '#core/data/rows/scanner.pg.ts';
 import { parseRowFilter } from '#core/data/search/filter-sql.ts';
-import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
@@ -101,12 +100,8 @@ export class CollectionsController {
   }
 
   /** Places the shards on nodes that are not joining. A joining node takes shards when it is active. */
-  #replicasFor(name: string, { shards, replicationFactor }: CollectionDefinition): (readonly string[])[] {
-    if (replicationFactor === undefined) return [];
-    const placement = new ShardPlacement(this.nodes.serving, this.settings);
-    return Array.from({ length: shards }, (_, shard) =>
-      placement.nodesOf(name, shard as ShardNumber).slice(0, replicationFactor),
-    );
+  #replicasFor(name: string, definition: CollectionDefinition): (readonly string[])[] {
+    return new ShardPlacement(this.nodes.serving, this.settings).newReplicas({ name, definition });
   }
 
   @Serves(api.changeCollection)

@@ -3,7 +3,7 @@ import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { resolveTransaction } from '#core/cluster/transactions/resolve.pg.ts';
-import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { Coordinator } from '#core/data/transactions/coordinator.ts';
 import { listInDoubt } from '#core/health/in-doubt.pg.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 import type { Call } from '../serving/caller.ts';

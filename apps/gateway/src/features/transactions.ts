@@ -3,7 +3,7 @@ import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { deletesByFilter } from '#api/features/transactions.ts';
 import { Aliases } from '#core/data/collections/aliases.pg.ts';
-import { checkOperations, type CommitCall } from '#core/data/transactions/coordinator.pg.ts';
+import { checkOperations, type CommitCall } from '#core/data/transactions/coordinator.ts';
 import { headOf, inOperation, type OperationResult } from '#core/data/transactions/operations.ts';
 import { Relay } from '#core/data/transactions/relay.ts';
 import { plainOperation, throwPlain } from '#core/data/tenants/plain.ts';

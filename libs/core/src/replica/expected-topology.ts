@@ -1,5 +1,5 @@
 /**
- * What a gateway expects of the topology. Its shard map and its list of nodes may be a moment old. So each transaction
+ * The topology that a gateway expects. Its shard map and its list of nodes may be a moment old. So each transaction
  * that depends on them names them, and a node that knows newer ones refuses it with `stale-map`. Pure.
  */
 import type { RoutedNodes } from '../cluster/nodes/routed-node.ts';
@@ -9,6 +9,7 @@ import { lineOf } from '../collections/writers.ts';
 import type { ReplicaSets } from '../model/consistency.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import type { Consistency } from '../platform/config/levels.ts';
+import type { Deadline } from '../postgres/deadline.ts';
 
 export type ExpectedTopology =
   | {
@@ -44,6 +45,13 @@ export const expectHolders = (
   nodes: RoutedNodes,
 ): ExpectedTopology =>
   collection.map === undefined ? allNodes(nodes) : shardsOf(collection, items, 'holders');
+
+/** Keys for a read that only their holders may answer. */
+export const expectedKeys = <T extends { readonly shard: ShardNumber }>(
+  { collection, deadline }: { readonly collection: CollectionRow; readonly deadline: Deadline },
+  items: readonly T[],
+  nodes: RoutedNodes,
+) => ({ collection, items, deadline, expected: expectHolders(collection, items, nodes) });
 
 /** The expectation for the coordinator of a write. At ONE, a collection without a map needs no check of nodes. */
 export function expectWriting(

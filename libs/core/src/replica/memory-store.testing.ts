@@ -1,13 +1,15 @@
 /**
  * The data of one node in memory, for memory.testing.ts. It uses the product's rules for local writes and for merging.
- * Each method is one transaction. It has no locks, no leases, no embeddings, and only the strategy `lww`.
+ * Each method is one transaction. It has no embeddings, and only the strategies `lww` and `crdt`. Only transactions
+ * take locks (data/transactions/memory-node.testing.ts). Merges wait for those, and plain writes must not meet them.
  *
  * As in Postgres, a local commit waits for the disk, and the apply of the change log does not.
  */
 import type { CollectionRow } from '../collections/catalog.pg.ts';
 import type { RequestRecord, WriteChange, ConflictRecord } from '../model/changes/change.ts';
+import { conflictId } from '../model/changes/conflict-record.ts';
 import { covers } from '../model/clocks/clock.ts';
-import { sameDot, dotText, type Dot, type NodeNumber, type HlcValue } from '../model/clocks/dot.ts';
+import { sameDot, type Dot, type NodeNumber, type HlcValue } from '../model/clocks/dot.ts';
 import { hlcFromMs } from '../model/clocks/hlc.ts';
 import type { Operations } from '../model/crdt/operation.ts';
 import { writeLocally, operateLocally } from '../model/versioning/local-write.ts';
@@ -60,6 +62,12 @@ const copyOf = ({ keys, records, bodies, applied }: Tables): Tables => ({
   applied: new Map(applied),
 });
 
+export const keyName = (collection: string, id: string): string => `${collection} ${id}`;
+
+const columns = [
+  { name: 'metadata', type: 'text', isKey: false },
+  { name: 'id', type: 'text', isKey: true },
+];
 const absent: StoredKey = { ...absentState, requests: [], losses: [] };
 /** As `latestRequestsMax` in changelog/wal/reread.pg.ts. */
 const sentRequestsMax = 16;
@@ -71,6 +79,8 @@ export class MemoryStore {
   readonly nodeNames: readonly string[];
   readonly log: LogEntry[] = [];
   tables: Tables = { keys: new Map(), records: new Map(), bodies: new Map(), applied: new Map() };
+  /** The holders of the locks, by `keyName`. */
+  readonly locks = new Map<string, object>();
   skewMs = 0;
   /** False after a restart, until the other nodes have confirmed its identity. */
   isConfirmed = true;
@@ -98,7 +108,7 @@ export class MemoryStore {
   }
 
   key(collection: string, id: string, from: 'memory' | 'disk' = 'memory'): StoredKey {
-    return (from === 'disk' ? this.#disk : this.tables).keys.get(`${collection} ${id}`) ?? absent;
+    return (from === 'disk' ? this.#disk : this.tables).keys.get(keyName(collection, id)) ?? absent;
   }
 
   /** Runs `work`, which adds its changes to the list. If it throws, nothing is written. */
@@ -113,6 +123,23 @@ export class MemoryStore {
       this.tables = before;
       throw cause;
     }
+  }
+
+  /** Runs `work` as a transaction sees the node: with the keys that it has written. Its writes go only there. */
+  uncommitted<T>(own: Map<string, StoredKey>, work: () => T): T {
+    const committed = this.tables;
+    const keys = new Map([...committed.keys, ...own]);
+    this.tables = { ...committed, keys };
+    try {
+      return work();
+    } finally {
+      for (const [name, key] of keys) if (key !== committed.keys.get(name)) own.set(name, key);
+      this.tables = committed;
+    }
+  }
+
+  isLocked(changes: readonly WriteChange[]): boolean {
+    return changes.some(({ collection, key }) => this.locks.has(keyName(collection, key[0]!)));
   }
 
   /** As the triggers do it. A null `row` deletes. */
@@ -131,7 +158,7 @@ export class MemoryStore {
     this.#counter = sequence;
     const { dot, hlc } = state.winner.version;
     const requests = [...before.requests, { request: request.id, dot, hlc, cameSuperseded: false }];
-    this.tables.keys.set(`${name} ${item.id}`, { ...before, ...state, requests });
+    this.tables.keys.set(keyName(name, item.id), { ...before, ...state, requests });
     return { ...this.state(name, item)!, requests: [] };
   }
 
@@ -160,7 +187,7 @@ export class MemoryStore {
     this.#counter = done.sequence;
     const remembered = { request: id, dot: done.dot, hlc: 0n as HlcValue, cameSuperseded: false };
     const requests = bodyHash === null ? before.requests : [...before.requests, remembered];
-    this.tables.keys.set(`${name} ${item.id}`, { ...before, ...done.state, requests });
+    this.tables.keys.set(keyName(name, item.id), { ...before, ...done.state, requests });
     return done.dot;
   }
 
@@ -180,10 +207,11 @@ export class MemoryStore {
       ...place,
       version,
       seen,
-      row: row === null ? null : { table: { collection, columns: [] }, values: [Buffer.from(row)] },
+      row:
+        row === null ? null : { table: { collection, columns }, values: [Buffer.from(row), Buffer.from(id)] },
       losers: losers.map((one): ConflictRecord => ({
         ...place,
-        id: `${id} ${dotText(one.version.dot)}`,
+        id: conflictId(collection, id, one.version.dot),
         kind: 'update-update',
         loser: one.version,
         row: one.row,
@@ -223,7 +251,7 @@ export class MemoryStore {
       ...before.losses,
       ...state.losers.map((one) => one.version).filter((one) => isNew(one, before.losses)),
     ];
-    this.tables.keys.set(`${collection} ${key[0]}`, { ...state, requests, losses });
+    this.tables.keys.set(keyName(collection, key[0]!), { ...state, requests, losses });
   }
 
   /** Returns the record that the node has under that name afterwards. */
@@ -233,12 +261,13 @@ export class MemoryStore {
     return this.tables.records.get(name)!;
   }
 
-  /** Applies the next entry of another node's log. Returns false if there is none. */
+  /** Applies the next entry of another node's log. Returns false if there is none, or if it must wait for a lock. */
   applyNext(origin: MemoryStore, holds: (change: WriteChange) => boolean): boolean {
     const position = this.tables.applied.get(origin.number) ?? 0;
     const entry = origin.log[position];
     if (entry === undefined) return false;
     if ('kind' in entry) this.keep(entry);
+    else if (this.isLocked(entry)) return false;
     else for (const change of entry.filter(holds)) this.merge(change);
     this.tables.applied.set(origin.number, position + 1);
     return true;

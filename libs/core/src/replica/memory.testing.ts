@@ -67,8 +67,8 @@ export interface Link {
   call<T>(deadline: Deadline, work: () => T | Promise<T>, onSent?: () => void): Promise<T>;
 }
 
-const dotColumns = ({ origin, counter }: Dot) => ({ origin, counter: String(counter) });
-const columnsOf = ({ dot, hlc, clock }: Version): VersionColumns => ({
+export const dotColumns = ({ origin, counter }: Dot) => ({ origin, counter: String(counter) });
+export const columnsOf = ({ dot, hlc, clock }: Version): VersionColumns => ({
   ...dotColumns(dot),
   hlc: String(hlc),
   clock,
@@ -84,8 +84,12 @@ function mergePatch(target: unknown, patch: unknown): unknown {
   return merged;
 }
 
+export const patchedRow = (row: string, patch: string | null): string =>
+  JSON.stringify(mergePatch(JSON.parse(row), JSON.parse(patch ?? '{}')));
+
 const polling = { firstMs: 2, maxMs: 1000 };
 const lateMs = 250;
+export const lockPollMs = 20;
 
 export class MemoryReplica implements Replica {
   readonly node: RoutedNode;
@@ -175,13 +179,7 @@ export class MemoryReplica implements Replica {
       };
     if (ifMatch !== null && ifMatch !== dotText(winner.version.dot))
       return { kind: 'refused', error: versionMismatch(columnsOf(winner.version)) };
-    if (patchesRow(item))
-      store.write(
-        collection,
-        item,
-        JSON.stringify(mergePatch(JSON.parse(winner.row), JSON.parse(metadata ?? '{}'))),
-        request,
-      );
+    if (patchesRow(item)) store.write(collection, item, patchedRow(winner.row, metadata), request);
     const operation =
       operations === null
         ? null
@@ -198,7 +196,7 @@ export class MemoryReplica implements Replica {
   ): Promise<R> {
     const store = this.#store;
     const transaction = (changes: WriteChange[]): R => {
-      for (const one of expected) this.#assertTopology(one, collection);
+      for (const one of expected) assertTopology(this.#store, one, collection);
       for (const { request } of parts.filter((part) => part.request.bodyHash !== null)) {
         if ((store.tables.bodies.get(keyIdOf(request)) ?? request.bodyHash) !== request.bodyHash)
           throw new PgquorumError(...keyReused);
@@ -222,17 +220,6 @@ export class MemoryReplica implements Replica {
     throw answer.refusal;
   }
 
-  /** The topology never changes, so the shard map of the caller is that of the node. */
-  #assertTopology(expected: ExpectedTopology, { map }: Pick<CollectionRow, 'map'>): void {
-    const { name, nodeNames } = this.#store;
-    const holds = (shard: number): boolean => map?.[shard]!.replicas.includes(name) ?? true;
-    const agrees =
-      'names' in expected
-        ? expected.names.join() === nodeNames.join()
-        : 'shards' in expected && expected.shards.every(holds);
-    if (!agrees) throw new PgquorumError('stale_shard_map', `node ${name} has another topology`);
-  }
-
   readRows(
     { collection, items, deadline }: AskedKeys,
     { token }: RowOptions,
@@ -246,7 +233,7 @@ export class MemoryReplica implements Replica {
               items.map(({ id }) => id),
             );
       const hasWrites = writes.every(({ id, dot }) => covers(this.#store.key(collection.name, id).seen, dot));
-      return hasWrites && this.#hasPositions(token) ? this.#rowsOf(collection, items) : null;
+      return hasWrites && this.#hasPositions(token) ? rowsOf(this.#store, collection, items) : null;
     });
   }
 
@@ -269,34 +256,10 @@ export class MemoryReplica implements Replica {
   }
 
   #readConfirmed({ collection, items, expected }: ExpectedKeys): Map<string, StoredRow> {
-    this.#assertTopology(expected, collection);
+    assertTopology(this.#store, expected, collection);
     if (!this.#store.isConfirmed)
       throw new PgquorumError('node_unreachable', 'the node is not confirmed yet');
-    return this.#rowsOf(collection, items);
-  }
-
-  #rowsOf(
-    { name, definition: { conflicts } }: CollectionRow,
-    items: readonly KeyItem[],
-  ): Map<string, StoredRow> {
-    const rows = new Map<string, StoredRow>();
-    for (const { id } of items) {
-      const { winner, seen } = this.#store.key(name, id);
-      if (winner === null) continue;
-      const { version, row } = winner;
-      const crdt = conflicts.crdt && valuesOf(version.crdt, conflicts.crdt);
-      rows.set(id, {
-        id,
-        present: row !== null,
-        embedding: null,
-        metadata: row,
-        rank: 0,
-        crdt,
-        seen,
-        ...columnsOf(version),
-      });
-    }
-    return rows;
+    return rowsOf(this.#store, collection, items);
   }
 
   #hasPositions(token: Token | null): boolean {
@@ -344,7 +307,7 @@ export class MemoryReplica implements Replica {
   }: StatesWanted): Promise<ReadonlyMap<string, WriteChange>> {
     const store = this.#store;
     const read = (): Map<string, WriteChange> | null => {
-      if (expected !== null) this.#assertTopology(expected, {});
+      if (expected !== null) assertTopology(this.#store, expected, {});
       if (!store.isConfirmed) return null;
       store.flush();
       const states = keys.flatMap(
@@ -367,7 +330,9 @@ export class MemoryReplica implements Replica {
     deadline: Deadline,
     asked: readonly AwaitedKey[] = [],
   ): Promise<Arrived> {
-    return this.#link.call(deadline, () => {
+    return this.#link.call(deadline, async () => {
+      if (!(await until(() => !this.#store.isLocked(states), { everyMs: lockPollMs, deadline })))
+        throw timeOver(deadline);
       for (const state of states) this.#store.merge(state);
       this.#store.flush();
       return this.#arrived(collection, asked);
@@ -522,3 +487,43 @@ export class MemoryReplica implements Replica {
 
 const isLost = ({ lost }: RequestIdentity, id: string, write: DotColumns): boolean =>
   lost?.has(writeName(id, dotOf(write))) === true;
+
+/** The topology never changes, so the shard map of the caller is that of the node. */
+export function assertTopology(
+  store: MemoryStore,
+  expected: ExpectedTopology,
+  { map }: Pick<CollectionRow, 'map'>,
+): void {
+  const { name, nodeNames } = store;
+  const holds = (shard: number): boolean => map?.[shard]!.replicas.includes(name) ?? true;
+  const agrees =
+    'names' in expected
+      ? expected.names.join() === nodeNames.join()
+      : 'shards' in expected && expected.shards.every(holds);
+  if (!agrees) throw new PgquorumError('stale_shard_map', `node ${name} has another topology`);
+}
+
+export function rowsOf(
+  store: MemoryStore,
+  { name, definition: { conflicts } }: CollectionRow,
+  items: readonly Pick<KeyItem, 'id'>[],
+): Map<string, StoredRow> {
+  const rows = new Map<string, StoredRow>();
+  for (const { id } of items) {
+    const { winner, seen } = store.key(name, id);
+    if (winner === null) continue;
+    const { version, row } = winner;
+    const crdt = conflicts.crdt && valuesOf(version.crdt, conflicts.crdt);
+    rows.set(id, {
+      id,
+      present: row !== null,
+      embedding: null,
+      metadata: row,
+      rank: 0,
+      crdt,
+      seen,
+      ...columnsOf(version),
+    });
+  }
+  return rows;
+}

@@ -1,6 +1,7 @@
 /**
  * The port to one node's keys and positions. Writes, reads by id and routing ask a node only through this interface.
- * So they know no SQL, and the simulation runs them as they are (docs/internals/simulation.md).
+ * So they know no SQL, and the simulation runs them as they are (docs/internals/simulation.md). Transactions have their
+ * part of the port in data/transactions/port.ts.
  *
  * postgres/replica.pg.ts implements it with Postgres, and memory.testing.ts in memory. Both pass the same contract
  * (test/replica/contract.ts). Each call takes one round trip, unless it meets a lock or an earlier try.
@@ -90,7 +91,7 @@ export interface Replica {
   /** How fast the change log brings the writes of `source`. */
   paceFrom(source: RoutedNode): LogPace;
 
-  // What the node remembers of a request with an idempotency key.
+  // These read and store the records of a request with an idempotency key.
 
   recallWrites(
     question: RequestQuestion,

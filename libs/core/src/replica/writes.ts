@@ -66,6 +66,11 @@ export interface RequestIdentity {
   readonly lost?: ReadonlySet<string>;
 }
 
+/** About the size of the values that an item sends. */
+export const bytesOf = (
+  item: KeyItem & { embedding?: Buffer | null | undefined; metadata?: string | null },
+): number => (item.embedding?.length ?? 0) + (item.metadata?.length ?? 0);
+
 export const writeName = (id: string, dot: Dot): string => `${dotText(dot)} ${id}`;
 
 /** The dot of an operation on CRDT fields that was done together with the row, if there was one. */

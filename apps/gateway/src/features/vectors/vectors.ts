@@ -9,7 +9,8 @@ import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts
 import { parseIfMatch } from '#core/replica/if-match.ts';
 import type { Reader } from '#core/data/reads/reader.ts';
 import type { ReadResult, StoredVector } from '#core/data/reads/stored-vector.ts';
-import { parseChange, type ChangeCalls, type ChangeRequest } from '#core/data/rows/change-call.pg.ts';
+import type { ChangeCalls } from '#core/data/rows/change-call.pg.ts';
+import { parseChange, type ChangeRequest } from '#core/data/rows/row-change.ts';
 import { attempt, parseSearches } from '#core/data/search/batch.ts';
 import { parseSearch, type SearchRequest } from '#core/data/search/request.ts';
 import type { SearchOutcome, SearchResult } from '#core/data/search/result.ts';

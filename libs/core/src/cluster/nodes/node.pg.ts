@@ -15,7 +15,7 @@ import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { toCommonMoment } from '../../platform/common-moment.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { largeShare } from '../../platform/requests/shares.ts';
 import { WaitingRoom, type Leave } from '../../platform/requests/waiting-room.ts';
 import {
@@ -37,7 +37,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem, createPool, type Server } from '../../postgres/connect.pg.ts';
 import { ConnectionBudget, detectLostClient } from '../../postgres/connection-budget.pg.ts';
 import { statusConnections } from '../../postgres/connection-shares.ts';
-import { timeOver, deadlineIn, isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
+import { timeOver, isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { destroySocket, poolMax as poolMaxOf } from '../../postgres/driver/fields.pg.ts';
 import type { Prepared, Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
@@ -50,7 +50,7 @@ import type { Unwritable } from '../../postgres/unwritable.pg.ts';
 import { BorrowedSession } from './borrowed-session.pg.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
 import { Probe, type ProbeAnswer, type Probed } from './probe.pg.ts';
-import type { RoutedNode, TableUse } from './routed-node.ts';
+import { withEach, withFirst, type Asked, type RoutedNode, type TableUse } from './routed-node.ts';
 import { StalledCommits } from './stalled-commits.pg.ts';
 import { TableLocks } from './table-locks.pg.ts';
 
@@ -691,46 +691,17 @@ async function endsWithin(work: Promise<unknown>, withinMs: number): Promise<boo
   return Promise.race([work.then(() => true), over.promise]).finally(() => clearTimer(timer));
 }
 
-/**
- * Runs `work` on the first of these nodes that can do it. Callers put nodes that count as down last. These are tried
- * too, because their known state may be out of date.
- */
-export async function onFirst<T>(
+/** `withFirst` for work that needs a connection. */
+export const onFirst = <T>(
   nodes: readonly Node[],
   deadline: Deadline,
   work: (client: pg.PoolClient, node: Node) => Promise<T>,
   isForOthers = isNodeFailure,
-): Promise<T> {
-  let last: unknown;
-  for (const node of nodes) {
-    try {
-      return await node.run(deadline, (client) => work(client, node));
-    } catch (cause) {
-      if (!isForOthers(cause)) throw cause;
-      last = cause;
-    }
-  }
-  throw new PgquorumError('replicas_unavailable', 'no node could serve the request', { cause: last });
-}
+): Promise<T> => withFirst(nodes, (node) => node.run(deadline, (client) => work(client, node)), isForOthers);
 
-type Asked<T> =
-  { readonly node: Node; readonly answer: T } | { readonly node: Node; readonly failure: unknown };
-
-/** Asks these nodes at once. A node that does not answer delays the result by at most `withinMs`. */
-export function askEach<T>(
+/** `withEach` for work that needs a connection. */
+export const askEach = <T>(
   nodes: readonly Node[],
   withinMs: number,
   ask: (client: pg.PoolClient) => Promise<T>,
-): Promise<Asked<T>[]> {
-  return Promise.all(
-    nodes.map(async (node) => {
-      try {
-        return { node, answer: await node.run(deadlineIn(sessionTimeoutMs(node.address, withinMs)), ask) };
-      } catch (failure) {
-        const silent = hasCode(failure, 'timeout');
-        if (!silent && !isNodeFailure(failure)) throw failure;
-        return { node, failure };
-      }
-    }),
-  );
-}
+): Promise<Asked<Node, T>[]> => withEach(nodes, withinMs, (node, deadline) => node.run(deadline, ask));

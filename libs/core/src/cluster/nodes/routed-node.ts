@@ -1,12 +1,14 @@
 /**
- * What a process knows of the nodes without asking them: enough to decide where a request goes. `Node` and `Nodes`
- * learn it from their probes, and explain each field. The simulation of requests has its own.
+ * The state of the nodes that a process needs to route a request. `Node` and `Nodes` learn it from their probes, and
+ * explain each field. The simulation of requests has its own.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import type { PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { pause } from '../../platform/runtime.ts';
-import { isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
-import { roundTripMs } from '../../postgres/timeouts.ts';
+import { isNodeFailure } from '../../postgres/classify.ts';
+import { deadlineIn, isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
+import { roundTripMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import type { NodeTopology } from '../topology/topology.ts';
 
 /** How a request uses a collection. */
 export interface TableUse {
@@ -16,6 +18,7 @@ export interface TableUse {
 
 export interface RoutedNode {
   readonly name: string;
+  readonly number: number;
   readonly address: NodeAddress;
   readonly isUp: boolean;
   readonly takesWrites: boolean;
@@ -37,15 +40,20 @@ export interface RoutedNode {
   };
   isProbed(withinMs: number): Promise<boolean>;
   allBusy(): PgquorumError;
+  noticeLoss(): void;
 }
 
 export interface RoutedNodes<N extends RoutedNode = RoutedNode> {
   readonly all: readonly N[];
   readonly counted: readonly N[];
   readonly hasZone: boolean;
+  readonly topology: NodeTopology;
+  readonly haveTransactions: boolean;
   byName(name: string): N | undefined;
   nameOf(number: number): string;
   inOrder(names: readonly string[], choice?: 'primary' | 'nearest'): N[];
+  anyOrder(): N[];
+  checkTables(collection: string): void;
   isNear(node: N): boolean;
   isBehind(node: N): boolean;
   lacks(node: N, collection: string): boolean;
@@ -80,4 +88,57 @@ const lockPauseMs = 100;
 export async function pauseForLock(deadline: Deadline): Promise<boolean> {
   await pause(Math.min(lockPauseMs, remainingMs(deadline)), deadline.signal);
   return !isOver(deadline) && remainingMs(deadline) > lockPauseMs;
+}
+
+/**
+ * Runs `work` for the first of these nodes that can do it. Callers put nodes that count as down last. These are tried
+ * too, because their known state may be out of date.
+ */
+export async function withFirst<N extends RoutedNode, T>(
+  nodes: readonly N[],
+  work: (node: N) => Promise<T>,
+  isForOthers = isNodeFailure,
+): Promise<T> {
+  let last: unknown;
+  for (const node of nodes) {
+    try {
+      return await work(node);
+    } catch (cause) {
+      if (!isForOthers(cause)) throw cause;
+      last = cause;
+    }
+  }
+  throw new PgquorumError('replicas_unavailable', 'no node could serve the request', { cause: last });
+}
+
+export type Asked<N, T> =
+  { readonly node: N; readonly answer: T } | { readonly node: N; readonly failure: unknown };
+
+/** Runs `work` for these nodes at once. A node that does not answer delays the result by at most `withinMs`. */
+export function withEach<N extends RoutedNode, T>(
+  nodes: readonly N[],
+  withinMs: number,
+  work: (node: N, deadline: Deadline) => Promise<T>,
+): Promise<Asked<N, T>[]> {
+  return Promise.all(
+    nodes.map(async (node) => {
+      try {
+        return { node, answer: await work(node, deadlineIn(sessionTimeoutMs(node.address, withinMs))) };
+      } catch (failure) {
+        if (!hasCode(failure, 'timeout') && !isNodeFailure(failure)) throw failure;
+        return { node, failure };
+      }
+    }),
+  );
+}
+
+/** Like `withEach`, for the nodes that are up. Leaves out those that do not answer. */
+export async function answersOf<N extends RoutedNode, T>(
+  nodes: Iterable<N>,
+  withinMs: number,
+  work: (node: N, deadline: Deadline) => Promise<T>,
+): Promise<Map<N, T>> {
+  const up = [...nodes].filter(({ isUp }) => isUp);
+  const asked = await withEach(up, withinMs, work);
+  return new Map(asked.flatMap((one) => ('answer' in one ? [[one.node, one.answer] as const] : [])));
 }

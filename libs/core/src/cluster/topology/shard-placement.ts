@@ -1,6 +1,10 @@
 /**
  * Computes the nodes of a shard in order of preference. The first live node is the primary of the shard. Every process
  * computes the same order from the same nodes. Pure.
+ *
+ * Shards of a collection that have the same replicas have the same primary, so that concurrent requests share one
+ * transaction. Spreading them would balance nothing: every replica writes every row. Only the writers of a leased
+ * collection are spread, so that the failure of a node pauses only some shards.
  */
 import type { Writers } from '../../collections/writers.ts';
 import type { ShardMap } from '../../model/shards/entry.ts';
@@ -20,7 +24,7 @@ export interface PlacedNode {
 
 export interface PlacedCollection {
   readonly name: string;
-  readonly definition: { readonly replicationFactor?: number };
+  readonly definition: { readonly replicationFactor?: number; readonly writes?: string };
   readonly map?: ShardMap;
   readonly writers?: Writers;
 }
@@ -61,12 +65,27 @@ export class ShardPlacement {
   replicasOf({ name, definition, map, writers }: PlacedCollection, shard: ShardNumber): readonly string[] {
     const names =
       definition.replicationFactor === undefined
-        ? this.nodesOf(name, shard)
+        ? this.nodesOf(name, definition.writes === 'leased' ? shard : (0 as ShardNumber))
         : (map?.find((entry) => entry.shard === shard)?.replicas ?? []);
     const writer = writers?.byShard[shard]?.node;
     return writer === undefined
       ? names
       : names.toSorted((a, b) => Number(b === writer) - Number(a === writer));
+  }
+
+  /** The replicas of each shard of a new collection. Empty if every node holds all of it. */
+  newReplicas({
+    name,
+    definition,
+  }: PlacedCollection & { readonly definition: { readonly shards: number } }): (readonly string[])[] {
+    const { shards, replicationFactor, writes } = definition;
+    const orders = new Map<string, readonly string[]>();
+    return Array.from({ length: replicationFactor === undefined ? 0 : shards }, (_, shard) => {
+      const replicas = this.nodesOf(name, shard as ShardNumber).slice(0, replicationFactor);
+      const set = replicas.toSorted().join();
+      if (writes === 'leased' || !orders.has(set)) orders.set(set, replicas);
+      return orders.get(set)!;
+    });
   }
 
   /** Returns the names of all nodes, the preferred one first. The first n names are always spread over the zones. */

@@ -1,13 +1,6 @@
 /** Events about transactions in doubt. Each node stores each of them once, whichever processes report it. */
 import type pg from 'pg';
-
-export interface TransactionEvent {
-  readonly happened: 'in-doubt' | 'committed' | 'aborted' | 'redone' | 'failed';
-  readonly transaction: string;
-  /** For `failed`: the number of the node on which it cannot be settled, and why. */
-  readonly replica?: number;
-  readonly problem?: string;
-}
+import type { TransactionEvent } from './port.ts';
 
 /** After the loss of a node, thousands of transactions may be redone. The metrics count all of them. */
 const perMinuteMax = 100;

@@ -1,9 +1,6 @@
 /** The lifetime of the rows of pgquorum.transaction_marker. */
 import type pg from 'pg';
 
-/** How long a commit can be repeated by its id alone. It must be longer than any transaction. */
-export const markersKeptMs = 15 * 60_000;
-
 const rowsPerStep = 5000;
 
 /**

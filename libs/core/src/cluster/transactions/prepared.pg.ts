@@ -3,14 +3,9 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
+import type { PreparedPart } from './port.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
-
-export interface PreparedPart {
-  /** A uuid. */
-  readonly id: string;
-  readonly node: string;
-}
 
 /** Names must be unique on a server, which may have several nodes. */
 export const preparedName = ({ id, node }: PreparedPart): string => `pgquorum:${id}:${node}`;

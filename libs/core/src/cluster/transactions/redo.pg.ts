@@ -7,7 +7,6 @@
  */
 import type pg from 'pg';
 import { wallClockMs } from '../../platform/runtime.ts';
-import type { WriteChange } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
@@ -17,17 +16,10 @@ import { park } from '../../replication/apply/parking/parking.pg.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
 import type { Node } from '../nodes/node.pg.ts';
-import { markersKeptMs } from './markers.pg.ts';
+import { markersKeptMs, type WriteSet } from './port.ts';
 import type { Topology } from '../topology/topology.ts';
 import { sharesOf, type DecidedPart, type Share } from './standing.ts';
 import { statesOf } from './write-set.ts';
-
-export interface WriteSet {
-  readonly part: DecidedPart;
-  readonly request: string | null;
-  readonly bodyHash: string | null;
-  readonly states: readonly WriteChange[];
-}
 
 const writeSetSql = `select d.request, d.body_hash as "bodyHash", to_json(p.states) as states
   from pgquorum.transaction_part p join pgquorum.transaction_decision d on d.id = p.id where p.id = $1 and p.node = $2`;

@@ -6,10 +6,11 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { settled } from '../../postgres/settled.ts';
 import type { Reached } from '../../replication/verify/catch-up.pg.ts';
 import { Nodes } from '../nodes/nodes.pg.ts';
-import { Round, type RoundOptions } from './round.pg.ts';
+import { postgresDecisions } from './replica.pg.ts';
+import { Round, type RoundOptions } from './round.ts';
 import { askUp } from './survey.pg.ts';
 
-export interface SettleOptions extends Omit<RoundOptions, 'nodes'> {
+export interface SettleOptions extends Omit<RoundOptions, 'replicas'> {
   /** The names of the nodes on which nothing may be in doubt. They must answer. Default: all nodes that answer. */
   readonly on?: readonly string[] | undefined;
   /** Only waits for transactions that use this collection. */
@@ -88,7 +89,7 @@ class Settling {
   /** Returns what was still in doubt when the round began. */
   async #round(): Promise<string | undefined> {
     const { collection, gone } = this.#options;
-    const round = await Round.begin({ ...this.#options, nodes: this.#nodes });
+    const round = await Round.begin({ ...this.#options, replicas: postgresDecisions(this.#nodes) });
     const reached = [...round.overviews.keys()].map(({ name }) => name);
     if (reached.length === 0) return 'no node answers';
     const on = (this.#options.on ?? reached).filter((name) => name !== gone);
@@ -123,8 +124,11 @@ class Settling {
       if (!this.#prepared.has(node.name)) this.#prepared.set(node.name, ids);
       let left = ids.filter((id) => on.includes(node.name) && this.#prepared.get(node.name)!.includes(id));
       if (left.length > 0 && collection !== undefined) {
-        const others = await askUp([node], (client) => client.query<{ id: string }>(othersSql, [collection]));
-        left = left.filter((id) => others.get(node)?.rows.some((row) => row.id === id) !== true);
+        const asked = this.#nodes.all.filter((one) => one === node);
+        const [others] = (
+          await askUp(asked, (client) => client.query<{ id: string }>(othersSql, [collection]))
+        ).values();
+        left = left.filter((id) => others?.rows.some((row) => row.id === id) !== true);
       }
       obstacles.push(...left.map((id) => `transaction ${id} is still prepared on node ${node.name}`));
     }

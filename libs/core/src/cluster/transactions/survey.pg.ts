@@ -11,35 +11,30 @@ import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { askEach, type Node } from '../nodes/node.pg.ts';
+import type { Node } from '../nodes/node.pg.ts';
+import { answersOf } from '../nodes/routed-node.ts';
 import { topologyOf, type Topology, type TopologyPart } from '../topology/topology.ts';
-import { preparedSql, type PreparedPart } from './prepared.pg.ts';
-import type { DecidedPart, Evidence, Trace } from './standing.ts';
+import {
+  askMs,
+  decisionsPerPage,
+  type Decided,
+  type Holdings,
+  type Overview,
+  type PreparedPart,
+  type WantedDecisions,
+} from './port.ts';
+import { preparedSql } from './prepared.pg.ts';
+import type { Evidence, Trace } from './standing.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
-export const askMs = 5000;
-
 /** The answers of those nodes that answer. */
-export async function askUp<T>(
+export const askUp = <T>(
   nodes: Iterable<Node>,
   ask: (client: pg.PoolClient) => Promise<T>,
-): Promise<Map<Node, T>> {
-  const up = [...nodes].filter(({ isUp }) => isUp);
-  const asked = await askEach(up, askMs, ask);
-  return new Map(asked.flatMap((one) => ('answer' in one ? [[one.node, one.answer] as const] : [])));
-}
+): Promise<Map<Node, T>> => answersOf(nodes, askMs, (node, deadline) => node.run(deadline, ask));
 
 const ageSql = (since: string): string => `date_part('epoch', clock_timestamp() - ${since}) * 1000`;
-
-export interface Overview {
-  /** How far the node has the decisions. */
-  readonly index: number;
-  readonly hasDecisions: boolean;
-  /** Whether a process runs its Raft member. */
-  readonly takesProposals: boolean;
-  readonly prepared: readonly (PreparedPart & { readonly ageMs: number })[];
-}
 
 const overviewSql = `select t.transaction_index::float8 as index,
     exists (select from pgquorum.transaction_decision) as "hasDecisions",
@@ -71,28 +66,6 @@ export async function readPlacement(client: Client): Promise<Topology> {
   return topologyOf(0, rows);
 }
 
-export interface Decided {
-  readonly id: string;
-  readonly index: number;
-  readonly ageMs: number;
-  /** Null until it is finished. */
-  readonly finishedForMs: number | null;
-  /** None if it was aborted. */
-  readonly parts: readonly DecidedPart[];
-}
-
-export interface WantedDecisions {
-  readonly afterIndex: number;
-  /** A finished decision is only read after this time, or if one of its nodes may have lost its part. */
-  readonly finishedForMs: number;
-  /** The nodes that answer. Nothing can be done about a finished part of another node, until that is removed. */
-  readonly reached: readonly string[];
-  /** These nodes count as removed. */
-  readonly gone: readonly string[];
-}
-
-export const decisionsPerPage = 500;
-
 const decisionsSql = `with present as materialized (
     select n.name, n.number from pgquorum.topology_node n
     where n.state not in ('removed', 'lost') and n.name <> all ($4)
@@ -123,19 +96,6 @@ export async function readWriteSetBytes(client: Client): Promise<number> {
     'select coalesce(sum(pg_column_size(p.states)), 0)::float8 as bytes from pgquorum.transaction_part p',
   );
   return rows[0]!.bytes;
-}
-
-/** The parts that a node has of some transactions, and how far the change logs are there. */
-export interface Holdings {
-  readonly number: number;
-  readonly isConfirmed: boolean;
-  /** The end of its WAL, which is after the commits of these parts. */
-  readonly position: number;
-  /** Origin -> how far this node has applied its WAL. An origin is missing during a resync. */
-  readonly applied: Readonly<Record<number, number>>;
-  /** The collections that have changes which the node could not apply yet. */
-  readonly parked: readonly string[];
-  readonly traceOf: (part: PreparedPart) => Trace;
 }
 
 const holdingsSql = `select n.number, ${confirmedSql} as "isConfirmed",

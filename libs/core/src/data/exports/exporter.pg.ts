@@ -13,7 +13,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isVersionOfSql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { ofTenantSql } from '../../collections/tenants.ts';
-import { shardOf } from '../../model/placement/partitioning.ts';
+import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
@@ -26,7 +26,7 @@ import { retry } from '../../platform/loops.ts';
 import type { Claimant } from '../../platform/requests/shares.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { Page, PageRow } from '../rows/page.pg.ts';
-import { RowScanner, shardsFrom } from '../rows/scanner.pg.ts';
+import { RowScanner } from '../rows/scanner.pg.ts';
 import type { Filter } from '../search/filter.ts';
 import { splitTenant } from '../search/tenant-filter.ts';
 import type { Token } from '../../replica/token.ts';
@@ -64,7 +64,7 @@ export class Exporter {
 
   /** Throws if a shard has no live replica, since the export could not be complete. */
   checkLive(collection: CollectionRow): void {
-    const missing = shardsFrom(collection, 0).filter(
+    const missing = shardsFrom(collection.table, 0).filter(
       (shard) => !this.#router.replicasOf(collection, shard).some((node) => node.isUp),
     );
     if (missing.length > 0)
@@ -75,7 +75,7 @@ export class Exporter {
   async *pages(collection: CollectionRow, request: ExportRequest): AsyncGenerator<readonly PageRow[], void> {
     const { after } = request;
     const first = after === null ? 0 : shardOf(after, collection.table);
-    const pages = this.#pages(collection, shardsFrom(collection, first), request);
+    const pages = this.#pages(collection, shardsFrom(collection.table, first), request);
     let next = pages.next();
     try {
       for (;;) {

@@ -22,8 +22,8 @@ import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/e
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import { staleMapTries, expectHolders, replicaSets } from '../../replica/expected-topology.ts';
-import type { ExpectedKeys, DurableRows, Digests, Digest } from '../../replica/port.ts';
+import { staleMapTries, expectedKeys, expectHolders, replicaSets } from '../../replica/expected-topology.ts';
+import type { DurableRows, Digests, Digest } from '../../replica/port.ts';
 import { notYetVisible, type Token } from '../../replica/token.ts';
 import { keyOf, type KeyItem } from '../../replica/writes.ts';
 import type { Router } from '../routing/router.ts';
@@ -224,7 +224,7 @@ export class LevelReader {
       others.delete(node);
     };
     const { replicas } = this.#router;
-    const keys = this.#keysOf({ ...group, items }, deadline);
+    const keys = expectedKeys({ collection: group.collection, deadline }, items, this.#router.nodes);
     const readHome = () =>
       replicas.of(home).readDurableRows(keys, { siblings, token }).catch(onFailure(home));
     const first = readHome();
@@ -240,10 +240,6 @@ export class LevelReader {
       ids.some((id) => hasMore(digests.get(id), early?.rows.get(id)));
     const read = early !== undefined && [...others.values()].some(isBehind) ? await readHome() : early;
     return read === undefined || !enough() ? null : { ...read, home, others };
-  }
-
-  #keysOf({ collection, items }: Group, deadline: Deadline): ExpectedKeys {
-    return { collection, items, deadline, expected: expectHolders(collection, items, this.#router.nodes) };
   }
 
   /** Returns the node that failed, so that the caller tries again without it. Returns null when it is done. */
@@ -264,7 +260,10 @@ export class LevelReader {
     if (lost.length > 0) return lost[0]!;
     const read = await this.#router.replicas
       .of(home)
-      .readDurableRows(this.#keysOf(group, deadline), { ...options, token: null })
+      .readDurableRows(
+        expectedKeys({ collection: group.collection, deadline }, group.items, this.#router.nodes),
+        { ...options, token: null },
+      )
       .catch((cause: unknown) => {
         if (isNodeFailure(cause) || hasCode(cause, 'table_busy')) return null;
         throw cause;

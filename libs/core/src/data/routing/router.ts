@@ -62,8 +62,9 @@ export interface Route<T extends Routed, N extends RoutedNode = RoutedNode> {
   readonly partsRefused?: boolean;
 }
 
-/** The part of CollectionDirectory that follows changes of a shard map. */
+/** The part of CollectionDirectory that finds a collection, and follows changes of its shard map. */
 export interface Directory {
+  get(name: string, deadline: Deadline): Promise<CollectionRow>;
   newerThan(collection: CollectionRow, deadline: Deadline): Promise<CollectionRow>;
   forget(name: string): void;
 }

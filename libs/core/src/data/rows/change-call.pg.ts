@@ -9,29 +9,23 @@
  */
 import { insertRecords, readRecords } from '../../changelog/request-records.pg.ts';
 import { onFirst } from '../../cluster/nodes/node.pg.ts';
-import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { checkTenantField, tenantFieldOf } from '../../collections/tenants.ts';
 import { jobView, type JobView } from '../../jobs/job.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { invalid } from '../../platform/requests/fields.ts';
 import { randomId } from '../../platform/runtime.ts';
 import { keyReused } from '../../postgres/request-error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import type { JobBoard } from '../jobs/board.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { passesAll, type Filter } from '../search/filter.ts';
-import { parseRowFilter } from '../search/filter-sql.ts';
-import { checkPatched } from '../writes/attached.ts';
-import { metadataText } from '../writes/item.ts';
 import type { QuorumReplicator } from '../writes/quorum-replicator.ts';
 import { findRecords, recordTooLate, replicateRecord, storeRecord, type Stored } from '../writes/records.ts';
 import { keyIdOf } from '../../replica/writes.ts';
 import { homesOf } from '../writes/write-order.ts';
 import { asRetry, identify, type WriteContext } from '../writes/request.ts';
 import { changeJobRequest } from './change-job.pg.ts';
-import { batchRows, type ChangedRows, type RowChange, type RowChanger } from './changer.pg.ts';
+import { batchRows, type ChangedRows, type RowChanger } from './changer.pg.ts';
+import type { RowChange } from './row-change.ts';
 
 /** A request looks at this many pages before it leaves the work to a job. */
 const pagesMax = 5;
@@ -49,30 +43,6 @@ function commonestPlan(records: readonly RequestRecord[]): RequestRecord | undef
   const plans = records.filter(({ kind, content }) => kind === 'plan' && content !== null);
   const copies = [...Map.groupBy(plans, ({ content }) => content).values()];
   return copies.toSorted((a, b) => b.length - a.length || a[0]!.atMs! - b[0]!.atMs!)[0]?.[0];
-}
-
-export interface ChangeRequest {
-  readonly filter?: unknown;
-  readonly all?: unknown;
-  /** Undefined: the rows are deleted. */
-  readonly metadata?: unknown;
-}
-
-export function parseChange(
-  collection: CollectionRow,
-  { filter: given, all, metadata }: ChangeRequest,
-  tenant: string | null,
-): RowChange {
-  if (all !== undefined && typeof all !== 'boolean') throw invalid('all: must be true or false');
-  const filter = parseRowFilter(collection, given, tenant);
-  if (all !== true && passesAll((given ?? {}) as Filter))
-    throw invalid(
-      'filter: is missing or empty, so every row would match; if you mean all rows, send "all": true',
-    );
-  checkPatched(collection, { metadata });
-  const tenantField = tenantFieldOf(collection.definition);
-  if (tenantField !== undefined) checkTenantField(metadata, tenantField, tenant);
-  return { filter, metadata: metadata === undefined ? null : metadataText(metadata) };
 }
 
 export interface ChangeCallParts {

@@ -24,7 +24,8 @@ import { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
 import { Writer } from '../writes/writer.ts';
 import type { WriteContext } from '../writes/request.ts';
 import { splitTenant } from '../search/tenant-filter.ts';
-import { RowChanger, type Batch, type RowChange } from './changer.pg.ts';
+import { RowChanger, type Batch } from './changer.pg.ts';
+import type { RowChange } from './row-change.ts';
 import { RowScanner } from './scanner.pg.ts';
 
 interface RowsJob {

@@ -31,22 +31,16 @@ import { tokenText } from '../../replica/token.ts';
 import { metadataBytesMax, type KeyItem, type WrittenKey } from '../../replica/writes.ts';
 import type { LevelReader } from '../reads/level-reader.ts';
 import { rowFilterSql } from '../search/filter-sql.ts';
-import type { Bind, Filter } from '../search/filter.ts';
+import type { Bind } from '../search/filter.ts';
 import type { WriteContext } from '../writes/request.ts';
 import { rowKind } from '../writes/row-writes.ts';
 import type { WriteKind } from '../writes/write-kind.ts';
 import type { Writer } from '../writes/writer.ts';
+import type { RowChange } from './row-change.ts';
 import type { RowScanner } from './scanner.pg.ts';
 
 /** The number of rows in a batch. Users of a row wait for one batch at most. */
 export const batchRows = 500;
-
-export interface RowChange {
-  /** Null: all rows. */
-  readonly filter: Filter | null;
-  /** JSON text of a merge patch. Null: the rows are deleted. */
-  readonly metadata: string | null;
-}
 
 export interface Batch {
   readonly ids: readonly string[];
@@ -118,7 +112,6 @@ function throwFirstError(results: readonly (object | { readonly error: PgquorumE
 /** Keys whose row does not pass the filter count as not found. */
 const changing = (change: RowChange): WriteKind<KeyItem> =>
   rowKind({
-    bytesOf: () => 0,
     commitOn: (replica: PostgresReplica, group) =>
       replica.writeRows(group, (options) =>
         writeInSteps(options, (items) =>

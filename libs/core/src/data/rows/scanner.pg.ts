@@ -10,7 +10,7 @@ import type pg from 'pg';
 import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isMet } from '../../model/consistency.ts';
-import { shardOf } from '../../model/placement/partitioning.ts';
+import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -59,9 +59,6 @@ interface Answer<T> {
   readonly found: T;
 }
 
-export const shardsFrom = ({ table }: CollectionRow, first: number): ShardNumber[] =>
-  Array.from({ length: table.shards - first }, (_, at) => (first + at) as ShardNumber);
-
 export class RowScanner {
   readonly #router: ReplicaRouter;
 
@@ -76,7 +73,7 @@ export class RowScanner {
 
   /** The page may have fewer rows than the limit, or none, although more follow. */
   async page(scan: Scan & Omit<PageWanted, keyof Selection>): Promise<Page> {
-    const { limit, collection, shards: all = shardsFrom(collection, 0) } = scan;
+    const { limit, collection, shards: all = shardsFrom(collection.table, 0) } = scan;
     const answers = await this.#ask(scan, (client, current, selection) => {
       // With some room, the shares of all nodes usually fill the page at once.
       const share = Math.min(limit, Math.ceil((1.2 * limit * selection.shards.length) / all.length) + 10);
@@ -104,7 +101,7 @@ export class RowScanner {
 
   /** At ONE, each shard is part of exactly one answer. Waits until a replica has the writes of the token. */
   async #ask<T>(scan: Scan, read: Read<T>): Promise<Answer<T>[]> {
-    const { collection, deadline, level = 'one', shards = shardsFrom(collection, 0) } = scan;
+    const { collection, deadline, level = 'one', shards = shardsFrom(collection.table, 0) } = scan;
     const { nodes } = this.#router;
     const answers: Answer<T>[] = [];
     const answered = new Map(shards.map((shard) => [shard, new Set<string>()]));

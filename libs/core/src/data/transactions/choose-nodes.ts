@@ -1,17 +1,17 @@
 /**
  * Chooses the node on which a transaction uses a shard, unless it needs the holder of a transaction lease
- * (lease-holders.pg.ts): the writer of a leased shard, and otherwise the oldest replica that the leader counts as up.
+ * (lease-holders.ts): the writer of a leased shard, and otherwise the oldest replica that the leader counts as up.
  * That is usually the holder too, so these transactions meet the others at their locks. Nothing guarantees it.
  *
  * The order is the same for all collections and shards. So transactions on collections that every node holds run on one
  * node. A gateway does not pass over a node just because it cannot use it for a moment: other gateways may still do so.
  */
 import { monotonicMs } from '../../platform/runtime.ts';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import { livenessNamed, nodeNamed } from '../../cluster/topology/topology.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import type { Router } from '../routing/router.ts';
 import { aborted } from './errors.ts';
 
 export interface ShardOf {
@@ -23,25 +23,25 @@ export interface ShardOf {
 const lostTimes = 3;
 
 export class NodeChooser {
-  readonly #router: ReplicaRouter;
+  readonly #router: Router;
   readonly #lostMs: number;
   /** By node and collection: since when transactions find that they cannot use it, and when they last did. */
   readonly #unusable = new Map<string, { readonly sinceMs: number; readonly lastMs: number }>();
 
-  constructor(router: ReplicaRouter, failureTimeoutMs: number) {
+  constructor(router: Router, failureTimeoutMs: number) {
     this.#router = router;
     this.#lostMs = lostTimes * failureTimeoutMs;
   }
 
   /** Transactions that visit nodes in this order do not deadlock between nodes. */
-  inOrder(some: Iterable<Node>): Node[] {
+  inOrder(some: Iterable<RoutedNode>): RoutedNode[] {
     const { topology } = this.#router.nodes;
-    const place = (node: Node): number => nodeNamed(topology, node.name)?.member ?? node.number;
+    const place = (node: RoutedNode): number => nodeNamed(topology, node.name)?.member ?? node.number;
     return [...some].toSorted((a, b) => place(a) - place(b));
   }
 
   /** Throws `transaction_aborted` if that node cannot be used now. */
-  nodeOf(of: ShardOf): Node {
+  nodeOf(of: ShardOf): RoutedNode {
     const replicas = this.#replicasOf(of);
     const node =
       replicas.find((one) => this.#countsAsUp(one, of)) ?? replicas.find((one) => this.#isUsable(one, of));
@@ -56,8 +56,8 @@ export class NodeChooser {
   }
 
   /** For transactions that take no locks to read: a node that can write all of these shards, if there is one. */
-  holdingAll(all: readonly ShardOf[]): Node | undefined {
-    let common: Node[] | undefined;
+  holdingAll(all: readonly ShardOf[]): RoutedNode | undefined {
+    let common: RoutedNode[] | undefined;
     for (const of of all) {
       const replicas = this.#replicasOf(of);
       common = (common ?? replicas).filter((node) => this.#isUsable(node, of) && replicas.includes(node));
@@ -65,7 +65,7 @@ export class NodeChooser {
     return common?.find((node) => this.#isUpForLeader(node)) ?? common?.[0];
   }
 
-  #replicasOf({ collection, shard }: ShardOf): Node[] {
+  #replicasOf({ collection, shard }: ShardOf): RoutedNode[] {
     const { nodes, placement } = this.#router;
     const { writers } = collection;
     const names =
@@ -73,15 +73,15 @@ export class NodeChooser {
     return this.inOrder(nodes.inOrder(names));
   }
 
-  #isUsable(node: Node, { collection }: ShardOf): boolean {
+  #isUsable(node: RoutedNode, { collection }: ShardOf): boolean {
     return node.takesWrites && !this.#router.nodes.lacks(node, collection.name);
   }
 
-  #isUpForLeader({ name }: Node): boolean {
+  #isUpForLeader({ name }: RoutedNode): boolean {
     return (livenessNamed(this.#router.nodes.topology, name)?.state ?? 'up') === 'up';
   }
 
-  #countsAsUp(node: Node, of: ShardOf): boolean {
+  #countsAsUp(node: RoutedNode, of: ShardOf): boolean {
     const key = `${node.name} ${of.collection.name}`;
     if (this.#isUsable(node, of)) {
       this.#unusable.delete(key);

@@ -6,7 +6,7 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { checkFields, invalid, isObject, oneOf } from '../../platform/requests/fields.ts';
 import type { StoredVector } from '../reads/stored-vector.ts';
-import { parseChange } from '../rows/change-call.pg.ts';
+import { parseChange } from '../rows/row-change.ts';
 import type { Filter } from '../search/filter.ts';
 import { parseRowFilter } from '../search/filter-sql.ts';
 import { splitTenant } from '../search/tenant-filter.ts';

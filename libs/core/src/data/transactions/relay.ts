@@ -27,11 +27,11 @@ import {
   type RollbackCall,
   type RunAnswer,
   type RunCall,
-} from './coordinator.pg.ts';
+} from './coordinator.ts';
 import { aborted } from './errors.ts';
 import { Mailbox } from './mailbox.pg.ts';
 import type { OperationResult } from './operations.ts';
-import type { CommitAnswer } from './outcome.pg.ts';
+import type { CommitAnswer } from './outcome.ts';
 
 export interface RelayOptions {
   readonly coordinator: Coordinator;

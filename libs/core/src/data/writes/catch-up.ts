@@ -3,14 +3,16 @@
  * upserts and deletes, so the coordinator may lack the last ones. A patch of the old row could undo them, or revive a
  * deleted row. Only the writer of a leased collection has all writes.
  *
- * `seenByOthers` only asks what a majority has seen. `catchUp` brings that to the node.
+ * `seenByOthers` only asks what a majority has seen, and `keysBehind` compares that with the node. `catchUp` brings it
+ * to the node.
  */
 import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
-import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
+import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
 import { everyReplica, isMet, type ReplicaSets } from '../../model/consistency.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind } from '../../postgres/classify.ts';
-import { expectHolders, replicaSets } from '../../replica/expected-topology.ts';
+import { expectHolders, expectedKeys, replicaSets } from '../../replica/expected-topology.ts';
 import { keyOf, type KeyItem, type Unchanged } from '../../replica/writes.ts';
 import { RowsNeeded } from '../../replication/apply/target/outcomes.ts';
 import { enough, type Router } from '../routing/router.ts';
@@ -62,11 +64,10 @@ async function askMajority(
 /** Returns what the other replicas have seen of each key, by id. Returns null if too few of them answer. */
 export async function seenByOthers(
   router: Router,
-  { collection, deadline }: LevelContext,
+  context: LevelContext,
   lagging: Lagging,
 ): Promise<ReadonlyMap<string, Clock> | null> {
-  const { items } = lagging;
-  const keys = { collection, items, deadline, expected: expectHolders(collection, items, router.nodes) };
+  const keys = expectedKeys(context, lagging.items, router.nodes);
   const seen = new Map<string, Clock>();
   const isKnown = await askMajority(router, lagging, async (other) => {
     for (const [id, digest] of await router.replicas.of(other).readVersions(keys))
@@ -122,6 +123,57 @@ export async function catchUp(
   );
 }
 
+/** Whether other nodes may have writes of the shard that a write must build on. */
+export const needsCatchUp = (
+  { nodes }: Router,
+  { collection, level }: LevelContext,
+  shard: ShardNumber,
+): boolean =>
+  level !== 'one' &&
+  collection.writers === undefined &&
+  everyReplica(replicaSets(collection, shard, nodes)).length > 1;
+
+/** Groups the keys by their replicas, and leaves out those that need no catching up. */
+function laggingOf(
+  router: Router,
+  context: LevelContext,
+  node: RoutedNode,
+  all: readonly KeyItem[],
+): Lagging[] {
+  const byShard = [...Map.groupBy(all, ({ shard }) => shard)]
+    .filter(([shard]) => needsCatchUp(router, context, shard))
+    .map(([shard, items]) => ({ items, sets: replicaSets(context.collection, shard, router.nodes) }));
+  return [...Map.groupBy(byShard, ({ sets }) => JSON.stringify(sets)).values()].map((shards) => ({
+    node,
+    items: shards.flatMap(({ items }) => items),
+    sets: shards[0]!.sets,
+  }));
+}
+
+/** The keys of which the node lacks a write, and those about which too few replicas have answered. */
+export async function keysBehind(
+  router: Router,
+  context: LevelContext,
+  node: RoutedNode,
+  all: readonly KeyItem[],
+): Promise<KeyItem[]> {
+  const behind = laggingOf(router, context, node, all).map(async (lagging) => {
+    const [others, own] = await Promise.all([
+      seenByOthers(router, context, lagging),
+      // Without its answer all keys count as behind, and their catching up reports the cause.
+      router.replicas
+        .of(node)
+        .readVersions(expectedKeys(context, lagging.items, router.nodes))
+        .catch(() => null),
+    ]);
+    if (others === null || own === null) return lagging.items;
+    return lagging.items.filter(
+      ({ id }) => !includes(own.get(id)?.seen ?? emptyClock, others.get(id) ?? emptyClock),
+    );
+  });
+  return (await Promise.all(behind)).flat();
+}
+
 /** Like `catchUp`, for keys of any shards. Does nothing at ONE, and in a leased collection. */
 export async function catchUpAll(
   router: Router,
@@ -129,9 +181,5 @@ export async function catchUpAll(
   node: RoutedNode,
   all: readonly KeyItem[],
 ): Promise<void> {
-  const { collection, level } = context;
-  if (level === 'one' || collection.writers !== undefined) return;
-  const setsOf = ({ shard }: KeyItem): ReplicaSets => replicaSets(collection, shard, router.nodes);
-  for (const items of Map.groupBy(all, (item) => JSON.stringify(setsOf(item))).values())
-    await catchUp(router, context, { node, items, sets: setsOf(items[0]!) });
+  for (const lagging of laggingOf(router, context, node, all)) await catchUp(router, context, lagging);
 }

@@ -11,13 +11,12 @@ import { isKind } from '../../postgres/classify.ts';
 import { expectAll } from '../../replica/expected-topology.ts';
 import { classifyGroupFailure, GroupQueue, lastDeadline, type Grouped } from '../../replica/group-queue.ts';
 import type { Replica } from '../../replica/port.ts';
-import type { WriteGroup, KeyItem, WritePart } from '../../replica/writes.ts';
+import { bytesOf, type WriteGroup, type KeyItem, type WritePart } from '../../replica/writes.ts';
 import { Waves } from './waves.ts';
 
 /** One way to write. Only requests with the same object share a transaction. */
 export interface GroupWrite<T extends KeyItem, R> {
   commitOn(replica: Replica, group: WriteGroup<T>): Promise<R>;
-  bytesOf(item: T): number;
 }
 
 export interface NodeWrite<T extends KeyItem, R> extends Pick<
@@ -47,7 +46,6 @@ export class GroupCommit {
   async commit<T extends KeyItem, R>(replica: Replica, given: NodeWrite<T, R>): Promise<R> {
     const {
       collection: { name },
-      write,
       part,
       progress,
     } = given;
@@ -62,7 +60,7 @@ export class GroupCommit {
       return (await queue.run({
         ...given,
         keys: part.items.map(({ id }) => id),
-        bytes: part.items.reduce((sum, item) => sum + write.bytesOf(item), 0),
+        bytes: part.items.reduce((sum, item) => sum + bytesOf(item), 0),
         inDoubt: () => {
           progress.commitSent = true;
         },

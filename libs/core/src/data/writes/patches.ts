@@ -12,9 +12,7 @@ import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import { lineOf } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import {
-  clockView,
   dotOf,
-  versionText,
   versionView,
   type VersionColumns,
   type VersionView,
@@ -82,7 +80,6 @@ export const patching: WriteKind<PatchItem> = {
 
 const patchRows: GroupWrite<BasedPatch, ReadonlyMap<string, PatchOutcome>> = {
   commitOn: (replica, group) => replica.patch(group),
-  bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
 };
 
 type DonePatch = Exclude<PatchOutcome, { kind: 'refused' | 'behind' }>;
@@ -181,13 +178,7 @@ function recordedResult(attempt: Attempt, item: PatchItem, records: readonly Pat
   const operation = records.find((record) => record.operation) ?? null;
   const now = row === null ? latest(records) : isNow(row, row.now) ? row.now : null;
   const dot = now ?? row ?? records[0]!;
-  const version: VersionView = {
-    text: versionText(dot.origin, dot.counter),
-    origin: nodes.nameOf(dot.origin),
-    counter: dot.counter,
-    hlc: now?.hlc ?? null,
-    clock: now === null ? null : clockView(now.clock),
-  };
+  const version = versionView(dot, (number) => nodes.nameOf(number));
   return resultOf(attempt, item, {
     version,
     operation,

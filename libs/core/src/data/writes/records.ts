@@ -7,13 +7,12 @@
  * stores that first, and its change log brings it to all others. The gateway also sends it to as many nodes as the
  * level needs.
  */
-import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/routed-node.ts';
+import { withFirst, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/routed-node.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import { everyReplica, isMet, reachedBy, type ReplicaSets } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
-import { isNodeFailure } from '../../postgres/classify.ts';
 import { isOver, type Deadline } from '../../postgres/deadline.ts';
 import type { Replicas } from '../../replica/port.ts';
 import { enough } from '../routing/router.ts';
@@ -58,24 +57,16 @@ export interface Stored {
 }
 
 /** Stores a record on the first of these nodes that can. If the node has one of that name, that one is returned. */
-export async function storeRecord(
+export function storeRecord(
   replicas: Replicas,
   order: readonly RoutedNode[],
   deadline: Deadline,
   given: Omit<RequestRecord, 'atMs'>,
 ): Promise<Stored> {
-  let cause: unknown;
-  for (const node of order) {
-    const record = await replicas
-      .of(node)
-      .createRecord(given, deadline)
-      .catch((failure: unknown) => {
-        if (!isNodeFailure(failure)) throw failure;
-        cause = failure;
-      });
-    if (record !== undefined) return { record, holders: [node.name] };
-  }
-  throw new PgquorumError('replicas_unavailable', 'no node could serve the request', { cause });
+  return withFirst(order, async (node) => ({
+    record: await replicas.of(node).createRecord(given, deadline),
+    holders: [node.name],
+  }));
 }
 
 const resendPauseMs = 100;

@@ -3,7 +3,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { lineOf } from '../../collections/writers.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
-import { clockView, dotOf, versionText, versionView } from '../../model/versioning/version-view.ts';
+import { dotOf, versionView } from '../../model/versioning/version-view.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import {
   keyOf,
@@ -90,11 +90,9 @@ const keepsParts = ({ definition: { attached, conflicts } }: CollectionRow): boo
 
 export const upsertRows: RowWrite<WriteItem> = {
   commitOn: (replica, group) => replica.upsert(group),
-  bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
 };
 export const deleteRows: RowWrite<KeyItem> = {
   commitOn: (replica, group) => replica.delete(group),
-  bytesOf: () => 0,
 };
 
 export const upserting = blindKind(upsertRows, {
@@ -145,19 +143,12 @@ function outcomeOf(
 
 function earlier({ router }: Attempt, { id, shard }: KeyItem, found: RecordedKey): Outcome {
   if (found.origin === null) return { ...notFound(), isRecorded: true };
-  const row = { hlc: null, clock: null, ...found };
-  const origin = router.nodes.nameOf(row.origin);
-  const version = {
-    text: versionText(row.origin, row.counter),
-    origin,
-    counter: row.counter,
-    hlc: row.hlc,
-    clock: row.clock === null ? null : clockView(row.clock),
-  };
+  const version = versionView(found, (number) => router.nodes.nameOf(number));
+  const { origin } = version;
   return {
     result: { id, shard, version, coordinator: origin, acks: [origin] },
-    write: { id, shard, dots: dotsOf(row), coordinator: origin, fresh: false },
+    write: { id, shard, dots: dotsOf(found), coordinator: origin, fresh: false },
     record: found.isUnchanged ? { id, origin: found.origin, counter: found.counter } : undefined,
-    tries: [dotOf(row)],
+    tries: [dotOf(found)],
   };
 }

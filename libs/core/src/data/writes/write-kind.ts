@@ -1,7 +1,7 @@
 /**
- * What the coordinator (writer.ts) needs to know of a kind of write. The kinds are upserts and deletes (row-writes.ts),
- * patches (patches.ts), changes by filter (../rows/changer.pg.ts), and decisions about conflicts
- * (../conflicts/record-transaction.pg.ts).
+ * A kind of write tells the coordinator (coordination.ts) how to commit it and how to find its earlier tries. The kinds
+ * are upserts and deletes (row-writes.ts), patches (patches.ts), changes by filter (../rows/changer.pg.ts), and
+ * decisions about conflicts (../conflicts/record-transaction.pg.ts).
  */
 import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import type { Dot } from '../../model/clocks/dot.ts';

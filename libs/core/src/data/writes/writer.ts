@@ -55,13 +55,14 @@ export class Writer {
     parsed: readonly ParsedItem<KeyItem>[],
     locate: Locate,
   ): Promise<WriteResults> {
-    const first = await this.#coordinate(context, parsed, deleting);
+    const attempt = this.#attempt(context);
+    const first = await this.#coordinate(attempt, parsed, deleting);
     const missed = parsed.filter((_, at) => isNotFound(first.results[at]!));
     const { preferred, unknown } = await locate(missed);
     const elsewhere = missed.filter((one) => one.ok && preferred.has(one.item.id));
-    const second = await this.#coordinate({ ...context, preferred }, elsewhere, deleting);
+    const second = await this.#coordinate({ ...attempt, preferred }, elsewhere, deleting);
     const again = new Map([...unknown, ...second.results].map((result) => [result.id, result]));
-    return this.#keepUnchanged(context, parsed, {
+    return this.#keepUnchanged(attempt, parsed, {
       records: new Map([...first.records, ...second.records]),
       results: first.results.map((result, at) => (parsed[at]!.ok ? again.get(result.id) : null) ?? result),
       token: joinTokens(first.token, second.token),
@@ -73,7 +74,8 @@ export class Writer {
     parsed: readonly ParsedItem<T>[],
     kind: WriteKind<T>,
   ): Promise<WriteResults> {
-    return this.#keepUnchanged(context, parsed, await this.#coordinate(context, parsed, kind));
+    const attempt = this.#attempt(context);
+    return this.#keepUnchanged(attempt, parsed, await this.#coordinate(attempt, parsed, kind));
   }
 
   /** Throws the error of the item. */
@@ -95,7 +97,7 @@ export class Writer {
   }
 
   async #coordinate<T extends KeyItem>(
-    context: WriteContext,
+    attempt: Attempt,
     parsed: readonly ParsedItem<T>[],
     kind: WriteKind<T>,
   ): Promise<Results> {
@@ -104,7 +106,7 @@ export class Writer {
     const answered = this.#parts.router.nodes.all.some(({ isUp, isFar }) => isUp && isFar)
       ? undefined
       : promise;
-    const coordination = new Coordination({ ...this.#attempt(context), answered }, kind);
+    const coordination = new Coordination({ ...attempt, answered }, kind);
     const token = await coordination
       .run(parsed.flatMap((one) => (one.ok ? [one.item] : [])))
       .finally(resolve);
@@ -118,17 +120,15 @@ export class Writer {
 
   /** Without a record, a repeat would write these keys, and undo their later writes. */
   async #keepUnchanged(
-    context: WriteContext,
+    attempt: Attempt,
     parsed: readonly ParsedItem<KeyItem>[],
     { results, token, records }: Results,
   ): Promise<WriteResults> {
-    const { collection, deadline, level, keyed, onTimeout } = context;
+    const { router, request, collection, deadline, level, keyed, onTimeout } = attempt;
     const isUnchanged = (result: ItemResult): boolean =>
       'error' in result ? isNotFound(result) : records.has(result.id);
     const items = parsed.flatMap((one, at) => (one.ok && isUnchanged(results[at]!) ? [one.item] : []));
     if (keyed === null || items.length === 0) return { results, token };
-    const attempt = this.#attempt(context);
-    const { router, request } = attempt;
     const content = JSON.stringify(items.map(({ id }) => records.get(id) ?? { id }));
     const name = hashOf('', content).toString('base64url');
     const keep = async (): Promise<PgquorumError | null> => {
@@ -141,11 +141,11 @@ export class Writer {
       } as const;
       const stored = await storeRecord(
         router.replicas,
-        writeOrder(router, collection, items[0]!, context),
+        writeOrder(router, collection, items[0]!, attempt),
         deadline,
         record,
       );
-      const sets = replicasOf(context, router.nodes, items);
+      const sets = replicasOf(attempt, router.nodes, items);
       const reached = await replicateRecord(router.replicas, stored, { level, deadline, sets });
       return reached === level || onTimeout === 'degrade' ? null : recordTooLate(level);
     };

@@ -45,3 +45,7 @@ export function splitPointsProblem(points: readonly string[]): string | null {
   }
   return null;
 }
+
+/** The shards from `first` to the last. */
+export const shardsFrom = ({ shards }: Partitioned, first: number): ShardNumber[] =>
+  Array.from({ length: shards - first }, (_, at) => (first + at) as ShardNumber);

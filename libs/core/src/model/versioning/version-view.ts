@@ -37,10 +37,16 @@ export const dotOf = ({ origin, counter }: Pick<VersionColumns, 'origin' | 'coun
   counter: Number(counter),
 });
 
-export const versionView = (version: VersionColumns, nameOf: NameOfNode): VersionView => ({
+/** A version that has been replaced has only its dot. */
+export type KnownVersion = Pick<VersionColumns, 'origin' | 'counter'> & {
+  readonly hlc?: string | null;
+  readonly clock?: Clock | null;
+};
+
+export const versionView = (version: KnownVersion, nameOf: NameOfNode): VersionView => ({
   text: versionText(version.origin, version.counter),
   origin: nameOf(version.origin),
   counter: version.counter,
-  hlc: version.hlc,
-  clock: clockView(version.clock),
+  hlc: version.hlc ?? null,
+  clock: version.clock == null ? null : clockView(version.clock),
 });

@@ -1,28 +1,30 @@
 /**
  * Sends states to one node, for requests that wait until the node has them.
  *
- * States that wait at the same time share a transaction. So under load, one transaction and one wait for the disk serve
- * many requests. The transaction is the same as that of the change log's appliers: when the log brings these states
- * later, the appliers see that the node has them. A delivery is never divided, so its rows become visible together.
+ * States that wait at the same time share a transaction (../group-queue.ts). The transaction is the same as that of the
+ * change log's appliers: when the log brings these states later, the appliers see that the node has them. A delivery is
+ * never divided, so its rows become visible together.
  */
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
-import { applyInParts, halves } from '../../replication/apply/parking/apply-in-parts.pg.ts';
-import { classifyFailure, type Failure } from '../../replication/apply/parking/failure.ts';
+import { applyInParts } from '../../replication/apply/parking/apply-in-parts.pg.ts';
+import { classifyFailure } from '../../replication/apply/parking/failure.ts';
 import type { ApplyCounts } from '../../replication/apply/target/outcomes.ts';
 import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import { applyTransaction, type ApplyRequest } from '../../replication/apply/transaction/transaction.pg.ts';
 import { changeBytes, type DataChange } from '../../model/changes/change.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { retry } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
-import { jittered, sleep } from '../../platform/runtime.ts';
-import { timeOver, isOver, type Deadline } from '../../postgres/deadline.ts';
+import { jittered } from '../../platform/runtime.ts';
+import { isOver, timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { settled } from '../../postgres/settled.ts';
-import { isCondition } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { assertTopology } from './topology-check.pg.ts';
 import type { ExpectedTopology } from '../expected-topology.ts';
+import { GroupQueue, type Failure, type Grouped } from '../group-queue.ts';
 import { notUsed, type ApplySessions } from './apply-sessions.pg.ts';
 
 export interface Delivery {
@@ -44,143 +46,103 @@ export interface DeliveryOptions {
   readonly onLost: () => void;
 }
 
-interface Waiting extends Delivery {
-  readonly done: () => void;
-  readonly failed: (cause: unknown) => void;
-  readonly bytes: number;
+interface Waiting extends Delivery, Grouped {
   /** After its first failure a delivery gets its own transaction, since it may block others. */
-  failures: number;
+  readonly hasFailed: boolean;
 }
 
 const lockTimeoutMs = 200;
-/** Limits of one transaction. */
-const together = { changes: 1000, bytes: 8 * 1024 * 1024 };
-/** The limit of the queue. Beyond it the node is too slow, and new deliveries are refused. */
-const queuedBytesMax = 128 * 1024 * 1024;
+const retryBackoff = { firstMs: 4, maxMs: 128 };
+/** Beyond this the node is too slow, and new deliveries are refused. */
+const waitingMax = { bytes: 128 * 1024 * 1024, ms: 60_000 };
+
+const tooMany = (): PgquorumError =>
+  new PgquorumError('overloaded', 'too many writes are waiting to be sent to the node');
 
 export class StateDelivery {
   readonly #options: DeliveryOptions;
-  readonly #queue: Waiting[] = [];
-  #queuedBytes = 0;
-  readonly #busy = new Set<Promise<void>>();
+  readonly #queue: GroupQueue<Waiting, void>;
+  readonly #running = new Set<Promise<void>>();
+  #bytes = 0;
 
   constructor(options: DeliveryOptions) {
     this.#options = options;
+    this.#queue = new GroupQueue({
+      groupsMax: options.sessionsMax,
+      aloneMax: options.sessionsMax,
+      apartMs: 0,
+      mayShare: (one, other) => !one.hasFailed && !other.hasFailed,
+      runGroup: (group) => this.#run(group),
+      runAlone: (one) => this.#run([one]),
+      classify: classifyDelivery,
+      node: { connectionWaitMs: waitingMax.ms, allBusy: tooMany },
+    });
   }
 
   /**
    * Resolves when all changes are on the node's disk. If it rejects, the node may still have some of them, now or
    * later.
    */
-  send(delivery: Delivery): Promise<void> {
-    if (this.#options.sessions.closed) return Promise.reject(notUsed());
-    if (this.#queuedBytes > queuedBytesMax)
-      return Promise.reject(
-        new PgquorumError('overloaded', 'too many writes are waiting to be sent to the node'),
-      );
-    return new Promise((done, failed) => {
-      const bytes = delivery.changes.reduce((sum, change) => sum + changeBytes(change), 0);
-      this.#enqueue({ ...delivery, bytes, done, failed, failures: 0 });
-      this.#start();
-    });
-  }
-
-  #enqueue(one: Waiting): void {
-    this.#queuedBytes += one.bytes;
-    this.#queue.push(one);
-  }
-
-  #start(): void {
-    if (this.#queue.length === 0 || this.#busy.size >= this.#options.sessionsMax) return;
-    const working = this.#work().finally(() => {
-      this.#busy.delete(working);
-      this.#start();
-    });
-    this.#busy.add(working);
-  }
-
-  async #work(): Promise<void> {
-    for (let batch = this.#take(); batch.length > 0; batch = this.#take()) await this.#deliver(batch);
-  }
-
-  /** Takes the next deliveries that fit into one transaction. */
-  #take(): Waiting[] {
-    const batch: Waiting[] = [];
-    let changes = 0;
-    let bytes = 0;
-    for (const next of this.#queue) {
-      changes += next.changes.length;
-      bytes += next.bytes;
-      const fits = changes <= together.changes && bytes <= together.bytes;
-      if (batch.length > 0 && (!fits || next.failures > 0 || batch[0]!.failures > 0)) break;
-      batch.push(next);
-      this.#queuedBytes -= next.bytes;
-    }
-    this.#queue.splice(0, batch.length);
-    return batch;
-  }
-
-  async #deliver(batch: readonly Waiting[]): Promise<void> {
-    const { target, sessions, logger, onLost } = this.#options;
-    const open = new Set(batch);
+  async send(delivery: Delivery): Promise<void> {
+    const { sessions } = this.#options;
+    if (sessions.closed) throw notUsed();
+    if (this.#bytes > waitingMax.bytes) throw tooMany();
+    const { changes, deadline, onLock } = delivery;
+    const bytes = changes.reduce((sum, change) => sum + changeBytes(change), 0);
+    // Merges commute, so the queue need not keep the order of any keys.
+    const work = { ...delivery, bytes, keys: [], inDoubt: () => undefined };
+    this.#bytes += bytes;
     try {
-      await sessions.use((session) =>
-        applyInParts(batch, {
-          node: target,
-          logger,
-          retries: 0,
-          session: () => session,
-          choose: (some) => Promise.resolve(some.filter((one) => open.has(one) && isStillWaiting(one))),
-          apply: async (some) => {
-            countRowByRow(target.name, 'delivery', (await apply(session, some)).written);
-            for (const one of some) {
-              open.delete(one);
-              one.done();
-            }
-          },
-          partsOf: (some, obstacle) => (obstacle.kind === 'needs-row' ? [some] : halves(some)),
-          left: (some, obstacle, cause) => {
-            for (const one of some) open.delete(one);
-            return this.#left(some, obstacle, cause);
-          },
-        }),
-      );
+      await retry((failures) => this.#queue.run({ ...work, hasFailed: failures > 0 }), {
+        on: (cause) => mayPass(cause) && !sessions.closed,
+        onRetry: (cause) => hasCondition(cause, 'lock_not_available') && onLock(),
+        everyMs: (pauses) => jittered(backoffMs(retryBackoff, pauses)),
+        deadline,
+      });
     } catch (cause) {
-      const failure = classifyFailure(cause);
-      if (failure.kind === 'connection' && !sessions.closed) onLost();
-      await this.#left([...open], failure, cause);
+      throw mayPass(cause) && isOver(deadline) ? timeOver(deadline) : cause;
+    } finally {
+      this.#bytes -= bytes;
     }
   }
 
-  /** Retries if the obstacle may go away before the deadline. */
-  async #left(batch: readonly Waiting[], obstacle: Failure, cause: unknown): Promise<void> {
-    if (obstacle.kind === 'needs-row') {
-      // Their senders have the whole states. The other deliveries only shared the transaction.
-      const needed = new Set<DataChange>(obstacle.needed.map(({ change }) => change));
-      const lacking = batch.filter(({ changes }) => changes.some((change) => needed.has(change)));
-      for (const one of batch)
-        if (lacking.length === 0 || lacking.includes(one)) one.failed(cause);
-        else this.#enqueue(one);
-      return;
-    }
-    // Other rows still reference a row that must be deleted. Their changes will arrive by the change log.
-    const waits = obstacle.kind === 'wait-for-other' && obstacle.acts === true;
-    const passes = (obstacle.kind === 'retry' || waits) && !this.#options.sessions.closed;
-    if (passes) await sleep(jittered(backoffMs({ firstMs: 4, maxMs: 128 }, batch[0]!.failures)));
-    for (const one of batch) {
-      if (passes && isCondition(obstacle.sqlstate, 'lock_not_available') && (await givesUp(one))) continue;
-      one.failures += 1;
-      // Append it to the queue, so that a blocked delivery delays only itself.
-      if (passes) this.#enqueue(one);
-      else one.failed(cause);
+  async #run(group: readonly Waiting[]): Promise<void> {
+    const { target, sessions, logger, onLost } = this.#options;
+    const running = sessions.use((session) =>
+      applyInParts(group, {
+        node: target,
+        logger,
+        retries: 0,
+        session: () => session,
+        apply: async (all) => countRowByRow(target.name, 'delivery', (await apply(session, all)).written),
+        partsOf: (all) => [all],
+        left: (_all, _obstacle, cause) => Promise.reject(cause),
+      }),
+    );
+    this.#running.add(running);
+    try {
+      await running;
+    } catch (cause) {
+      if (classifyFailure(cause).kind === 'connection' && !sessions.closed) onLost();
+      throw cause;
+    } finally {
+      this.#running.delete(running);
     }
   }
 
-  /** Fails everything that is still waiting. The sessions must be closed already. */
+  /** The sessions must be closed already, so that everything fails that is still waiting. */
   async close(): Promise<void> {
-    for (const one of this.#queue.splice(0)) one.failed(notUsed());
-    await Promise.all(this.#busy);
+    await Promise.allSettled(this.#running);
   }
+}
+
+const classifyDelivery = (cause: unknown): Failure =>
+  classifyFailure(cause).kind === 'connection' ? 'all' : 'own';
+
+/** Other rows may still reference a row that must be deleted. Their changes will arrive by the change log. */
+function mayPass(cause: unknown): boolean {
+  const failure = classifyFailure(cause);
+  return failure.kind === 'retry' || (failure.kind === 'wait-for-other' && failure.acts === true);
 }
 
 function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyCounts> {
@@ -198,20 +160,4 @@ function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyC
       ]),
   };
   return session.whileMarked(() => applyTransaction(session, request));
-}
-
-const givesUp = ({ onLock, failed }: Waiting): Promise<boolean> =>
-  onLock().then(
-    () => false,
-    (cause: unknown) => {
-      failed(cause);
-      return true;
-    },
-  );
-
-/** Returns false, and fails the delivery, if its deadline has passed. */
-function isStillWaiting({ deadline, failed }: Waiting): boolean {
-  if (!isOver(deadline)) return true;
-  failed(timeOver(deadline));
-  return false;
 }

@@ -7,33 +7,20 @@
  *
  * A holder may be out of date. Then its node refuses the transaction, or the commit fails, and `doubt` is called.
  */
-import { leaseJsonSql } from '../../cluster/control/lease-tables.pg.ts';
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import { askEach, type Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { settingSql } from '../../cluster/topology/backup-schedule.ts';
-import type { Lease, Line } from '../../cluster/topology/lease-state.ts';
-import type { Topology } from '../../cluster/topology/topology.ts';
+import { answersOf, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/routed-node.ts';
+import type { Line } from '../../cluster/topology/lease-state.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { statement } from '../../collections/write-statements.ts';
-import {
-  groupText,
-  neededGroupsSetting,
-  shardLeasesOf,
-  transactionGroup,
-  transactionLease,
-} from '../../collections/writers.ts';
+import { transactionGroup, transactionLease } from '../../collections/writers.ts';
 import { hasRetryCode } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
-import { leaseGroups } from '../../shards/writers/wishes.ts';
-import { run } from '../../replica/postgres/transaction.pg.ts';
 import type { ShardOf } from './choose-nodes.ts';
 import { aborted } from './errors.ts';
+import type { TransactionReplicas } from './port.ts';
 
 export interface Holder {
-  readonly node: Node;
+  readonly node: RoutedNode;
   readonly resource: string;
   readonly line: Line;
 }
@@ -45,21 +32,6 @@ interface Known {
   usedAtMs: number;
 }
 
-interface Report {
-  readonly index: number;
-  readonly isNeeded: boolean | null;
-  readonly leases: readonly (Lease & { readonly isOpen: boolean })[];
-}
-
-const reportStatement = statement(
-  `select t.lease_index::float8 as index, ${settingSql(neededGroupsSetting)} ? $2 as "isNeeded", array(
-      select ${leaseJsonSql} || jsonb_build_object('isOpen', o.epoch is not null)
-      from pgquorum.lease l left join pgquorum.shard_writer o on o.collection = $3 and o.resource = l.resource
-        and o.epoch = l.epoch and o.started = pg_postmaster_start_time()
-      where l.resource > $1 and l.resource < $1 || '~') as leases
-    from pgquorum.topology t`,
-);
-
 const askMs = 1000;
 const pollMs = 50;
 /** Longer than a takeover. The wait ends before the deadline of the request, so that the error can name the cause. */
@@ -67,12 +39,14 @@ const waitMs = { max: 10_000, beforeDeadline: 200 };
 const recentMs = 5000;
 
 export class LeaseHolders {
-  readonly #nodes: Nodes;
+  readonly #nodes: RoutedNodes;
+  readonly #replicas: TransactionReplicas;
   /** The keys of both maps are the names of the groups. */
   readonly #known = new Map<string, Known>();
   readonly #reading = new Map<string, Promise<void>>();
 
-  constructor(nodes: Nodes) {
+  constructor(nodes: RoutedNodes, replicas: TransactionReplicas) {
+    this.#replicas = replicas;
     this.#nodes = nodes;
   }
 
@@ -107,7 +81,7 @@ export class LeaseHolders {
    * The holder that transactions of this process have used a moment ago, if it can write the shard. Asks no node. A
    * leased collection has none: its routing knows the writers.
    */
-  recent({ collection, shard }: ShardOf): Node | undefined {
+  recent({ collection, shard }: ShardOf): RoutedNode | undefined {
     if (collection.writers !== undefined) return undefined;
     const known = this.#known.get(transactionGroup(collection).name);
     if (known === undefined || monotonicMs() > known.usedAtMs + recentMs) return undefined;
@@ -125,7 +99,7 @@ export class LeaseHolders {
     await Promise.allSettled(this.#reading.values());
   }
 
-  #canServe(node: Node, { name }: CollectionRow): boolean {
+  #canServe(node: RoutedNode, { name }: CollectionRow): boolean {
     return this.#nodes.all.includes(node) && node.takesWrites && !this.#nodes.lacks(node, name);
   }
 
@@ -142,14 +116,10 @@ export class LeaseHolders {
 
   async #askNodes(collection: CollectionRow): Promise<void> {
     const group = transactionGroup(collection);
-    const asked = await askEach(
-      this.#nodes.all.filter(({ isUp }) => isUp),
-      askMs,
-      (client) => run<Report>(client, reportStatement, [shardLeasesOf(group), groupText(group), group.name]),
+    const answers = await answersOf(this.#nodes.all, askMs, (node, deadline) =>
+      this.#replicas.of(node).readLeases(collection, deadline),
     );
-    const reports = asked.flatMap((one) =>
-      'answer' in one ? { ...one.answer.rows[0]!, node: one.node } : [],
-    );
+    const reports = [...answers].map(([node, report]) => ({ ...report, node }));
     // A node that is cut off, or has no replicator, still shows the leases that it has lost.
     const [newest] = reports.toSorted((a, b) => b.index - a.index);
     const epochs = new Map(newest?.leases.map(({ resource, epoch }) => [resource, epoch]));
@@ -158,18 +128,8 @@ export class LeaseHolders {
       for (const { resource, epoch, line, isOpen } of leases)
         if (isOpen && epochs.get(resource) === epoch) holders.set(resource, { node, resource, line: line! });
     this.#known.set(group.name, { holders, isInDoubt: false, usedAtMs: -Infinity });
-    if (newest !== undefined && !reports.some(({ isNeeded }) => isNeeded))
-      await this.#request(groupText(group));
-  }
-
-  /** Also removes the groups of dropped collections from the setting. */
-  async #request(text: string): Promise<void> {
-    await using store = new TopologyStore(this.#nodes.all);
-    const valueFor = (before: Topology): string[] => {
-      const needed = leaseGroups(before).filter(({ kind }) => kind === 'transactions');
-      return [...new Set([...needed.map(groupText), text])];
-    };
-    await store.set(neededGroupsSetting, valueFor, 'pgquorum').catch((cause: unknown) => {
+    if (newest === undefined || reports.some(({ isNeeded }) => isNeeded)) return;
+    await this.#replicas.requestLeases(collection).catch((cause: unknown) => {
       if (!hasRetryCode(cause)) throw cause;
       throw aborted('node', `the first locking read needs a decision of the cluster: ${cause.detail}`, cause);
     });

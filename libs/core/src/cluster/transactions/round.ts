@@ -7,40 +7,32 @@
  */
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { random, randomId } from '../../platform/runtime.ts';
+import { random } from '../../platform/runtime.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
-import { connectionProblem } from '../../postgres/connect.pg.ts';
-import { deadlineIn } from '../../postgres/deadline.ts';
+import { deadlineIn, type Deadline } from '../../postgres/deadline.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';
-import { sendProposal } from '../control/tables.pg.ts';
-import type { Node } from '../nodes/node.pg.ts';
-import type { Nodes } from '../nodes/nodes.pg.ts';
+import { answersOf, type RoutedNode } from '../nodes/routed-node.ts';
 import type { Topology } from '../topology/topology.ts';
 import type { SettleCommand } from '../topology/transaction-state.ts';
-import { decideTransaction } from './decide.pg.ts';
-import { emitTransactionEvents, type TransactionEvent } from './events.pg.ts';
-import { endPrepared } from './prepared.pg.ts';
-import { readWriteSet, Redoer } from './redo.pg.ts';
-import { endingOf, sharesOf, standingOf, type DecidedPart, type Standing } from './standing.ts';
+import { decideTransaction } from './decide.ts';
 import {
   askMs,
-  askUp,
   decisionsPerPage,
-  readDecisions,
-  readEvidence,
-  readHoldings,
-  readOverview,
-  readPlacement,
-  readWriteSetBytes,
   type Decided,
+  type DecisionReplica,
+  type DecisionReplicas,
+  type Ending,
   type Holdings,
   type Overview,
-} from './survey.pg.ts';
+  type PartRedoer,
+  type TransactionEvent,
+} from './port.ts';
+import { endingOf, sharesOf, standingOf, type DecidedPart, type Standing } from './standing.ts';
 
 export interface RoundOptions {
-  readonly nodes: Nodes;
+  readonly replicas: DecisionReplicas;
   /** This node counts as removed. */
   readonly gone?: string | undefined;
   /** Settles only this transaction, and does not leave its second phase to the coordinator. */
@@ -70,16 +62,16 @@ export class Round {
   /** Why something could not be done. The next round tries it again. */
   readonly failures: { readonly node: string; readonly cause: unknown }[] = [];
   /** The nodes that have answered. */
-  readonly overviews: ReadonlyMap<Node, Overview>;
+  readonly overviews: ReadonlyMap<RoutedNode, Overview>;
   readonly #options: RoundOptions;
   /** The node with the newest decisions, if it has any. */
-  readonly #source: Node | undefined;
+  readonly #source: RoutedNode | undefined;
   /** A redo has waited in vain on these nodes. More of them would make the round long. */
-  readonly #busy = new Set<Node>();
+  readonly #busy = new Set<RoutedNode>();
   /** The events that the nodes do not have yet. */
   readonly #events: TransactionEvent[] = [];
 
-  private constructor(options: RoundOptions, overviews: ReadonlyMap<Node, Overview>) {
+  private constructor(options: RoundOptions, overviews: ReadonlyMap<RoutedNode, Overview>) {
     this.#options = options;
     this.overviews = overviews;
     const [newest] = [...overviews].toSorted(([, a], [, b]) => b.index - a.index);
@@ -87,8 +79,10 @@ export class Round {
   }
 
   static async begin(options: RoundOptions): Promise<Round> {
-    const asked = options.nodes.all.filter(({ name }) => name !== options.gone);
-    const overviews = await askUp(asked, readOverview);
+    const asked = options.replicas.nodes.all.filter(({ name }) => name !== options.gone);
+    const overviews = await askUp(options.replicas, asked, (replica, deadline) =>
+      replica.readOverview(deadline),
+    );
     for (const [node, one] of overviews)
       overviews.set(node, { ...one, prepared: one.prepared.filter(({ id }) => id === (options.only ?? id)) });
     return new Round(options, overviews);
@@ -96,7 +90,7 @@ export class Round {
 
   /** Carries out what is decided, and has the log abort what has been undecided for too long. */
   async endPrepared(): Promise<void> {
-    const { nodes, signal, only } = this.#options;
+    const { replicas, signal, only } = this.#options;
     const prepared = [...this.overviews.values()].flatMap((overview) => overview.prepared);
     const undecided = await this.#carryOut(
       [...new Set(prepared.map(({ id }) => id))],
@@ -109,7 +103,7 @@ export class Round {
       if (!prepared.some((one) => one.id === id && one.ageMs >= limitMs)) continue;
       const command = { kind: 'abort-transaction', id, reason } as const;
       // Without a majority the other transactions would wait in vain too.
-      if ((await decideTransaction(nodes, command, deadlineIn(limitMs, signal))) === null) return;
+      if ((await decideTransaction(replicas, command, deadlineIn(limitMs, signal))) === null) return;
       await this.#carryOut([id], 0);
     }
   }
@@ -117,7 +111,9 @@ export class Round {
   /** Returns those that are undecided. */
   async #carryOut(ids: readonly string[], afterMs: number): Promise<string[]> {
     if (ids.length === 0) return [];
-    const answers = await askUp(this.overviews.keys(), (client) => readEvidence(client, ids));
+    const answers = await askUp(this.#options.replicas, this.overviews.keys(), (replica, deadline) =>
+      replica.readEvidence(ids, deadline),
+    );
     const undecided: string[] = [];
     for (const [id, all] of Map.groupBy([...answers.values()].flat(), (one) => one.id)) {
       const how = endingOf(all);
@@ -129,12 +125,12 @@ export class Round {
     return undecided;
   }
 
-  async #end(id: string, how: 'commit' | 'rollback'): Promise<void> {
+  async #end(id: string, how: Ending): Promise<void> {
     failpoint('recovery-decided');
     for (const [node, { prepared }] of this.overviews)
       for (const part of prepared.filter((one) => one.id === id))
         await this.#settle(node, id, async () => {
-          if (!(await node.run(this.#deadlineFor(node), (client) => endPrepared(client, part, how)))) return;
+          if (!(await this.#on(node).endPrepared(part, how, this.#deadlineFor(node)))) return;
           this.#options.logger?.info(
             { transaction: id, node: node.name, how },
             'ended a prepared transaction',
@@ -146,21 +142,20 @@ export class Round {
 
   /** The size of all write sets in the log. */
   async writeSetBytes(): Promise<number> {
-    return this.#source?.run(this.#deadlineFor(this.#source), readWriteSetBytes) ?? 0;
+    const source = this.#source;
+    return source === undefined ? 0 : this.#on(source).readWriteSetBytes(this.#deadlineFor(source));
   }
 
   /** Yields the decisions that may need something, oldest first. It redoes their lost parts before that. */
   async *pages(finishedForMs: number): AsyncGenerator<Page> {
     const source = this.#source;
     if (source === undefined) return;
-    const { gone, signal, only } = this.#options;
+    const { replicas, gone, signal, only } = this.#options;
     const reached = [...this.overviews.keys()].map(({ name }) => name);
     const wanted = { afterIndex: 0, finishedForMs, reached, gone: gone === undefined ? [] : [gone] };
-    await using redoer = new Redoer();
+    await using redoer = replicas.openRedoer();
     for (let isMore = true; isMore && signal?.aborted !== true;) {
-      const decisions = await source.run(this.#deadlineFor(source), (client) =>
-        readDecisions(client, wanted),
-      );
+      const decisions = await this.#on(source).readDecisions(wanted, this.#deadlineFor(source));
       if (decisions.length === 0) return;
       const page = await this.#survey(
         source,
@@ -175,10 +170,12 @@ export class Round {
     }
   }
 
-  async #survey(source: Node, decisions: readonly Decided[]): Promise<Page> {
-    const topology = await source.run(this.#deadlineFor(source), readPlacement);
+  async #survey(source: RoutedNode, decisions: readonly Decided[]): Promise<Page> {
+    const topology = await this.#on(source).readPlacement(this.#deadlineFor(source));
     const ids = decisions.map(({ id }) => id);
-    const answers = await askUp(this.overviews.keys(), (client) => readHoldings(client, ids));
+    const answers = await askUp(this.#options.replicas, this.overviews.keys(), (replica, deadline) =>
+      replica.readHoldings(ids, deadline),
+    );
     const holdings = new Map([...answers].map(([{ name }, answer]) => [name, answer]));
     const standings = new Map<DecidedPart, Standing>();
     for (const part of decisions.flatMap(({ parts }) => parts)) {
@@ -188,16 +185,18 @@ export class Round {
     return { topology, decisions, holdings, standings };
   }
 
-  async #redo(redoer: Redoer, { topology, holdings, standings }: Page, part: DecidedPart): Promise<void> {
-    const { nodes, signal, logger } = this.#options;
+  async #redo(redoer: PartRedoer, { topology, holdings, standings }: Page, part: DecidedPart): Promise<void> {
+    const { replicas, signal, logger } = this.#options;
     const source = this.#source!;
     // A node that is not confirmed may have given the dots of this part to other writes. These get new dots first.
     const targets = standings
       .get(part)!
-      .lacking.flatMap((name) => (holdings.get(name)?.isConfirmed === true && nodes.byName(name)) || [])
+      .lacking.flatMap(
+        (name) => (holdings.get(name)?.isConfirmed === true && replicas.nodes.byName(name)) || [],
+      )
       .filter((node) => !this.#busy.has(node));
     if (targets.length === 0 || signal?.aborted === true) return;
-    const writeSet = await source.run(this.#deadlineFor(source), (client) => readWriteSet(client, part));
+    const writeSet = await this.#on(source).readWriteSet(part, this.#deadlineFor(source));
     if (writeSet === null) return;
     const shares = sharesOf(topology, part);
     for (const node of targets)
@@ -217,16 +216,15 @@ export class Round {
     const running = [...this.overviews].filter(([node, one]) => one.takesProposals && node.takesWrites);
     const [node] = running[Math.floor(random() * running.length)] ?? [];
     if (node === undefined || command.finished.length + command.forgotten.length === 0) return;
-    await this.#attempt(node, () =>
-      node.run(this.#deadlineFor(node), (client) => sendProposal(client, randomId(), command)),
-    );
+    await this.#attempt(node, () => this.#on(node).propose(command, this.#deadlineFor(node)));
   }
 
   /** An attempt on a part. Health reads from the events why it fails. */
-  #settle(node: Node, transaction: string, work: () => Promise<void>): Promise<void> {
+  #settle(node: RoutedNode, transaction: string, work: () => Promise<void>): Promise<void> {
     return this.#attempt(node, () =>
       work().catch((cause: unknown) => {
-        const problem = sqlStateOf(cause) === null ? (cause as Error).message : connectionProblem(cause);
+        const [{ message }, sqlstate] = [cause as Error, sqlStateOf(cause)];
+        const problem = sqlstate === null ? message : `${message} (${sqlstate})`;
         if (!isNodeFailure(cause))
           this.#note({ happened: 'failed', transaction, replica: node.number, problem });
         throw cause;
@@ -243,15 +241,13 @@ export class Round {
   async #emitEvents(): Promise<void> {
     const events = this.#events.splice(0);
     if (events.length === 0) return;
-    const emitOn = (node: Node) =>
-      this.#attempt(node, () =>
-        node.run(this.#deadlineFor(node), (client) => emitTransactionEvents(client, events)),
-      );
+    const emitOn = (node: RoutedNode) =>
+      this.#attempt(node, () => this.#on(node).emitEvents(events, this.#deadlineFor(node)));
     await Promise.all([...this.overviews.keys()].filter(({ takesWrites }) => takesWrites).map(emitOn));
   }
 
   /** A failure on one node must not keep the others from being settled. */
-  async #attempt(node: Node, work: () => Promise<void>): Promise<void> {
+  async #attempt(node: RoutedNode, work: () => Promise<unknown>): Promise<void> {
     try {
       await work();
     } catch (cause) {
@@ -260,7 +256,18 @@ export class Round {
     }
   }
 
-  #deadlineFor({ address }: Node) {
+  #on(node: RoutedNode): DecisionReplica {
+    return this.#options.replicas.of(node);
+  }
+
+  #deadlineFor({ address }: RoutedNode): Deadline {
     return deadlineIn(sessionTimeoutMs(address, askMs), this.#options.signal);
   }
 }
+
+const askUp = <T>(
+  replicas: DecisionReplicas,
+  nodes: Iterable<RoutedNode>,
+  ask: (replica: DecisionReplica, deadline: Deadline) => Promise<T>,
+): Promise<Map<RoutedNode, T>> =>
+  answersOf(nodes, askMs, (node, deadline) => ask(replicas.of(node), deadline));

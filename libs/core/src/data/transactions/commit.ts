@@ -5,9 +5,8 @@
  * Invariant: a prepared part is rolled back only if the log has aborted the transaction, or if no commit was proposed.
  * Only this code proposes commits. The replicators finish whatever it leaves undone (cluster/transactions).
  */
-import { decideTransaction } from '../../cluster/transactions/decide.pg.ts';
-import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
-import { endPrepared, prepare } from '../../cluster/transactions/prepared.pg.ts';
+import { decideTransaction } from '../../cluster/transactions/decide.ts';
+import type { Ending } from '../../cluster/transactions/port.ts';
 import { encodeState } from '../../cluster/transactions/write-set.ts';
 import { isNotHeldText, type Fence } from '../../cluster/topology/lease-names.ts';
 import { leaseVoters } from '../../cluster/topology/topology.ts';
@@ -17,7 +16,6 @@ import {
   type NeededLease,
   type TransactionPart,
 } from '../../cluster/topology/transaction-state.ts';
-import { statement } from '../../collections/write-statements.ts';
 import { lineOf, shardLease } from '../../collections/writers.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -26,16 +24,14 @@ import { isConnectionError } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { committingAtOnce, type CommitProgress } from '../../postgres/transaction.pg.ts';
-import { assertTopology } from '../../replica/postgres/topology-check.pg.ts';
-import { keyOf } from '../../replica/writes.ts';
-import { run } from '../../replica/postgres/transaction.pg.ts';
+import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
-import { requireLeases, type ShardLease } from './fenced.pg.ts';
+import { requireLeases, type ShardLease } from './fenced.ts';
 import type { CommittedRows, OperationResult } from './operations.ts';
-import { commitContent, findCommitted, type Committed, type KeyAtLevel } from './outcome.pg.ts';
-import type { Participant, Use } from './participant.pg.ts';
-import { levelOf, type Transaction, type TransactionParts } from './transaction.pg.ts';
+import { commitContent, findCommitted, type Committed, type KeyAtLevel } from './outcome.ts';
+import type { Participant, Use } from './participant.ts';
+import type { Marker } from './port.ts';
+import { levelOf, type Transaction, type TransactionParts } from './transaction.ts';
 
 export interface CommitPlan {
   /** The id that the caller knows. It begins with `uuid`. */
@@ -49,12 +45,6 @@ export interface CommitPlan {
   /** For a transaction that was sent as a whole. */
   readonly results?: readonly OperationResult[];
 }
-
-type Answer = { readonly marker: string; readonly record: string | null };
-
-const markStatement = statement('select pgquorum.mark_transaction($1, $2, $3, $4, $5)::float8 as index');
-const recordStatement = statement('select pgquorum.record_commit($1, $2, $3, $4, $5)');
-const pingStatement = statement('select');
 
 /** A patch sends little, but its state has the whole row. Base64 adds a third. */
 const writeSetTimes = 2;
@@ -105,7 +95,7 @@ class Commit {
 
   async run(): Promise<Committed> {
     // A node that has lost its connection has also lost its locks.
-    await settled(this.#readers.map(({ client }) => run(client, pingStatement, [])));
+    await settled(this.#readers.map(({ transaction }) => transaction.ping()));
     const [writer, ...others] = this.#writers;
     if (others.length > 0 || (writer !== undefined && (await this.#mustSurvive(writer))))
       return this.#inTwoPhases();
@@ -123,25 +113,24 @@ class Commit {
    */
   async #mustSurvive(writer: Participant): Promise<boolean> {
     const { settings, router, unpreparable } = this.#parts;
-    const uses = writtenUses(writer);
+    const uses = writer.writtenUses;
     const isAtRisk = ({ collection, holders }: Use): boolean =>
       (collection.writers !== undefined || holders.size > 0) &&
       (collection.definition.replicationFactor ?? router.nodes.all.length) > 1 &&
       levelOf(collection, this.#plan.level, settings) !== 'one';
-    return uses.some(isAtRisk) && !unpreparable.has(namesOf(uses)) && (await writer.allowsPrepared());
+    return (
+      uses.some(isAtRisk) && !unpreparable.has(namesOf(uses)) && (await writer.transaction.allowsPrepared())
+    );
   }
 
   async #inOnePhase(writer: Participant): Promise<void> {
-    const { node, client } = writer;
+    const { node, transaction } = writer;
     // An attempt would count as sent, and leave the outcome unknown for as long as the node is down.
-    if (writer.isLost)
+    if (transaction.isLost)
       throw aborted('node', `the connection to node ${node.name} was lost before the commit`);
-    // The commit leaves with the marker, so nothing may fail between the two.
-    const answer = this.#answer();
     const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
-    writer.closed();
     try {
-      await committingAtOnce(client, progress, () => this.#mark(writer, answer));
+      await transaction.commit(this.#markerOf(writer), progress);
     } catch (cause) {
       if (progress.commitSent)
         this.inDoubt = `the connection to node ${node.name} was lost during the commit`;
@@ -150,51 +139,39 @@ class Commit {
     failpoint('transaction-committed');
   }
 
-  /** The caller of a whole transaction can repeat it only with a key. So only the record has the results. */
-  #answer(): Answer {
-    const marker = commitContent({ ...this.#committed, results: undefined });
-    return { marker, record: this.#plan.key && commitContent(this.#committed) };
-  }
-
-  /**
-   * Checks the caller's lease, and writes the marker and the record. Returns the index of the decisions that the node
-   * has.
-   */
-  async #mark(writer: Participant, answer: Answer): Promise<number> {
-    const { client, uses } = writer;
+  #markerOf({ writtenUses, epochs }: Participant): Marker {
     const { uuid, key, fence, level } = this.#plan;
-    const { settings } = this.#parts;
-    const written = [...uses.values()].filter((use) => use.written.size > 0);
+    const committed = this.#committed;
     // Versions of a node that is not confirmed may still get other dots. Others must not wait for those, or store them.
     const isShown =
       this.#writers.length > 1 ||
-      written.some(({ collection }) => levelOf(collection, level, settings) !== 'one');
-    const [first] = written[0]?.written.values() ?? [];
-    const hasTwoPhases = this.#committed.hasTwoPhases === true;
-    const [, , , { rows }] = await settled([
-      writer.raiseEpochs(),
-      fence && assertTopology(client, { kind: 'lease', ...fence }),
-      key && run(client, recordStatement, [uuid, key.request, key.bodyHash, answer.record, hasTwoPhases]),
-      run<{ index: number }>(client, markStatement, [
-        uuid,
-        answer.marker,
-        markersKeptMs,
-        isShown ? first!.dot.origin : null,
-        this.#writers.map(({ node }) => node.name),
-      ]),
-    ]);
-    return rows[0]!.index;
+      writtenUses.some(({ collection }) => levelOf(collection, level, this.#parts.settings) !== 'one');
+    const [first] = writtenUses[0]?.written.values() ?? [];
+    return {
+      uuid,
+      // The caller of a whole transaction can repeat it only with a key. So only the record has the results.
+      answer: commitContent({ ...committed, results: undefined }),
+      record: key && {
+        ...key,
+        content: commitContent(committed),
+        hasTwoPhases: committed.hasTwoPhases === true,
+      },
+      writers: this.#writers.map(({ node }) => node.name),
+      confirmedAs: isShown ? first!.dot.origin : null,
+      fence,
+      epochs,
+    };
   }
 
   async #inTwoPhases(): Promise<Committed> {
     const { uuid: id, deadline } = this.#plan;
     const key = this.#plan.key && { request: this.#plan.key.request, bodyHash: this.#plan.key.bodyHash };
-    const { nodes } = this.#parts.router;
     this.#requireMajority();
     this.#committed = { ...this.#committed, hasTwoPhases: true };
-    const answer = this.#answer();
     const read = await settled(
-      this.#writers.map((writer) => settled([this.#mark(writer, answer), this.#partsOf(writer)])),
+      this.#writers.map((writer) =>
+        settled([writer.transaction.mark(this.#markerOf(writer)), this.#partsOf(writer)]),
+      ),
     );
     const parts = read.flatMap(([, some]) => some);
     this.#checkSize(parts);
@@ -204,7 +181,7 @@ class Commit {
     this.inDoubt = 'the cluster has not decided in time, because it has no leader or no majority';
     const basedOn = Math.max(...read.map(([index]) => index));
     const command = { kind: 'commit-transaction', id, basedOn, key, parts, leases: this.#leases() } as const;
-    const verdict = await decideTransaction(nodes, command, deadline);
+    const verdict = await decideTransaction(this.#parts.replicas.decisions, command, deadline);
     if (verdict === null) throw outcomeUnknown(this.#plan.id, this.inDoubt);
     failpoint('transaction-decided');
     if (!verdict.isCommitted) return this.#abort(verdict.reason!);
@@ -226,14 +203,11 @@ class Commit {
       );
   }
 
-  async #partsOf({ node, client, uses }: Participant): Promise<TransactionPart[]> {
-    const written = [...uses.values()].filter((use) => use.written.size > 0);
+  async #partsOf({ node, transaction, writtenUses }: Participant): Promise<TransactionPart[]> {
     return settled(
-      written.map(async ({ collection, written: rows }) => {
-        const keys = [...rows.keys()].map((id) => keyOf(collection, id));
-        const wanted = { table: collection.table, keys, deadline: this.#plan.deadline };
-        const states = await this.#parts.states.readUncommitted(client, node, wanted);
-        if (states?.size !== keys.length)
+      writtenUses.map(async ({ collection, written: rows }) => {
+        const states = await transaction.readStates(collection, [...rows.keys()], this.#plan.deadline);
+        if (states?.size !== rows.size)
           throw aborted('node', `node ${node.name} cannot read the rows that the transaction has written`);
         return {
           node: node.name,
@@ -260,16 +234,15 @@ class Commit {
   async #prepare(): Promise<void> {
     try {
       await settled(
-        this.#writers.map(async (writer) => {
-          writer.closed();
-          await prepare(writer.client, { id: this.#plan.uuid, node: writer.node.name });
+        this.#writers.map(async ({ transaction }) => {
+          await transaction.prepare(this.#plan.uuid);
           failpoint('transaction-part-prepared');
         }),
       );
     } catch (cause) {
       await this.#endAll('rollback');
       if (this.#writers.length > 1 || !hasCondition(cause, 'feature_not_supported')) throw cause;
-      this.#parts.unpreparable.add(namesOf(writtenUses(this.#writers[0]!)));
+      this.#parts.unpreparable.add(namesOf(this.#writers[0]!.writtenUses));
       throw aborted('node', `${(cause as Error).message}, so a retry commits in one phase`, cause);
     }
   }
@@ -298,7 +271,7 @@ class Commit {
 
   async #abort(reason: string): Promise<Committed> {
     // If this process was frozen, the log may have committed the transaction and forgotten that since.
-    const earlier = await findCommitted(this.#parts.router.nodes, this.#plan.uuid, this.#plan.deadline);
+    const earlier = await findCommitted(this.#parts, this.#plan.uuid, this.#plan.deadline);
     if (earlier !== null) return this.#committed;
     this.inDoubt = null;
     await this.#endAll('rollback');
@@ -310,15 +283,13 @@ class Commit {
   }
 
   /** Returns the nodes on which it has succeeded. The replicators do it on the others. */
-  async #endAll(how: 'commit' | 'rollback'): Promise<string[]> {
+  async #endAll(how: Ending): Promise<string[]> {
     const ended = await Promise.all(
-      this.#writers.map(async ({ node, client }) => {
-        const isEnded = await endPrepared(client, { id: this.#plan.uuid, node: node.name }, how).catch(
-          (cause: unknown) => {
-            if (isConnectionError(cause)) node.noticeLoss();
-            return false;
-          },
-        );
+      this.#writers.map(async ({ node, transaction }) => {
+        const isEnded = await transaction.endPrepared(this.#plan.uuid, how).catch((cause: unknown) => {
+          if (isConnectionError(cause)) node.noticeLoss();
+          return false;
+        });
         if (isEnded && how === 'commit') failpoint('transaction-part-committed');
         return isEnded ? [node.name] : [];
       }),
@@ -326,9 +297,6 @@ class Commit {
     return ended.flat();
   }
 }
-
-const writtenUses = ({ uses }: Participant): Use[] =>
-  [...uses.values()].filter(({ written }) => written.size > 0);
 
 const namesOf = (uses: readonly Use[]): string =>
   uses

@@ -1,5 +1,5 @@
 /**
- * The loop `transactions` of a replicator. It runs rounds of recovery for all nodes (round.pg.ts), and tells the log
+ * The loop `transactions` of a replicator. It runs rounds of recovery for all nodes (round.ts), and tells the log
  * which decisions are finished and which can be forgotten. It asks nothing while the probes show no transaction.
  *
  * A decision is forgotten only while each of its parts is seen to be there. While a node is down, the decisions with a
@@ -7,7 +7,7 @@
  */
 import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { Round, type Page, type RoundOptions } from './round.pg.ts';
+import { Round, type Page, type RoundOptions } from './round.ts';
 import { sharesOf, type DecidedPart } from './standing.ts';
 
 export interface RecoveryOptions extends Omit<RoundOptions, 'gone' | 'signal'> {
@@ -25,12 +25,12 @@ const laggingMs = 60_000;
 const othersEveryMs = 3000;
 
 export function runRecovery(options: RecoveryOptions, schedule: Schedule): Promise<void> {
-  const { nodes, isFirst, logger } = options;
+  const { replicas, isFirst, logger } = options;
   const closer = new Closer();
   let ranAtMs = -Infinity;
   let logged = '';
   return every(schedule, async () => {
-    if (!nodes.haveTransactions || (!isFirst() && monotonicMs() < ranAtMs + othersEveryMs)) return;
+    if (!replicas.nodes.haveTransactions || (!isFirst() && monotonicMs() < ranAtMs + othersEveryMs)) return;
     const round = await Round.begin({ ...options, signal: schedule.signal });
     await round.endPrepared();
     await closer.close(round);

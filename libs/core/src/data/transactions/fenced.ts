@@ -5,21 +5,21 @@
  * is so if a majority confirms the leases after a majority has the rows. After a takeover the replicas must show it.
  */
 import type { LeasesRead } from '../../cluster/leases/reader.ts';
-import { askEach } from '../../cluster/nodes/node.pg.ts';
+import { withEach } from '../../cluster/nodes/routed-node.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease, transactionLease } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { everyReplica } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasRetryCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isKind } from '../../postgres/classify.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
-import { readDigests } from '../../replica/postgres/read-rows.pg.ts';
-import { replicaSets } from '../../replica/expected-topology.ts';
+import { expectedKeys, replicaSets } from '../../replica/expected-topology.ts';
 import { earlierOutcomes, type EarlierOutcome, type EarlierWrite } from '../writes/lost-writes.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
 import type { CommittedRows } from './operations.ts';
-import type { TransactionParts } from './transaction.pg.ts';
+import type { TransactionParts } from './transaction.ts';
 
 /** The lease of a shard's writer, or a transaction lease. */
 export interface ShardLease {
@@ -86,19 +86,23 @@ async function outcomesOf(
 ): Promise<EarlierOutcome[]> {
   if (writes.length === 0) return [];
   // A replica that lacks a write may still run a transaction that replaces it.
-  const ids = writes.map(({ id }) => id);
-  const answers = await askEach(
-    nodes.all.filter(({ isUp }) => isUp),
-    Math.min(askMs, remainingMs(deadline)),
-    (client) => readDigests(client, collection, ids),
-  );
-  for (const one of answers) {
-    const lacks = ({ id, shard, dot }: EarlierWrite): boolean =>
-      everyReplica(replicaSets(collection, shard, nodes)).includes(one.node.name) &&
-      !('answer' in one && covers(one.answer.get(id)?.seen ?? {}, dot));
-    if (writes.some(lacks))
-      return writes.map(() => new PgquorumError('not_ready', `node ${one.node.name} lacks its rows so far`));
-  }
+  const heldBy = (name: string): EarlierWrite[] =>
+    writes.filter(({ shard }) => everyReplica(replicaSets(collection, shard, nodes)).includes(name));
+  const asked = nodes.all.filter(({ isUp, name }) => isUp && heldBy(name).length > 0);
+  const answers = await withEach(asked, Math.min(askMs, remainingMs(deadline)), async (node, within) => {
+    const items = heldBy(node.name);
+    const keys = expectedKeys({ collection, deadline: within }, items, nodes);
+    const digests = await replicas
+      .of(node)
+      .readVersions(keys)
+      .catch((cause: unknown) => {
+        if (!isKind(cause, 'stale-map') && !hasRetryCode(cause)) throw cause;
+      });
+    return items.every(({ id, dot }) => covers(digests?.get(id)?.seen ?? {}, dot));
+  });
+  const lacking = answers.find((one) => !('answer' in one && one.answer))?.node;
+  if (lacking !== undefined)
+    return writes.map(() => new PgquorumError('not_ready', `node ${lacking.name} lacks its rows so far`));
   const leaseOf = collection.writers === undefined ? transactionLease : shardLease;
   return earlierOutcomes(replicas, { collection, deadline, level: 'quorum', onTimeout: 'fail' }, writes, {
     guard: {

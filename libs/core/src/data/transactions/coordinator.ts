@@ -3,10 +3,10 @@
  * one after the other. All arguments and answers are plain JSON, except signals.
  *
  * An open transaction exists only in the process that began it, which its id names. The outcome of an ended one is in
- * the nodes, so any process can answer a repeated commit (outcome.pg.ts).
+ * the nodes, so any process can answer a repeated commit (outcome.ts).
  */
 import { createHash } from 'node:crypto';
-import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
+import { markersKeptMs } from '../../cluster/transactions/port.ts';
 import { parseFence } from '../../cluster/topology/lease-names.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { strongest, weakest } from '../../model/consistency.ts';
@@ -27,16 +27,15 @@ import {
   wallClockMs,
   type Timer,
 } from '../../platform/runtime.ts';
-import { runsAtOnce, transactionsAtOnce } from '../../postgres/connection-shares.ts';
+import { runsAtOnce } from '../../postgres/connection-shares.ts';
 import { deadlineIn, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { checkIdempotencyKey, defaultTimeoutMs } from '../writes/options.ts';
 import { idWithBody } from '../writes/request.ts';
-import { CatchUp } from './catch-up.pg.ts';
 import { NodeChooser } from './choose-nodes.ts';
-import { commit, writersOf, type CommitPlan } from './commit.pg.ts';
+import { commit, writersOf, type CommitPlan } from './commit.ts';
 import { aborted, abortReasonOf, outcomeUnknown, type AbortReason } from './errors.ts';
-import { abortAttempt, attemptKey, findByKey, replicateCommit } from './keys.pg.ts';
-import { LeaseHolders } from './lease-holders.pg.ts';
+import { abortAttempt, attemptKey, findByKey, replicateCommit } from './keys.ts';
+import { LeaseHolders } from './lease-holders.ts';
 import { headOf, isRead, type OperationResult } from './operations.ts';
 import {
   acknowledge,
@@ -45,9 +44,8 @@ import {
   type CommitAnswer,
   type Committed,
   type KeyAtLevel,
-} from './outcome.pg.ts';
-import { TransactionSessions } from './session.pg.ts';
-import { levelOf, Transaction, type TransactionParts } from './transaction.pg.ts';
+} from './outcome.ts';
+import { levelOf, Transaction, type TransactionParts } from './transaction.ts';
 
 export interface TransactionCall {
   /** Only the caller that has begun a transaction can use it. */
@@ -108,7 +106,7 @@ export type TransactionEnd =
 
 export interface CoordinatorOptions extends Pick<
   TransactionParts,
-  'settings' | 'router' | 'replicator' | 'states' | 'leases'
+  'settings' | 'router' | 'replicator' | 'replicas' | 'leases'
 > {
   readonly onEnd?: (end: TransactionEnd) => void;
 }
@@ -187,15 +185,13 @@ export class Coordinator {
   #isClosed = false;
 
   constructor({ onEnd = () => undefined, ...given }: CoordinatorOptions) {
-    const { router, settings } = given;
+    const { router, replicas, settings } = given;
     this.#onEnd = onEnd;
     this.#parts = {
       ...given,
       chooser: new NodeChooser(router, settings.failureTimeoutMs),
-      holders: new LeaseHolders(router.nodes),
+      holders: new LeaseHolders(router.nodes, replicas),
       unpreparable: new Set(),
-      catchUp: new CatchUp(router),
-      sessions: new TransactionSessions(router.nodes, transactionsAtOnce(settings)),
     };
   }
 
@@ -217,7 +213,8 @@ export class Coordinator {
         since: new Date(beganMs).toISOString(),
         ageMs: wallClockMs() - beganMs,
         expiresAt: new Date(beganMs + deadline.timeoutMs).toISOString(),
-        nodes: transaction?.participants.flatMap(({ node, isLost }) => (isLost ? [] : [node.name])) ?? [],
+        nodes:
+          transaction?.participants.flatMap((one) => (one.transaction.isLost ? [] : [one.node.name])) ?? [],
       };
     });
   }
@@ -344,7 +341,7 @@ export class Coordinator {
   async close(): Promise<void> {
     this.#isClosed = true;
     await this.drain(0);
-    await Promise.all([this.#parts.sessions.close(), this.#parts.holders.close()]);
+    await Promise.all([this.#parts.replicas.close(), this.#parts.holders.close()]);
   }
 
   #newId(principal: string): string {
@@ -442,7 +439,7 @@ export class Coordinator {
         await this.#checkFence(plan);
         return this.#onceByKey(
           plan,
-          (of) => attemptKey(this.#parts.router, { ...plan, key: of }, writers),
+          (of) => attemptKey(this.#parts, { ...plan, key: of }, writers),
           () => commit(this.#parts, transaction, plan),
         );
       });
@@ -562,7 +559,7 @@ export class Coordinator {
         'transaction_not_found',
         'the transaction is so old that its outcome is forgotten',
       );
-    const committed = await settleOutcome(this.#parts.router.nodes, { id, uuid, beganMs }, deadline);
+    const committed = await settleOutcome(this.#parts, { id, uuid, beganMs }, deadline);
     if (committed === null)
       throw aborted('ended', 'the transaction is not open any more, and has not committed');
     return committed;

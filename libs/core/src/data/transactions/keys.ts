@@ -8,8 +8,7 @@
  * `attempt`. A later try on other nodes commits only after one of those has said that the attempt never will: the
  * record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
  */
-import { insertRecords } from '../../changelog/request-records.pg.ts';
-import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import { withFirst, type RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
@@ -18,21 +17,19 @@ import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { Replicas } from '../../replica/port.ts';
-import { recordsOn } from '../../replica/postgres/requests.pg.ts';
-import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import type { Router } from '../routing/router.ts';
 import { findRecords, isMajorityUp, replicateRecord, storeRecord } from '../writes/records.ts';
 import { aborted } from './errors.ts';
-import { commitContent, type Committed, type KeyAtLevel } from './outcome.pg.ts';
+import { commitContent, type Committed, type KeyAtLevel } from './outcome.ts';
+import type { TransactionReplicas } from './port.ts';
+import type { TransactionParts } from './transaction.ts';
 
 export interface KeyedPlan {
   readonly uuid: string;
   readonly key: KeyAtLevel;
   readonly deadline: Deadline;
 }
-
-const lockTimeoutMs = 500;
 
 const recordOf = (
   { request, bodyHash }: TransactionKey,
@@ -44,7 +41,7 @@ const recordOf = (
 const contentOf = ({ kind, content }: RequestRecord): Committed[] =>
   kind === 'commit' && content !== null ? [parseLossless(content) as Committed] : [];
 
-/** A commit in one phase may be superseded by a try under a later lease (fenced.pg.ts). Other commits are final. */
+/** A commit in one phase may be superseded by a try under a later lease (fenced.ts). Other commits are final. */
 const lineOf = ({ leases }: Committed): number =>
   leases === undefined ? Number.MAX_SAFE_INTEGER : Math.max(0, ...leases.map(({ line }) => line));
 
@@ -75,9 +72,9 @@ export const findByKey = async (
  * stored before it looks.
  */
 export async function attemptKey(
-  { nodes, replicas }: ReplicaRouter,
+  { router: { nodes, replicas }, replicas: transactions }: TransactionParts,
   { uuid, key, deadline }: KeyedPlan,
-  writers: readonly Node[],
+  writers: readonly RoutedNode[],
 ): Promise<Committed | null> {
   const level = key.level === 'one' ? 'one' : 'quorum';
   // The transaction should not wait for the nodes while it has locks.
@@ -101,7 +98,7 @@ export async function attemptKey(
     // If all nodes of the attempt were removed, a commit that only they had is lost.
     const members = others.flatMap((other) => nodes.byName(other) ?? []);
     if (members.length === 0) continue;
-    committed = await endAttempt(members, { uuid: name, key, deadline });
+    committed = await endAttempt(transactions, members, { uuid: name, key, deadline });
     ended.add(name);
   }
   return committed;
@@ -109,18 +106,15 @@ export async function attemptKey(
 
 /** Asks one of the nodes of an attempt. Returns null if that has not committed. It then never will. */
 async function endAttempt(
-  writers: readonly Node[],
+  replicas: TransactionReplicas,
+  writers: readonly RoutedNode[],
   { uuid, key, deadline }: KeyedPlan,
 ): Promise<Committed | null> {
   try {
-    return await onFirst(writers, deadline, (client) =>
-      transactionWith(client, { settings: { lock_timeout: lockTimeoutMs } }, async () => {
-        await client.query('select pgquorum.lock_request($1)', [key.request]);
-        const committed = committedOf(await recordsOn(client, key), key);
-        if (committed === null)
-          await insertRecords(client, [recordOf(key, 'abort', uuid)], { isOrigin: true });
-        return committed;
-      }),
+    const abort = recordOf(key, 'abort', uuid);
+    return committedOf(
+      await withFirst(writers, (node) => replicas.of(node).endAttempt(abort, deadline)),
+      key,
     );
   } catch (cause) {
     const isSilent = isNodeFailure(cause) || hasRetryCode(cause);
@@ -136,13 +130,13 @@ async function endAttempt(
 
 /** For an attempt that has certainly not committed. Later tries then need not ask its nodes, which may be down. */
 export const abortAttempt = (
-  { nodes, replicas }: ReplicaRouter,
+  { nodes, replicas }: Router,
   { uuid, key, deadline }: KeyedPlan,
 ): Promise<unknown> => storeRecord(replicas, nodes.anyOrder(), deadline, recordOf(key, 'abort', uuid));
 
 /** Returns the level that the record of a committed transaction has reached. */
 export async function replicateCommit(
-  { nodes, replicas }: ReplicaRouter,
+  { nodes, replicas }: Router,
   committed: Committed & { readonly key: KeyAtLevel },
   { level, deadline }: { readonly level: Consistency; readonly deadline: Deadline },
 ): Promise<Consistency> {

@@ -1,15 +1,15 @@
 /**
  * One open transaction: it sends each operation to the nodes of its shards (choose-nodes.ts), and collects the results.
- * commit.pg.ts ends it. Only one call may run at a time.
+ * commit.ts ends it. Only one call may run at a time.
  *
  * From its first locking read beyond ONE, a transaction is **fenced**: it uses each shard with several replicas only on
  * the node that holds its lease, and commits only while that node does.
  */
 import { createHash } from 'node:crypto';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import type { LeaseReader } from '../../cluster/leases/reader.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { shardOf } from '../../model/placement/partitioning.ts';
+import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import { versionView } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -24,17 +24,15 @@ import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { resultOf } from '../reads/stored-vector.ts';
 import type { StoredRow } from '../../replica/port.ts';
 import { expectWriting } from '../../replica/expected-topology.ts';
-import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { shardsFrom } from '../rows/scanner.pg.ts';
+import type { Router } from '../routing/router.ts';
 import type { Filter } from '../search/filter.ts';
 import type { LevelContext } from '../writes/acknowledgement.ts';
+import { catchUpAll, keysBehind, needsCatchUp } from '../writes/catch-up.ts';
 import type { KeyItem, RequestIdentity } from '../../replica/writes.ts';
 import type { QuorumReplicator } from '../writes/quorum-replicator.ts';
-import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
-import type { CatchUp } from './catch-up.pg.ts';
 import type { NodeChooser, ShardOf } from './choose-nodes.ts';
 import { aborted, abortReasonOf, failureOf } from './errors.ts';
-import type { Holder, LeaseHolders } from './lease-holders.pg.ts';
+import type { Holder, LeaseHolders } from './lease-holders.ts';
 import {
   headOf,
   inOperation,
@@ -46,8 +44,8 @@ import {
   type OperationResult,
   type TransactionVector,
 } from './operations.ts';
-import { Participant, type Versioned } from './participant.pg.ts';
-import type { TransactionSessions } from './session.pg.ts';
+import { Participant, type Versioned } from './participant.ts';
+import type { TransactionReplicas } from './port.ts';
 
 export type TransactionSettings = Pick<
   Settings,
@@ -63,16 +61,14 @@ export type TransactionSettings = Pick<
 /** The parts that all transactions of a process share. */
 export interface TransactionParts {
   readonly settings: TransactionSettings;
-  readonly router: ReplicaRouter;
+  readonly router: Router;
   readonly replicator: QuorumReplicator;
-  readonly states: ReplicaStates;
-  readonly leases: LeaseReader;
+  readonly replicas: TransactionReplicas;
+  readonly leases: Pick<LeaseReader, 'read'>;
   readonly chooser: NodeChooser;
   readonly holders: LeaseHolders;
   /** The collections whose transactions Postgres has refused to prepare, because a trigger used NOTIFY. */
   readonly unpreparable: Set<string>;
-  readonly catchUp: CatchUp;
-  readonly sessions: TransactionSessions;
 }
 
 export interface TransactionPlan {
@@ -109,11 +105,11 @@ const readBytesMax = 8 * 1024 * 1024;
 export class Transaction {
   readonly #parts: TransactionParts;
   readonly #plan: TransactionPlan;
-  readonly #participants = new Map<Node, Participant>();
+  readonly #participants = new Map<RoutedNode, Participant>();
   /** The transaction keeps the shard maps that it has seen first. A node refuses them if they are out of date. */
   readonly #collections = new Map<string, CollectionRow>();
   /** The keys of both maps come from `placeOf`. */
-  readonly #places = new Map<string, Node>();
+  readonly #places = new Map<string, RoutedNode>();
   readonly #holders = new Map<string, Holder>();
   readonly #cut = new AbortController();
   /** Two transactions in a deadlock between nodes should not both give up. */
@@ -222,7 +218,7 @@ export class Transaction {
     this.#participants.clear();
     const withinMs = Math.max(0, ...participants.map(({ node }) => sessionTimeoutMs(node.address, 1000)));
     const timer = setTimer(() => this.cut(), withinMs);
-    const reasons = await Promise.all(participants.map((one) => one.end(failure)));
+    const reasons = await Promise.all(participants.map((one) => one.transaction.end(failure)));
     clearTimer(timer);
     return reasons;
   }
@@ -263,11 +259,11 @@ export class Transaction {
   }
 
   /** Divides the operations among the nodes, and checks before the first write that they can commit together. */
-  async #assign(operations: readonly Operation[], deadline: Deadline): Promise<Map<Node, Step[]>> {
+  async #assign(operations: readonly Operation[], deadline: Deadline): Promise<Map<RoutedNode, Step[]>> {
     const { chooser, replicator } = this.#parts;
     const shardsOf = (one: Operation): readonly ShardNumber[] =>
       one.kind === 'delete-where'
-        ? (one.shards ?? shardsFrom(one.collection, 0))
+        ? (one.shards ?? shardsFrom(one.collection.table, 0))
         : [...new Set(one.items.map(({ shard }) => shard))];
     const wanted = operations.map((operation) =>
       shardsOf(operation).map((shard) => ({ collection: operation.collection, shard })),
@@ -282,7 +278,7 @@ export class Transaction {
     )
       await this.#fence(deadline);
     await this.#findHolders(wanted.flat(), deadline);
-    const steps = new Map<Node, Step[]>();
+    const steps = new Map<RoutedNode, Step[]>();
     for (const [at, operation] of operations.entries()) {
       const byNode = Map.groupBy(wanted[at]!, (of) => {
         const place = placeOf(of);
@@ -310,7 +306,7 @@ export class Transaction {
     return (
       this.#isFenced &&
       collection.definition.replicationFactor !== 1 &&
-      this.#parts.catchUp.isNeeded(this.#context(collection, deadline), shard)
+      needsCatchUp(this.#parts.router, this.#context(collection, deadline), shard)
     );
   }
 
@@ -354,28 +350,30 @@ export class Transaction {
               `node ${node.name}`,
           );
         await participant.useLeases(collection, holders);
-        if ((await this.#parts.catchUp.behind(this.#context(collection, deadline), node, items)).length > 0)
+        if (
+          (await keysBehind(this.#parts.router, this.#context(collection, deadline), node, items)).length > 0
+        )
           throw aborted('conflict', `another node may have changed a written row of ${collection.name}`);
       }
   }
 
-  async #join(node: Node): Promise<void> {
+  async #join(node: RoutedNode): Promise<void> {
     if (this.#participants.has(node)) return;
-    const session = await this.#parts.sessions.hold(node, this.#cut.signal);
     const limits = {
       timeoutMs: remainingMs(this.#plan.deadline),
       lockTimeoutMs: this.#lockTimeoutMs,
       request: this.#plan.whole?.request ?? null,
     };
-    this.#participants.set(node, new Participant(node, session, limits));
+    const transaction = await this.#parts.replicas.of(node).begin(limits, this.#cut.signal);
+    this.#participants.set(node, new Participant(node, transaction));
   }
 
-  async #requirePrepared(steps: ReadonlyMap<Node, readonly Step[]>): Promise<void> {
+  async #requirePrepared(steps: ReadonlyMap<RoutedNode, readonly Step[]>): Promise<void> {
     const writing = this.participants.filter(
       ({ node, hasWritten }) => hasWritten || steps.get(node)?.some(({ operation }) => isWrite(operation)),
     );
     if (writing.length < 2) return;
-    const allowed = await settled(writing.map((one) => one.allowsPrepared()));
+    const allowed = await settled(writing.map((one) => one.transaction.allowsPrepared()));
     const names = (some: readonly Participant[]): string => some.map(({ node }) => node.name).join(', ');
     if (allowed.includes(false))
       throw new PgquorumError(
@@ -393,7 +391,7 @@ export class Transaction {
     return { collection, deadline, level: this.#levelOf(collection), onTimeout: 'fail' };
   }
 
-  async #run(node: Node, step: Step, deadline: Deadline): Promise<OperationResult> {
+  async #run(node: RoutedNode, step: Step, deadline: Deadline): Promise<OperationResult> {
     const participant = this.#participants.get(node)!;
     const { operation, shards } = step;
     const { collection } = operation;
@@ -435,18 +433,24 @@ export class Transaction {
     return (await settled([entered, leased, work()]))[2];
   }
 
-  /** The copy may wait for a lock of another transaction, so it has the same time limit as such a wait. */
+  /**
+   * Beyond ONE, a transaction must see each write that was acknowledged at QUORUM before. Its node may lack one, because
+   * other writes go to any replica. So the versions are compared, and rows are copied if they differ, which is rare.
+   *
+   * The copy is written on another connection, so keys that this transaction holds are left out. It may wait for a lock
+   * of another transaction, so it has the same time limit as such a wait.
+   */
   async #catchUp(participant: Participant, context: LevelContext, items: readonly KeyItem[]): Promise<void> {
     const { node } = participant;
     const { collection, deadline } = context;
     const withinMs = Math.min(remainingMs(deadline), sessionTimeoutMs(node.address, this.#lockTimeoutMs));
     const others = items.filter(({ id }) => !participant.holds(collection, id));
+    const [{ router }, limited] = [
+      this.#parts,
+      { ...context, deadline: deadlineIn(withinMs, this.#cut.signal) },
+    ];
     try {
-      await this.#parts.catchUp.bring(
-        { ...context, deadline: deadlineIn(withinMs, this.#cut.signal) },
-        node,
-        others,
-      );
+      await catchUpAll(router, limited, node, await keysBehind(router, limited, node, others));
     } catch (cause) {
       if (!hasCode(cause, 'timeout')) throw cause;
       throw aborted(
@@ -463,16 +467,21 @@ export class Transaction {
     context: LevelContext,
     { filter, shards }: { readonly filter: Filter | null; readonly shards: readonly ShardNumber[] },
   ): Promise<Versioned[]> {
-    const { collection } = context;
+    const { router, replicas } = this.#parts;
+    const { collection, deadline } = context;
     const wanted = () => ({ filter, shards, max: this.#bytesLeft / rowBytes });
-    const elsewhere = await this.#parts.catchUp.find(context, wanted());
+    const replicated = shards.filter((shard) => needsCatchUp(router, context, shard));
+    const elsewhere =
+      replicated.length === 0
+        ? []
+        : await replicas.findOnMajority(collection, { ...wanted(), shards: replicated }, deadline);
     if (elsewhere.length > wanted().max) this.#count(elsewhere.length * rowBytes);
     const toItem = (id: string): KeyItem => ({ id, shard: shardOf(id, collection.definition) });
     await this.#catchUp(participant, context, elsewhere.map(toItem));
     const seen = new Set(elsewhere);
     const deleted: Versioned[] = [];
     for (const tried = new Set<string>(); ;) {
-      const ids = (await participant.find(collection, wanted())).filter((id) => !tried.has(id));
+      const ids = (await participant.transaction.find(collection, wanted())).filter((id) => !tried.has(id));
       if (ids.length === 0) return deleted;
       this.#count(ids.length * rowBytes);
       await this.#catchUp(participant, context, ids.filter((id) => !seen.has(id)).map(toItem));

@@ -1,17 +1,10 @@
 /**
  * The outcome of a transaction that has ended: how any gateway finds it in the nodes, and how it waits for the
- * consistency level. Each node that has written has a marker with all that a repeated commit needs. keys.pg.ts
+ * consistency level. Each node that has written has a marker with all that a repeated commit needs. keys.ts
  * finds a transaction by its idempotency key.
  */
-import type pg from 'pg';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { Fence } from '../../cluster/topology/lease-names.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
-import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
-import { preparedSql } from '../../cluster/transactions/prepared.pg.ts';
-import { statement } from '../../collections/write-statements.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
@@ -22,17 +15,15 @@ import { wallClockMs } from '../../platform/runtime.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import { deadlineIn, remainingMs, type Deadline } from '../../postgres/deadline.ts';
-import { hasCondition } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
-import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { CommittedWrite, LevelOptions } from '../writes/acknowledgement.ts';
 import { tokenText } from '../../replica/token.ts';
-import { run } from '../../replica/postgres/transaction.pg.ts';
 import { tokenOfWrites } from '../writes/write-token.ts';
 import { outcomeUnknown } from './errors.ts';
-import { confirmCommit, type ShardLease } from './fenced.pg.ts';
+import { confirmCommit, type ShardLease } from './fenced.ts';
 import type { CommittedRows, OperationResult } from './operations.ts';
-import { levelOf, type TransactionParts } from './transaction.pg.ts';
+import { levelOf, type TransactionParts } from './transaction.ts';
+import type { TransactionReplica } from './port.ts';
 
 /** With the level that the record of the key must reach. */
 export type KeyAtLevel = TransactionKey & { readonly level: Consistency };
@@ -69,12 +60,16 @@ const askMs = 2000;
 const pollMs = 100;
 
 /** The answers of all nodes. Null stands for a node that has not answered. */
-function askAll<T>(nodes: Nodes, deadline: Deadline, ask: (client: pg.PoolClient, node: Node) => Promise<T>) {
+function askAll<T>(
+  { router, replicas }: TransactionParts,
+  deadline: Deadline,
+  ask: (replica: TransactionReplica, deadline: Deadline) => Promise<T>,
+) {
   return Promise.all(
-    nodes.all.map(async (node): Promise<T | null> => {
+    router.nodes.all.map(async (node): Promise<T | null> => {
       const withinMs = Math.min(sessionTimeoutMs(node.address, askMs), remainingMs(deadline));
       try {
-        return await node.run(deadlineIn(withinMs, deadline.signal), (client) => ask(client, node));
+        return await ask(replicas.of(node), deadlineIn(withinMs, deadline.signal));
       } catch (cause) {
         if (isNodeFailure(cause) || hasRetryCode(cause)) return null;
         throw cause;
@@ -83,96 +78,39 @@ function askAll<T>(nodes: Nodes, deadline: Deadline, ask: (client: pg.PoolClient
   );
 }
 
-const markersStatement = statement(
-  'select m.answer from pgquorum.transaction_marker m where m.id = $1 and m.is_committed',
-);
-
 /** Returns null if no node that answers has a part of the transaction. */
 export async function findCommitted(
-  nodes: Nodes,
+  parts: TransactionParts,
   uuid: string,
   deadline: Deadline,
 ): Promise<Committed | null> {
-  const found = await askAll(nodes, deadline, (client) =>
-    run<{ answer: string | null }>(client, markersStatement, [uuid]),
-  );
-  const answers = found.flatMap((one) => one?.rows.map(({ answer }) => answer) ?? []);
+  const found = await askAll(parts, deadline, (replica, within) => replica.readMarkers(uuid, within));
+  const answers = found.flatMap((one) => one ?? []);
   if (answers.length === 0) return null;
   // Markers of a redo have no answer.
   const answer = answers.find((one) => one !== null);
   return answer === undefined ? { id: uuid, level: null, rows: [] } : (parseLossless(answer) as Committed);
 }
 
-/** `lost`: no node has it, but a database that could have committed it is gone. */
-type Finding = 'committed' | 'aborted' | 'open' | 'lost' | 'never';
-
-const findingSql = `select case
-    when exists (select from pgquorum.transaction_marker m where m.id = $1 and m.is_committed) then 'committed'
-    else (select case when d.is_committed then 'committed' else 'aborted' end
-      from pgquorum.transaction_decision d where d.id = $1) end as finding,
-  exists (select from ${preparedSql} p where p.id = $1) as "isPrepared"`;
-
-const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committed, expires_at)
-  values ($1, $2, false, clock_timestamp() + interval '${markersKeptMs} ms') on conflict do nothing`;
-
-/**
- * Says what the lack of a marker means. A commit with one phase has its only marker on its node, but its rows may be on
- * the other replicas. So all members must have been asked, and none may have lost commits since the transaction began.
- */
-const absenceSql = `select case
-    when not ${confirmedSql} or exists (select from pgquorum.member m where not m.retired and m.name <> all ($1))
-      then 'open'
-    when exists (select from pgquorum.member m where m.lost_at > clock_timestamp() - $2::float8 * interval '1 ms')
-      then 'lost'
-    else 'never' end as finding
-  from pgquorum.node n`;
-
 /** The clock of the gateway that began a transaction may be ahead by this much. */
 const aheadMs = 5000;
-
-/** Afterwards the transaction cannot begin to commit on this node any more. */
-async function blockOn(
-  client: pg.PoolClient,
-  node: Node,
-  {
-    uuid,
-    ageMs,
-    asked,
-  }: { readonly uuid: string; readonly ageMs: number; readonly asked: readonly string[] },
-): Promise<Finding> {
-  const find = async () =>
-    (await client.query<{ finding: Finding | null; isPrepared: boolean }>(findingSql, [uuid])).rows[0]!;
-  const before = await find();
-  if (before.finding !== null || before.isPrepared) return before.finding ?? 'open';
-  try {
-    await transactionWith(client, { settings: { lock_timeout: pollMs } }, () =>
-      client.query(blockSql, [uuid, node.name]),
-    );
-  } catch (cause) {
-    if (hasCondition(cause, 'lock_not_available')) return 'open';
-    throw cause;
-  }
-  const { rows } = await client.query<{ finding: Finding }>(absenceSql, [asked, ageMs]);
-  return (await find()).finding ?? rows[0]!.finding;
-}
 
 /**
  * For a transaction whose gateway cannot tell the outcome, or is gone. Returns null if it has not committed, and makes
  * sure that it never does. If it is prepared, this waits until a replicator has had it decided.
  */
 export async function settleOutcome(
-  nodes: Nodes,
+  parts: TransactionParts,
   { id, uuid, beganMs }: { readonly id: string; readonly uuid: string; readonly beganMs: number },
   deadline: Deadline,
 ): Promise<Committed | null> {
   let notKnown: unknown;
   const settle = async (): Promise<Committed | 'never' | null> => {
-    const asked = nodes.all.map(({ name }) => name);
-    const findings = await askAll(nodes, deadline, (client, node) =>
-      blockOn(client, node, { uuid, asked, ageMs: wallClockMs() - beganMs + aheadMs }),
-    );
+    const asked = parts.router.nodes.all.map(({ name }) => name);
+    const question = { uuid, asked, ageMs: wallClockMs() - beganMs + aheadMs };
+    const findings = await askAll(parts, deadline, (replica, within) => replica.block(question, within));
     const isCommitted = findings.includes('committed');
-    const found = isCommitted ? await findCommitted(nodes, uuid, deadline) : null;
+    const found = isCommitted ? await findCommitted(parts, uuid, deadline) : null;
     if (found !== null) return { ...found, id };
     if (!isCommitted && (findings.includes('aborted') || findings.every((one) => one === 'never')))
       return 'never';

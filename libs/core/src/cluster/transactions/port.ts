@@ -1,0 +1,132 @@
+/**
+ * The part of the port to a replica that decides and recovers transactions with two phases. decide.ts, round.ts and
+ * recovery.ts ask a node only through it. replica.pg.ts implements it with Postgres. The rest of the port is in
+ * replica/port.ts, which also lists the errors, and in data/transactions/port.ts.
+ */
+import type { WriteChange } from '../../model/changes/change.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import type { RoutedNode, RoutedNodes } from '../nodes/routed-node.ts';
+import type { Topology } from '../topology/topology.ts';
+import type {
+  AbortCommand,
+  CommitCommand,
+  SettleCommand,
+  TransactionDecision,
+} from '../topology/transaction-state.ts';
+import type { DecidedPart, Evidence, Share, Trace } from './standing.ts';
+
+export interface DecisionReplicas<N extends RoutedNode = RoutedNode> {
+  readonly nodes: RoutedNodes<N>;
+  of(node: N): DecisionReplica;
+  /** It may keep a session to each node, until it is disposed of. */
+  openRedoer(): PartRedoer<N>;
+}
+
+export interface DecisionReplica {
+  /** Gives the command to the Raft log. Returns null if the node has no decision about its id after `waitMs`. */
+  decide(
+    command: CommitCommand | AbortCommand,
+    waitMs: number,
+    deadline: Deadline,
+  ): Promise<SeenVerdict | null>;
+  /** Does not wait for the log, so the command may get lost. */
+  propose(command: SettleCommand, deadline: Deadline): Promise<unknown>;
+  /** The second phase. Returns false if the node has no such prepared transaction, or another session is ending it. */
+  endPrepared(part: PreparedPart, how: Ending, deadline: Deadline): Promise<boolean>;
+
+  readOverview(deadline: Deadline): Promise<Overview>;
+  readEvidence(ids: readonly string[], deadline: Deadline): Promise<Evidence[]>;
+  readHoldings(ids: readonly string[], deadline: Deadline): Promise<Holdings>;
+  /** The topology, with at least its nodes and collections. */
+  readPlacement(deadline: Deadline): Promise<Topology>;
+  /** Returns at most `decisionsPerPage`, the oldest first. */
+  readDecisions(wanted: WantedDecisions, deadline: Deadline): Promise<Decided[]>;
+  /** Returns null if the decision was forgotten in the meantime. */
+  readWriteSet(part: DecidedPart, deadline: Deadline): Promise<WriteSet | null>;
+  /** The size of all write sets in the log. */
+  readWriteSetBytes(deadline: Deadline): Promise<number>;
+  emitEvents(events: readonly TransactionEvent[], deadline: Deadline): Promise<void>;
+}
+
+export interface PartRedoer<N extends RoutedNode = RoutedNode> extends AsyncDisposable {
+  /** Merges the node's shares of a write set and writes the marker, in one transaction. May be repeated. */
+  redo(node: N, writeSet: WriteSet, shares: readonly Share[]): Promise<void>;
+}
+
+export type Ending = 'commit' | 'rollback';
+
+export type Verdict = Pick<TransactionDecision, 'isCommitted' | 'reason'>;
+
+/** With the Raft member that leads, as far as the node knows. */
+export type SeenVerdict = Verdict & { readonly leader: number | null };
+
+/** The time that a node has to answer a question of recovery. */
+export const askMs = 5000;
+
+/** How long a commit can be repeated by its id alone. It must be longer than any transaction. */
+export const markersKeptMs = 15 * 60_000;
+
+export interface PreparedPart {
+  /** A uuid. */
+  readonly id: string;
+  readonly node: string;
+}
+
+export interface Overview {
+  /** How far the node has the decisions. */
+  readonly index: number;
+  readonly hasDecisions: boolean;
+  /** Whether a process runs its Raft member. */
+  readonly takesProposals: boolean;
+  readonly prepared: readonly (PreparedPart & { readonly ageMs: number })[];
+}
+
+export interface Decided {
+  readonly id: string;
+  readonly index: number;
+  readonly ageMs: number;
+  /** Null until it is finished. */
+  readonly finishedForMs: number | null;
+  /** None if it was aborted. */
+  readonly parts: readonly DecidedPart[];
+}
+
+export interface WantedDecisions {
+  readonly afterIndex: number;
+  /** A finished decision is only read after this time, or if one of its nodes may have lost its part. */
+  readonly finishedForMs: number;
+  /** The nodes that answer. Nothing can be done about a finished part of another node, until that is removed. */
+  readonly reached: readonly string[];
+  /** These nodes count as removed. */
+  readonly gone: readonly string[];
+}
+
+export const decisionsPerPage = 500;
+
+/** The parts that a node has of some transactions, and how far the change logs are there. */
+export interface Holdings {
+  readonly number: number;
+  readonly isConfirmed: boolean;
+  /** The end of its WAL, which is after the commits of these parts. */
+  readonly position: number;
+  /** Origin -> how far this node has applied its WAL. An origin is missing during a resync. */
+  readonly applied: Readonly<Record<number, number>>;
+  /** The collections that have changes which the node could not apply yet. */
+  readonly parked: readonly string[];
+  readonly traceOf: (part: PreparedPart) => Trace;
+}
+
+export interface WriteSet {
+  readonly part: DecidedPart;
+  readonly request: string | null;
+  readonly bodyHash: string | null;
+  readonly states: readonly WriteChange[];
+}
+
+export interface TransactionEvent {
+  readonly happened: 'in-doubt' | 'committed' | 'aborted' | 'redone' | 'failed';
+  readonly transaction: string;
+  /** For `failed`: the number of the node on which it cannot be settled, and why. */
+  readonly replica?: number;
+  readonly problem?: string;
+}

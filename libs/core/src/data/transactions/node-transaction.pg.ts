@@ -1,0 +1,315 @@
+/** A transaction on one node (port.ts): a Postgres transaction on a connection that it keeps between requests. */
+import type pg from 'pg';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import { markersKeptMs, type Ending } from '../../cluster/transactions/port.ts';
+import { endPrepared, prepare } from '../../cluster/transactions/prepared.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { sentAs, tableNameOf, type CollectionTable } from '../../collections/definition.ts';
+import { inVersions } from '../../collections/key-sql.ts';
+import { hasAnyIdSql, hasIdSql } from '../../collections/row-address.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { lockRowsStatement, statement } from '../../collections/write-statements.ts';
+import { transactionGroup } from '../../collections/writers.ts';
+import type { WriteChange } from '../../model/changes/change.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
+import { textArray } from '../../postgres/binary-array.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { socketOf } from '../../postgres/driver/fields.pg.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
+import { settled } from '../../postgres/settled.ts';
+import { committingAtOnce, rollBack, type CommitProgress } from '../../postgres/transaction.pg.ts';
+import type { ExpectedTopology } from '../../replica/expected-topology.ts';
+import type { StoredRow } from '../../replica/port.ts';
+import { patchOne } from '../../replica/postgres/patch-transaction.pg.ts';
+import { readRows } from '../../replica/postgres/read-rows.pg.ts';
+import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
+import { assertTopology } from '../../replica/postgres/topology-check.pg.ts';
+import {
+  beginWrite,
+  byBytes,
+  deleteItems,
+  nameModel,
+  run,
+  upsertItems,
+  type TransactionOptions,
+} from '../../replica/postgres/transaction.pg.ts';
+import {
+  keyOf,
+  type KeyItem,
+  type PatchItem,
+  type RequestIdentity,
+  type WriteItem,
+  type WrittenKey,
+  type WrittenPatch,
+} from '../../replica/writes.ts';
+import { changeRows } from '../rows/changer.pg.ts';
+import { indexesFor, readPage, type Page, type PageWanted } from '../rows/page.pg.ts';
+import { rowFilterSql } from '../search/filter-sql.ts';
+import type { Filter } from '../search/filter.ts';
+import type { HeldLease, Marker, NodeTransaction, RowsWanted, TransactionLimits } from './port.ts';
+import type { HeldSession } from './session.pg.ts';
+
+const settledStatement = statement('select pgquorum.check_settled($1, $2, $3)');
+const gatesStatement = statement('select pgquorum.pass_gates($1, $2)');
+const markStatement = statement('select pgquorum.mark_transaction($1, $2, $3, $4, $5)::float8 as index');
+const recordStatement = statement('select pgquorum.record_commit($1, $2, $3, $4, $5)');
+const pingStatement = statement('select');
+const idleLimitStatement = statement(`select set_config('idle_in_transaction_session_timeout', $1, true)`);
+/** The server ends an idle transaction at most twice this long after its time is over. */
+const idleSlackMs = 1000;
+const findPageRows = 1000;
+
+/** The trigger of a collection that has become leased meanwhile has set the epoch itself. */
+const epochStatement = (table: CollectionTable) =>
+  statement(
+    `update ${versionTable(table)} v set epoch = $2 where ${hasAnyIdSql(inVersions(table), 'v')} and v.epoch < $2
+      and v.xmin = pg_current_xact_id()::xid
+      and not exists (select from pgquorum.collection c where c.name = $3 and c.definition ->> 'writes' = 'leased')`,
+  );
+
+/** The setting needs a restart of the server, so it is read once for each connection. */
+const mayPrepare = new WeakMap<pg.PoolClient, boolean>();
+
+/** Reads pages of ids, until there are no more, or more than `max`. */
+export async function findIds(
+  max: number,
+  read: (page: Pick<PageWanted, 'columns' | 'limit' | 'after'>) => Promise<Page>,
+): Promise<string[]> {
+  const columns = { embedding: null, metadata: false, crdt: false };
+  const ids: string[] = [];
+  let after: string | null = null;
+  do {
+    const page = await read({ columns, limit: findPageRows, after });
+    ids.push(...page.rows.map(({ id }) => id));
+    after = page.next;
+  } while (after !== null && ids.length <= max);
+  return ids;
+}
+
+export class PostgresTransaction implements NodeTransaction {
+  readonly #node: Node;
+  readonly #states: ReplicaStates;
+  readonly #session: HeldSession;
+  readonly #client: pg.PoolClient;
+  readonly #limits: TransactionLimits;
+  #state: 'new' | 'open' | 'closed' = 'new';
+  readonly #joinedMs = monotonicMs();
+  /** How old the transaction was when the server last got its idle limit. */
+  #limitedAtMs = 0;
+
+  constructor(node: Node, states: ReplicaStates, session: HeldSession, limits: TransactionLimits) {
+    this.#node = node;
+    this.#states = states;
+    this.#session = session;
+    this.#client = session.client;
+    this.#limits = limits;
+  }
+
+  get isLost(): boolean {
+    return !socketOf(this.#client).writable;
+  }
+
+  async allowsPrepared(): Promise<boolean> {
+    if (!mayPrepare.has(this.#client)) {
+      const { rows } = await this.#client.query<{ allows: boolean }>(
+        `select current_setting('max_prepared_transactions')::integer > 0 as allows`,
+      );
+      mayPrepare.set(this.#client, rows[0]!.allows);
+    }
+    return mayPrepare.get(this.#client)!;
+  }
+
+  enter(
+    collection: CollectionRow,
+    added: readonly ShardNumber[],
+    expected: readonly ExpectedTopology[],
+  ): Promise<unknown> {
+    const { name, map, writers, definition } = collection;
+    const hasOneWriter = writers !== undefined || definition.replicationFactor === 1;
+    const begun =
+      this.#state === 'new'
+        ? beginWrite({ ...this.#options(collection), ...this.#limits }, this.#limits.request ?? '')
+        : this.#shortenIdleLimit();
+    this.#state = 'open';
+    return settled([
+      begun,
+      ...expected.map((one) => assertTopology(this.#client, one)),
+      added.length === 0 || (map === undefined && writers === undefined)
+        ? undefined
+        : run(this.#client, settledStatement, [name, added, hasOneWriter]),
+    ]);
+  }
+
+  useLeases(
+    collection: CollectionRow,
+    used: readonly ShardNumber[],
+    leases: readonly HeldLease[],
+  ): Promise<unknown> {
+    const client = this.#client;
+    const { name } = transactionGroup(collection);
+    const [shards, epochs] = [leases.map(({ shard }) => shard), leases.map(({ line }) => line)];
+    return settled([
+      shards.length > 0 && run(client, gatesStatement, [name, shards]),
+      shards.length > 0 && assertTopology(client, { kind: 'writer', collection: name, shards, epochs }),
+      run(client, settledStatement, [collection.name, used, true]),
+    ]);
+  }
+
+  async upsert(
+    collection: CollectionRow,
+    items: readonly WriteItem[],
+    onlyNew: boolean,
+  ): Promise<readonly WrittenKey[]> {
+    const { vectorType, conflicts } = collection.definition;
+    const vectorOid = await this.#node.vectorOid(sentAs[vectorType]);
+    const { written, refused } = await upsertItems(
+      { ...this.#options(collection), parts: [], vectorType, vectorOid, models: conflicts.models, onlyNew },
+      items.toSorted((a, b) => byBytes(a.id, b.id)),
+    );
+    const [refusal] = refused.values();
+    if (refusal !== undefined) throw refusal;
+    await this.#forgetModel(items);
+    return written;
+  }
+
+  async patch(collection: CollectionRow, item: PatchItem, request: RequestIdentity): Promise<WrittenPatch> {
+    const { vectorType, conflicts } = collection.definition;
+    const options = { ...this.#options(collection), vectorType, models: conflicts.models };
+    const written = await patchOne(options, { request, item });
+    await this.#forgetModel([item]);
+    return written;
+  }
+
+  delete(collection: CollectionRow, items: readonly KeyItem[]): Promise<readonly WrittenKey[]> {
+    return deleteItems(this.#options(collection), items);
+  }
+
+  read(collection: CollectionRow, ids: readonly string[]): Promise<Map<string, StoredRow>> {
+    return readRows(this.#client, collection, ids, { siblings: false });
+  }
+
+  async lock(collection: CollectionRow, ids: readonly string[]): Promise<Map<string, StoredRow>> {
+    const client = this.#client;
+    const { table, name } = collection;
+    const keys = textArray(ids);
+    const lockRows = () => run(client, lockRowsStatement(table, 'no key update'), [keys]);
+    const lockMissing = statement(
+      `select pgquorum.lock_keys($2, array(select u.id from unnest($1::text[]) u(id) where not exists (
+        select from ${quoteTable(tableNameOf(table))} t where ${hasIdSql(table, 't', 'u.id')} offset 0)))`,
+    );
+    for (;;) {
+      const [, , again, rows] = await settled([
+        lockRows(),
+        run(client, lockMissing, [keys, name]),
+        // The transaction that held a missing key may have inserted its row.
+        lockRows(),
+        this.read(collection, ids),
+      ]);
+      if ([...rows.values()].filter(({ present }) => present).length === again.rowCount) return rows;
+    }
+  }
+
+  readStates(
+    collection: CollectionRow,
+    ids: readonly string[],
+    deadline: Deadline,
+  ): Promise<ReadonlyMap<string, WriteChange> | null> {
+    const keys = ids.map((id) => keyOf(collection, id));
+    return this.#states.readUncommitted(this.#client, this.#node, {
+      table: collection.table,
+      keys,
+      deadline,
+    });
+  }
+
+  async find(collection: CollectionRow, { filter, shards, max }: RowsWanted): Promise<string[]> {
+    const indexes = await indexesFor(this.#client, collection, filter, 'page');
+    return findIds(max, (page) => readPage(this.#client, collection, { ...page, filter, shards, indexes }));
+  }
+
+  async passes(collection: CollectionRow, id: string, filter: Filter): Promise<boolean> {
+    const { table } = collection;
+    const values: unknown[] = [id];
+    const passes = rowFilterSql(collection, filter, { bind: (value) => `$${values.push(value)}` });
+    const { rowCount } = await this.#client.query(
+      `select from ${quoteTable(tableNameOf(table))} t
+        where ${hasIdSql(table, 't', '$1::text')} and (${passes}) is true`,
+      values,
+    );
+    return rowCount !== 0;
+  }
+
+  deletePassing(
+    collection: CollectionRow,
+    filter: Filter | null,
+    ids: readonly string[],
+  ): Promise<WrittenKey[]> {
+    return changeRows(this.#options(collection), collection, { filter, metadata: null }, ids);
+  }
+
+  ping(): Promise<unknown> {
+    return run(this.#client, pingStatement, []);
+  }
+
+  commit(marker: Marker, progress: CommitProgress): Promise<unknown> {
+    this.#state = 'closed';
+    return committingAtOnce(this.#client, progress, () => this.mark(marker));
+  }
+
+  async mark({ uuid, answer, writers, confirmedAs, fence, record, epochs }: Marker): Promise<number> {
+    const client = this.#client;
+    const [, , , { rows }] = await settled([
+      settled(
+        epochs.map(({ collection: { table, name }, ids, epoch }) =>
+          run(client, epochStatement(table), [textArray(ids), String(epoch), name]),
+        ),
+      ),
+      fence && assertTopology(client, { kind: 'lease', ...fence }),
+      record &&
+        run(client, recordStatement, [
+          uuid,
+          record.request,
+          record.bodyHash,
+          record.content,
+          record.hasTwoPhases,
+        ]),
+      run<{ index: number }>(client, markStatement, [uuid, answer, markersKeptMs, confirmedAs, writers]),
+    ]);
+    return rows[0]!.index;
+  }
+
+  prepare(id: string): Promise<void> {
+    this.#state = 'closed';
+    return prepare(this.#client, { id, node: this.#node.name });
+  }
+
+  endPrepared(id: string, how: Ending): Promise<boolean> {
+    return endPrepared(this.#client, { id, node: this.#node.name }, how);
+  }
+
+  async end(failure?: unknown): Promise<unknown> {
+    if (this.#state === 'open') await rollBack(this.#client);
+    this.#state = 'closed';
+    return this.#session.release(failure);
+  }
+
+  /** The server counts the idle time anew after each statement. A frozen gateway must not keep its locks that long. */
+  #shortenIdleLimit(): Promise<unknown> | undefined {
+    const ageMs = monotonicMs() - this.#joinedMs;
+    if (ageMs - this.#limitedAtMs < idleSlackMs) return undefined;
+    this.#limitedAtMs = ageMs;
+    const leftMs = Math.ceil(Math.max(0, this.#limits.timeoutMs - ageMs));
+    return run(this.#client, idleLimitStatement, [String(leftMs + idleSlackMs)]);
+  }
+
+  #options({ table }: CollectionRow): TransactionOptions {
+    const { timeoutMs } = this.#limits;
+    return { client: this.#client, table, timeoutMs, progress: { commitSent: false }, expected: [] };
+  }
+
+  /** The setting would also apply to the later writes of the transaction. */
+  async #forgetModel(items: readonly { readonly model: unknown }[]): Promise<void> {
+    if (items.some(({ model }) => model !== null)) await nameModel(this.#client, '');
+  }
+}

@@ -1,0 +1,226 @@
+/**
+ * One node's part of a transaction, which stays open between requests. It runs the operations on the node's shards, and
+ * remembers what it has locked and written. After any failure it must be ended.
+ */
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { versionEpoch } from '../../collections/epoch.ts';
+import { transactionShard } from '../../collections/writers.ts';
+import type { Dot } from '../../model/clocks/dot.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { ExpectedTopology } from '../../replica/expected-topology.ts';
+import { checkIfMatch } from '../../replica/if-match.ts';
+import type { StoredRow } from '../../replica/port.ts';
+import {
+  patchesRow,
+  type KeyItem,
+  type WriteItem,
+  type PatchItem,
+  type RequestIdentity,
+  type WrittenKey,
+} from '../../replica/writes.ts';
+import type { Filter } from '../search/filter.ts';
+import { aborted } from './errors.ts';
+import type { Holder } from './lease-holders.ts';
+import type { Condition } from './operations.ts';
+import type { Marker, NodeTransaction } from './port.ts';
+
+/** The use of one collection on this node. */
+export interface Use {
+  readonly collection: CollectionRow;
+  /** The node has agreed to serve these. */
+  readonly shards: Set<ShardNumber>;
+  /** The shards that the transaction uses under a transaction lease. */
+  readonly holders: Map<ShardNumber, Holder>;
+  /** Keys that were read under lock, and whether they had a row. */
+  readonly locked: Map<string, boolean>;
+  /** The last write of each key. It covers the earlier ones. */
+  readonly written: Map<string, Written>;
+}
+
+export interface Written {
+  readonly shard: ShardNumber;
+  readonly dot: Dot;
+  /** The last write of the row. Null if there were only operations on CRDT fields. */
+  readonly row: Dot | null;
+}
+
+export type Versioned = VersionColumns & { readonly id: string };
+
+export class Participant {
+  readonly node: RoutedNode;
+  readonly transaction: NodeTransaction;
+  readonly uses = new Map<string, Use>();
+  /** The resources of the transaction leases that the node has confirmed. */
+  readonly #leases = new Set<string>();
+
+  constructor(node: RoutedNode, transaction: NodeTransaction) {
+    this.node = node;
+    this.transaction = transaction;
+  }
+
+  get writtenUses(): Use[] {
+    return [...this.uses.values()].filter(({ written }) => written.size > 0);
+  }
+
+  get hasWritten(): boolean {
+    return this.writtenUses.length > 0;
+  }
+
+  /** Whether the transaction holds the key here. Nobody else can change it then. */
+  holds({ name }: CollectionRow, id: string): boolean {
+    const use = this.uses.get(name);
+    return use !== undefined && (use.locked.has(id) || use.written.has(id));
+  }
+
+  /** Checks that the node serves the shards. The caller need not wait: if this fails, the next calls fail too. */
+  enter(
+    collection: CollectionRow,
+    shards: readonly ShardNumber[],
+    expect: (added: readonly { readonly shard: ShardNumber }[]) => ExpectedTopology[],
+  ): Promise<unknown> {
+    if (!this.uses.has(collection.name))
+      this.uses.set(collection.name, {
+        collection,
+        shards: new Set(),
+        holders: new Map(),
+        locked: new Map(),
+        written: new Map(),
+      });
+    const known = this.#useOf(collection).shards;
+    const added = shards.filter((shard) => !known.has(shard));
+    for (const shard of added) known.add(shard);
+    const expected = added.length === 0 ? [] : expect(added.map((shard) => ({ shard })));
+    return this.transaction.enter(collection, added, expected);
+  }
+
+  /**
+   * Checks that the node still holds the transaction leases of these shards. A hand-over then waits for the end of the
+   * transaction. Call it after `enter`. The caller need not wait for this either.
+   */
+  useLeases(collection: CollectionRow, holders: ReadonlyMap<ShardNumber, Holder>): Promise<unknown> {
+    const known = this.#useOf(collection).holders;
+    const added = [...holders].filter(([shard]) => !known.has(shard));
+    if (added.length === 0) return Promise.resolve();
+    // A closed gate must not stop a transaction that the hand-over is waiting for.
+    const unchecked = added.filter(([, { resource }]) => !this.#leases.has(resource));
+    for (const [shard, holder] of added) {
+      known.set(shard, holder);
+      this.#leases.add(holder.resource);
+    }
+    return this.transaction.useLeases(
+      collection,
+      added.map(([shard]) => shard),
+      unchecked.map(([shard, { line }]) => ({
+        shard: transactionShard(collection, shard),
+        line: line.epoch,
+      })),
+    );
+  }
+
+  /**
+   * The written rows get the line of their transaction lease. So they win against a commit of an earlier holder that
+   * arrives late, whatever the clocks say.
+   */
+  get epochs(): Marker['epochs'] {
+    return this.writtenUses.flatMap(({ collection, holders, written }) => {
+      const rows = [...written].filter(([, { shard, row }]) => row !== null && holders.has(shard));
+      return [...Map.groupBy(rows, ([, { shard }]) => holders.get(shard)!.line.number)].map(
+        ([line, some]) => ({
+          collection,
+          ids: some.map(([id]) => id),
+          epoch: versionEpoch(collection.epoch, line),
+        }),
+      );
+    });
+  }
+
+  async upsert(collection: CollectionRow, items: readonly WriteItem[]): Promise<Versioned[]> {
+    const { locked } = this.#useOf(collection);
+    const all: (readonly WrittenKey[])[] = [];
+    // Writers without locks may insert a row that the transaction has found missing. It must not replace that row.
+    for (const [onlyNew, some] of Map.groupBy(items, ({ id }) => locked.get(id) === false)) {
+      const written = await this.transaction.upsert(collection, some, onlyNew);
+      if (onlyNew && written.some(({ own }) => !own)) throw insertedMeanwhile(collection);
+      all.push(written);
+    }
+    for (const { id } of items) if (locked.has(id)) locked.set(id, true);
+    return this.#record(collection, all.flat());
+  }
+
+  async patch(collection: CollectionRow, item: PatchItem, request: RequestIdentity): Promise<Versioned[]> {
+    const { version, operation } = await this.transaction.patch(collection, item, request);
+    // Operations on CRDT fields come after the row, and keep its version.
+    const { written } = this.#useOf(collection);
+    const row = patchesRow(item) ? dotOf(version) : (written.get(item.id)?.row ?? null);
+    written.set(item.id, { shard: item.shard, dot: dotOf(operation ?? version), row });
+    return [{ ...version, id: item.id }];
+  }
+
+  async delete(collection: CollectionRow, items: readonly KeyItem[]): Promise<Versioned[]> {
+    return this.#record(collection, await this.transaction.delete(collection, items));
+  }
+
+  /** Locks the rows, and deletes those that still pass the filter. */
+  async deletePassing(
+    collection: CollectionRow,
+    filter: Filter | null,
+    ids: readonly string[],
+  ): Promise<Versioned[]> {
+    return this.#record(collection, await this.transaction.deletePassing(collection, filter, ids));
+  }
+
+  read(collection: CollectionRow, ids: readonly string[]): Promise<ReadonlyMap<string, StoredRow>> {
+    return this.transaction.read(collection, ids);
+  }
+
+  /** Locks the keys, with or without a row, and reads them. */
+  async lock(collection: CollectionRow, ids: readonly string[]): Promise<ReadonlyMap<string, StoredRow>> {
+    const rows = await this.transaction.lock(collection, ids);
+    const { locked } = this.#useOf(collection);
+    for (const id of ids) {
+      const isPresent = rows.get(id)?.present === true;
+      if (isPresent && locked.get(id) === false) throw insertedMeanwhile(collection);
+      locked.set(id, isPresent);
+    }
+    return rows;
+  }
+
+  /** Locks the key, and throws unless the condition holds. Returns whether the key has a row. */
+  async check(
+    collection: CollectionRow,
+    id: string,
+    { exists, ifMatch, filter }: Condition,
+  ): Promise<boolean> {
+    const row = (await this.lock(collection, [id])).get(id);
+    const failed = (what: string): PgquorumError =>
+      new PgquorumError('condition_failed', `vector ${JSON.stringify(id)} of ${collection.name} ${what}`);
+    if ((row?.present === true) !== exists) throw failed(exists ? 'does not exist' : 'exists');
+    if (exists) checkIfMatch(ifMatch, row?.origin == null ? null : (row as VersionColumns));
+    if (filter !== null && !(await this.transaction.passes(collection, id, filter)))
+      throw failed('does not pass the filter');
+    return exists;
+  }
+
+  #useOf({ name }: CollectionRow): Use {
+    return this.uses.get(name)!;
+  }
+
+  #record(collection: CollectionRow, rows: readonly WrittenKey[]): Versioned[] {
+    const { written } = this.#useOf(collection);
+    // A trigger of the table may have skipped a write without effect.
+    for (const row of rows.filter(({ own }) => own))
+      written.set(row.id, {
+        shard: shardOf(row.id, collection.definition),
+        dot: dotOf(row),
+        row: dotOf(row),
+      });
+    return [...rows];
+  }
+}
+
+const insertedMeanwhile = ({ name }: CollectionRow): PgquorumError =>
+  aborted('conflict', `another writer has inserted a row of ${name} that was missing`);

@@ -1,0 +1,198 @@
+/**
+ * The part of the port to a replica that runs transactions. The other files here ask a node only through the port, so
+ * the simulation runs them as they are (docs/internals/simulation.md). replica/port.ts lists the errors of all calls.
+ *
+ * replica.pg.ts implements it with Postgres, and memory.testing.ts in memory. Both pass the same contract
+ * (test/replica/transaction-contract.ts).
+ */
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { Fence } from '../../cluster/topology/lease-names.ts';
+import type { Lease } from '../../cluster/topology/lease-state.ts';
+import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
+import type { DecisionReplicas, Ending } from '../../cluster/transactions/port.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { RequestRecord, WriteChange } from '../../model/changes/change.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import type { CommitProgress } from '../../postgres/transaction.pg.ts';
+import type { ExpectedTopology } from '../../replica/expected-topology.ts';
+import type { StoredRow } from '../../replica/port.ts';
+import type {
+  KeyItem,
+  PatchItem,
+  RequestIdentity,
+  WriteItem,
+  WrittenKey,
+  WrittenPatch,
+} from '../../replica/writes.ts';
+import type { Filter } from '../search/filter.ts';
+
+export interface TransactionReplicas<N extends RoutedNode = RoutedNode> {
+  readonly decisions: DecisionReplicas<N>;
+  of(node: N): TransactionReplica;
+  /** The ids of rows that pass on any of a majority of the replicas. */
+  findOnMajority(collection: CollectionRow, wanted: RowsWanted, deadline: Deadline): Promise<string[]>;
+  /** Has the cluster decide that nodes are to hold the transaction leases of the collection. */
+  requestLeases(collection: CollectionRow): Promise<void>;
+  /** Waits until all transactions have ended. */
+  close(): Promise<void>;
+}
+
+export interface TransactionReplica {
+  /** The connection is cut if the signal aborts, or if the node is found to be down. */
+  begin(limits: TransactionLimits, signal: AbortSignal): Promise<NodeTransaction>;
+  /** The transaction leases of the collection, as this node knows them. */
+  readLeases(collection: CollectionRow, deadline: Deadline): Promise<LeaseReport>;
+  /** The answers in the markers of the parts that the node has committed. The marker of a redo has none. */
+  readMarkers(uuid: string, deadline: Deadline): Promise<(string | null)[]>;
+  /** Returns what the node knows of a transaction. Afterwards that cannot begin to commit there any more. */
+  block(question: OutcomeQuestion, deadline: Deadline): Promise<Finding>;
+  /**
+   * Waits briefly for a transaction that is committing with the key, and returns the records of the key. If none of
+   * them is a commit, it stores the record `abort`, which keeps that attempt from committing here.
+   */
+  endAttempt(abort: RequestRecord, deadline: Deadline): Promise<RequestRecord[]>;
+}
+
+/**
+ * One transaction on one node, at READ COMMITTED. Calls take effect in their order, so the caller need not wait for
+ * one before it makes the next. If one fails, those after it fail too. Writes lock their keys. A wait for a lock fails
+ * with the SQLSTATE `lock_not_available` after `lockTimeoutMs`.
+ */
+export interface NodeTransaction {
+  /** The connection is known to be closed: nothing more can be sent on it, so the node rolls back. */
+  readonly isLost: boolean;
+  allowsPrepared(): Promise<boolean>;
+
+  /**
+   * Comes before each operation. Checks the topology, and that the node has all committed transactions on the shards
+   * that are `added` to those in use.
+   */
+  enter(
+    collection: CollectionRow,
+    added: readonly ShardNumber[],
+    expected: readonly ExpectedTopology[],
+  ): Promise<unknown>;
+  /**
+   * Checks that the node holds these transaction leases, and has all that earlier holders have committed on the
+   * `shards`. A hand-over then waits for the end of the transaction.
+   */
+  useLeases(
+    collection: CollectionRow,
+    shards: readonly ShardNumber[],
+    leases: readonly HeldLease[],
+  ): Promise<unknown>;
+
+  /** With `onlyNew`, a key that has a row keeps it, and is returned as not `own`. */
+  upsert(
+    collection: CollectionRow,
+    items: readonly WriteItem[],
+    onlyNew: boolean,
+  ): Promise<readonly WrittenKey[]>;
+  patch(
+    collection: CollectionRow,
+    item: PatchItem,
+    request: RequestIdentity,
+  ): Promise<Pick<WrittenPatch, 'version' | 'operation'>>;
+  delete(collection: CollectionRow, items: readonly KeyItem[]): Promise<readonly WrittenKey[]>;
+  read(collection: CollectionRow, ids: readonly string[]): Promise<ReadonlyMap<string, StoredRow>>;
+  /** Locks the keys, with or without a row, and reads them. */
+  lock(collection: CollectionRow, ids: readonly string[]): Promise<ReadonlyMap<string, StoredRow>>;
+  /** The states of keys that the transaction has written. Null if the identity of the node is not confirmed. */
+  readStates(
+    collection: CollectionRow,
+    ids: readonly string[],
+    deadline: Deadline,
+  ): Promise<ReadonlyMap<string, WriteChange> | null>;
+
+  // Only Postgres has filters.
+
+  find(collection: CollectionRow, wanted: RowsWanted): Promise<string[]>;
+  passes(collection: CollectionRow, id: string, filter: Filter): Promise<boolean>;
+  /** Locks the rows, and deletes those that still pass the filter. */
+  deletePassing(
+    collection: CollectionRow,
+    filter: Filter | null,
+    ids: readonly string[],
+  ): Promise<readonly WrittenKey[]>;
+
+  /** Rejects if the node has ended the transaction, and so has released its locks. */
+  ping(): Promise<unknown>;
+  /** Writes the marker and commits, in one round trip. */
+  commit(marker: Marker, progress: CommitProgress): Promise<unknown>;
+  /** Writes the marker. Returns the index of the decisions that the node has. */
+  mark(marker: Marker): Promise<number>;
+  /** The transaction then outlives its connection and a restart, with its locks. */
+  prepare(uuid: string): Promise<void>;
+  /** Like that of `DecisionReplica`, on this connection. */
+  endPrepared(uuid: string, how: Ending): Promise<boolean>;
+  /** Rolls back what is neither committed nor prepared. Resolves with the reason if the connection was cut. */
+  end(failure?: unknown): Promise<unknown>;
+}
+
+export interface TransactionLimits {
+  /** The node ends the transaction after this time, even if the gateway is frozen. */
+  readonly timeoutMs: number;
+  readonly lockTimeoutMs: number;
+  /** The id of the request for the versions, if the transaction has an idempotency key. */
+  readonly request: string | null;
+}
+
+/** A transaction lease: its number in the `transactionGroup` of the collection, and the epoch of its line. */
+export interface HeldLease {
+  readonly shard: number;
+  readonly line: number;
+}
+
+/** A search for ids stops when it has more than `max`. */
+export interface RowsWanted {
+  readonly filter: Filter | null;
+  readonly shards: readonly ShardNumber[];
+  readonly max: number;
+}
+
+/** The last step of a transaction on a node that has written. */
+export interface Marker {
+  readonly uuid: string;
+  /** For a repeated commit. */
+  readonly answer: string;
+  /** The names of all nodes that have written. */
+  readonly writers: readonly string[];
+  /** If set, the node refuses unless its identity is confirmed under this number. */
+  readonly confirmedAs: NodeNumber | null;
+  /** The lease of the caller, which must be held. */
+  readonly fence: Fence | undefined;
+  /** Stored as the record `commit`. The node refuses if it has one, or the record `abort` of this transaction. */
+  readonly record: (TransactionKey & { readonly content: string; readonly hasTwoPhases: boolean }) | null;
+  /** The versions of these written keys get at least this epoch. */
+  readonly epochs: readonly {
+    readonly collection: CollectionRow;
+    readonly ids: readonly string[];
+    readonly epoch: bigint;
+  }[];
+}
+
+export interface LeaseReport {
+  /** How far the node has the leases. */
+  readonly index: number;
+  /** Whether the cluster has decided that nodes are to hold them. */
+  readonly isNeeded: boolean | null;
+  /** `isOpen`: this node holds the lease, and is ready for its transactions. */
+  readonly leases: readonly (Lease & { readonly isOpen: boolean })[];
+}
+
+export interface OutcomeQuestion {
+  readonly uuid: string;
+  /** The transaction began at most this long ago. */
+  readonly ageMs: number;
+  /** The names of all nodes that get this question. */
+  readonly asked: readonly string[];
+}
+
+/**
+ * - `open`: the node cannot tell yet.
+ * - `never`: it has not committed here. If all nodes say so, it has not committed.
+ * - `lost`: the same, but a database that could have committed it is gone.
+ */
+export type Finding = 'committed' | 'aborted' | 'open' | 'lost' | 'never';

@@ -1,0 +1,150 @@
+/** The port for transactions (port.ts) with Postgres. */
+import type pg from 'pg';
+import { insertRecords } from '../../changelog/request-records.pg.ts';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { leaseJsonSql } from '../../cluster/control/lease-tables.pg.ts';
+import { TopologyStore } from '../../cluster/control/store.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import { settingSql } from '../../cluster/topology/backup-schedule.ts';
+import type { Topology } from '../../cluster/topology/topology.ts';
+import { markersKeptMs } from '../../cluster/transactions/port.ts';
+import { preparedSql } from '../../cluster/transactions/prepared.pg.ts';
+import { postgresDecisions } from '../../cluster/transactions/replica.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { statement } from '../../collections/write-statements.ts';
+import {
+  groupText,
+  neededGroupsSetting,
+  shardLeasesOf,
+  transactionGroup,
+} from '../../collections/writers.ts';
+import type { RequestRecord } from '../../model/changes/change.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
+import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
+import { recordsOn } from '../../replica/postgres/requests.pg.ts';
+import { run } from '../../replica/postgres/transaction.pg.ts';
+import { leaseGroups } from '../../shards/writers/wishes.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { RowScanner } from '../rows/scanner.pg.ts';
+import { findIds, PostgresTransaction } from './node-transaction.pg.ts';
+import type { Finding, LeaseReport, OutcomeQuestion, TransactionReplicas } from './port.ts';
+import { TransactionSessions } from './session.pg.ts';
+
+/** How long a question waits for a transaction that is committing. */
+const lockWaitMs = { marker: 100, key: 500 };
+
+export function postgresTransactions(
+  router: ReplicaRouter,
+  states: ReplicaStates,
+  sessionsMax: number,
+): TransactionReplicas<Node> {
+  const sessions = new TransactionSessions(router.nodes, sessionsMax);
+  const scanner = new RowScanner(router);
+  return {
+    decisions: postgresDecisions(router.nodes),
+    of: (node) => ({
+      begin: async (limits, signal) =>
+        new PostgresTransaction(node, states, await sessions.hold(node, signal), limits),
+      readLeases: (collection, deadline) => node.run(deadline, (client) => readLeases(client, collection)),
+      readMarkers: (uuid, deadline) => node.run(deadline, (client) => readMarkers(client, uuid)),
+      block: (question, deadline) => node.run(deadline, (client) => blockOn(client, node, question)),
+      endAttempt: (abort, deadline) => node.run(deadline, (client) => endAttempt(client, abort)),
+    }),
+    findOnMajority: (collection, { filter, shards, max }, deadline) =>
+      findIds(max, (page) =>
+        scanner.page({ ...page, collection, deadline, filter, shards, level: 'quorum' }),
+      ),
+    requestLeases: (collection) => requestLeases(router.nodes.all, groupText(transactionGroup(collection))),
+    close: () => sessions.close(),
+  };
+}
+
+const reportStatement = statement(
+  `select t.lease_index::float8 as index, ${settingSql(neededGroupsSetting)} ? $2 as "isNeeded", array(
+      select ${leaseJsonSql} || jsonb_build_object('isOpen', o.epoch is not null)
+      from pgquorum.lease l left join pgquorum.shard_writer o on o.collection = $3 and o.resource = l.resource
+        and o.epoch = l.epoch and o.started = pg_postmaster_start_time()
+      where l.resource > $1 and l.resource < $1 || '~') as leases
+    from pgquorum.topology t`,
+);
+
+async function readLeases(client: pg.PoolClient, collection: CollectionRow): Promise<LeaseReport> {
+  const group = transactionGroup(collection);
+  const { rows } = await run<LeaseReport>(client, reportStatement, [
+    shardLeasesOf(group),
+    groupText(group),
+    group.name,
+  ]);
+  return rows[0]!;
+}
+
+/** Also removes the groups of dropped collections from the setting. */
+async function requestLeases(nodes: readonly Node[], group: string): Promise<void> {
+  await using store = new TopologyStore(nodes);
+  const valueFor = (before: Topology): string[] => {
+    const needed = leaseGroups(before).filter(({ kind }) => kind === 'transactions');
+    return [...new Set([...needed.map(groupText), group])];
+  };
+  await store.set(neededGroupsSetting, valueFor, 'pgquorum');
+}
+
+const markersStatement = statement(
+  'select m.answer from pgquorum.transaction_marker m where m.id = $1 and m.is_committed',
+);
+
+async function readMarkers(client: pg.PoolClient, uuid: string): Promise<(string | null)[]> {
+  const { rows } = await run<{ answer: string | null }>(client, markersStatement, [uuid]);
+  return rows.map(({ answer }) => answer);
+}
+
+const findingSql = `select case
+    when exists (select from pgquorum.transaction_marker m where m.id = $1 and m.is_committed) then 'committed'
+    else (select case when d.is_committed then 'committed' else 'aborted' end
+      from pgquorum.transaction_decision d where d.id = $1) end as finding,
+  exists (select from ${preparedSql} p where p.id = $1) as "isPrepared"`;
+
+const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committed, expires_at)
+  values ($1, $2, false, clock_timestamp() + interval '${markersKeptMs} ms') on conflict do nothing`;
+
+/**
+ * Says what the lack of a marker means. A commit with one phase has its only marker on its node, but its rows may be on
+ * the other replicas. So all members must have been asked, and none may have lost commits since the transaction began.
+ */
+const absenceSql = `select case
+    when not ${confirmedSql} or exists (select from pgquorum.member m where not m.retired and m.name <> all ($1))
+      then 'open'
+    when exists (select from pgquorum.member m where m.lost_at > clock_timestamp() - $2::float8 * interval '1 ms')
+      then 'lost'
+    else 'never' end as finding
+  from pgquorum.node n`;
+
+async function blockOn(
+  client: pg.PoolClient,
+  node: Node,
+  { uuid, ageMs, asked }: OutcomeQuestion,
+): Promise<Finding> {
+  const find = async () =>
+    (await client.query<{ finding: Finding | null; isPrepared: boolean }>(findingSql, [uuid])).rows[0]!;
+  const before = await find();
+  if (before.finding !== null || before.isPrepared) return before.finding ?? 'open';
+  try {
+    await transactionWith(client, { settings: { lock_timeout: lockWaitMs.marker } }, () =>
+      client.query(blockSql, [uuid, node.name]),
+    );
+  } catch (cause) {
+    if (hasCondition(cause, 'lock_not_available')) return 'open';
+    throw cause;
+  }
+  const { rows } = await client.query<{ finding: Finding }>(absenceSql, [asked, ageMs]);
+  return (await find()).finding ?? rows[0]!.finding;
+}
+
+const endAttempt = (client: pg.PoolClient, abort: RequestRecord): Promise<RequestRecord[]> =>
+  transactionWith(client, { settings: { lock_timeout: lockWaitMs.key } }, async () => {
+    await client.query('select pgquorum.lock_request($1)', [abort.request]);
+    const records = await recordsOn(client, abort);
+    if (!records.some(({ kind }) => kind === 'commit'))
+      await insertRecords(client, [abort], { isOrigin: true });
+    return records;
+  });
