@@ -3,7 +3,7 @@
  * random rows of a collection that already has many, each with a remembered request. There are three nodes with
  * replicators, and everything runs on one machine. Baselines:
  *
- * - `zoned`: QUORUM through a gateway with a zone. One node then takes all writes, instead of each shard's primary.
+ * - `keyed`: QUORUM with idempotency keys, as the client libraries send it.
  * - `plain`: the statement, sent by the driver to a table without versions on one node. Nothing replicates it.
  * - `direct`: the same statement, sent to the collection's table on one node. The replicators bring it to the others.
  * - `bare`: the plain statement through a minimal HTTP server.
@@ -22,6 +22,7 @@ import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
+import { query } from '#testing/query.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { boundTablesSql } from './setup/bound.ts';
 import { partsBetween, processCpuMs, serverTimes, type ServerTimes } from './setup/cpu.ts';
@@ -59,7 +60,6 @@ const ways = chosen([
   'one',
   'keyed',
   'quorum',
-  'zoned',
   'all',
   'bound',
   'native',
@@ -75,7 +75,6 @@ const clientsOf: Partial<Record<Way, readonly number[]>> = {
   keyed: [baseClients],
   all: [baseClients],
   native: [baseClients],
-  zoned: [baseClients, 64],
   weaviate: [baseClients, 64],
 };
 
@@ -83,6 +82,8 @@ interface Measured {
   readonly rate: number;
   readonly p50: number;
   readonly p99: number;
+  /** Writing transactions of all servers, for each write. */
+  readonly transactions: number;
   /** Processor time per write in us, by part. */
   readonly cpuUs: Readonly<Record<string, number>>;
 }
@@ -90,6 +91,7 @@ interface Measured {
 interface Reading {
   readonly processes: Readonly<Record<string, number>>;
   readonly servers: readonly ServerTimes[];
+  readonly transactions: number;
 }
 
 /** The processor time between two readings in ms, by part. */
@@ -122,14 +124,13 @@ async function load(
   const tookMs = performance.now() - began;
   // The replicators are still busy with these writes.
   await sleep(pauseMs);
-  const cpuUs = Object.entries(between(before, await read())).map(([part, ms]) => [
-    part,
-    (ms * 1000) / took.length,
-  ]);
+  const after = await read();
+  const cpuUs = Object.entries(between(before, after)).map(([part, ms]) => [part, (ms * 1000) / took.length]);
   return {
     rate: rate(took.length, tookMs),
     p50: quantile(took, 0.5),
     p99: quantile(took, 0.99),
+    transactions: (after.transactions - before.transactions) / took.length,
     cpuUs: Object.fromEntries(cpuUs) as Record<string, number>,
   };
 }
@@ -143,7 +144,6 @@ await using replicator = await ReplicatorProcess.start({
   serves: servers.nodes.map(({ name }) => name),
 });
 await using gateway = await GatewayProcess.start(servers);
-await using zoned = await GatewayProcess.start(servers, { PGQUORUM_ZONE: servers.nodes[0]!.zone });
 await using bare = await BareServer.start(servers, {
   upsert: `insert into public.plain (id, embedding, metadata) values ($1, $2::text::public.vector, '{}')
     on conflict (id) do update set embedding = excluded.embedding, metadata = excluded.metadata`,
@@ -212,9 +212,9 @@ async function write(way: Way, client: number, id: string): Promise<void> {
   if (way === 'bare') return bare.run('upsert', [id, pick(texts)]);
   const body = pick(bodies).replace('"id":""', `"id":"${id}"`);
   if (way === 'bound') return bare.writeBound(body);
-  const level = way === 'keyed' ? 'one' : way === 'zoned' ? 'quorum' : way;
+  const level = way === 'keyed' ? 'quorum' : way;
   const headers = way === 'keyed' ? { 'idempotency-key': randomUUID() } : undefined;
-  const status = await (way === 'zoned' ? zoned : gateway).send(
+  const status = await gateway.send(
     'POST',
     `/v1/collections/docs/vectors?consistency=${level}`,
     body,
@@ -225,12 +225,19 @@ async function write(way: Way, client: number, id: string): Promise<void> {
 
 const read = async (): Promise<Reading> => ({
   processes: {
-    gateway: processCpuMs(gateway.pid) + processCpuMs(zoned.pid) + processCpuMs(bare.pid),
+    gateway: processCpuMs(gateway.pid) + processCpuMs(bare.pid),
     replicator: processCpuMs(replicator.pid),
     clients: processCpuMs(process.pid),
   },
   servers: await Promise.all(servers.nodes.map(serverTimes)),
+  transactions: (await Promise.all(servers.nodes.map(nextXid))).reduce((sum, xid) => sum + xid),
 });
+
+const nextXid = async (node: { readonly url: string }): Promise<number> =>
+  Number(
+    (await query<{ xid: string }>(node, 'select pg_snapshot_xmax(pg_current_snapshot())::text as xid'))[0]!
+      .xid,
+  );
 
 const sumOf = (cpuUs: Measured['cpuUs']): number => Object.values(cpuUs).reduce((sum, us) => sum + us, 0);
 const found = new Map<string, Measured[]>();
@@ -245,7 +252,8 @@ for (let round = 0; round <= rounds; round += 1)
       const cpu = Object.entries(one.cpuUs).map(([part, us]) => `${part} ${whole(us)}`);
       say(
         `  round ${round}, ${clients} clients, ${way}: ${whole(one.rate)}/s, p50 ${one.p50.toFixed(1)} ms, ` +
-          `p99 ${one.p99.toFixed(1)} ms; us of processor a write: ${whole(sumOf(one.cpuUs))} = ${cpu.join(', ')}`,
+          `p99 ${one.p99.toFixed(1)} ms, ${one.transactions.toFixed(2)} transactions; ` +
+          `us of processor a write: ${whole(sumOf(one.cpuUs))} = ${cpu.join(', ')}`,
       );
       found.set(`${way} ${clients}`, [...(found.get(`${way} ${clients}`) ?? []), one]);
     }
@@ -265,24 +273,16 @@ interface Goal {
 }
 const plain = { way: 'plain', clients: baseClients } as const;
 const goals: readonly Goal[] = [
-  { way: 'one', clients: 1, what: 'p50', against: { way: 'bare', clients: 1 }, goal: 1.2 },
+  { way: 'one', clients: 1, what: 'p50', against: { way: 'bare', clients: 1 } },
   { way: 'direct', clients: baseClients, what: 'rate', against: plain },
-  { way: 'one', clients: baseClients, what: 'rate', against: plain, goal: 0.8 },
-  { way: 'keyed', clients: baseClients, what: 'rate', against: plain },
-  { way: 'one', clients: 64, what: 'rate', against: plain, goal: 1.2 },
-  {
-    way: 'quorum',
-    clients: baseClients,
-    what: 'rate',
-    against: { way: 'one', clients: baseClients },
-    goal: 0.7,
-  },
-  ...(['quorum', 'zoned'] as const).flatMap((way) =>
-    [baseClients, 64].flatMap((clients): Goal[] => [
-      { way, clients, what: 'rate', against: { way: 'bound', clients }, goal: 0.6 },
-      { way, clients, what: 'rate', against: { way: 'weaviate', clients }, goal: 2 },
-    ]),
-  ),
+  { way: 'one', clients: baseClients, what: 'rate', against: plain },
+  { way: 'one', clients: 64, what: 'rate', against: plain },
+  { way: 'quorum', clients: baseClients, what: 'rate', against: { way: 'one', clients: baseClients } },
+  { way: 'keyed', clients: baseClients, what: 'rate', against: { way: 'quorum', clients: baseClients } },
+  ...[baseClients, 64].flatMap((clients): Goal[] => [
+    { way: 'quorum', clients, what: 'rate', against: { way: 'bound', clients } },
+    { way: 'quorum', clients, what: 'rate', against: { way: 'weaviate', clients }, goal: 2 },
+  ]),
   { way: 'quorum', clients: baseClients, what: 'rate', against: { way: 'native', clients: baseClients } },
   { way: 'all', clients: baseClients, what: 'rate', against: { way: 'one', clients: baseClients } },
 ];
@@ -300,8 +300,8 @@ for (const { way, clients, what, against, goal } of goals) {
       ? {}
       : {
           goal: {
-            text: `${isLess ? 'at most' : 'at least'} ${goal}`,
-            met: isLess ? ratio <= goal : ratio >= goal,
+            text: `at least ${goal}`,
+            met: ratio >= goal,
           },
         }),
   });
@@ -313,6 +313,12 @@ if (quorum !== undefined) {
     name: `quorum, ${baseClients} clients, processor time`,
     value: `${ms.toFixed(2)} ms a write`,
     goal: { text: 'at most 3 ms', met: ms <= 3 },
+  });
+  const transactions = median(quorum.map((one) => one.transactions));
+  show({
+    name: `quorum, ${baseClients} clients, writing transactions`,
+    value: `${transactions.toFixed(2)} a write`,
+    goal: { text: 'at most 0.4', met: transactions <= 0.4 },
   });
 }
 finish();

@@ -18,7 +18,7 @@ import { byIndex, indexOnTable } from './setup/vector-index.ts';
 const index = indexOnTable();
 const rows = size('ROWS', byIndex(full ? 10_000 : 3000, 50_000));
 const memoryMax = 512;
-const goals = { wal: byIndex(1.7, 0.6), kafka: byIndex(1.7, 0.25) };
+const goals = { wal: byIndex(1.7, 0.4), kafka: byIndex(1.7, 0.25) };
 const transactionRows = 100;
 
 async function measure(

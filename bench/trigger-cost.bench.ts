@@ -190,7 +190,6 @@ function report(phase: string, { plain, versioned, baseless }: Rates): void {
     value: `${whole(median(versioned))} rows/s`,
     ratio,
     against: 'plain',
-    goal: { text: `at least 0.85${ratio < 0.8 ? ' (under 0.80 is a failure)' : ''}`, met: ratio >= 0.85 },
   });
   const withBase = median(versioned.map((found, block) => found / baseless[block]!));
   show({

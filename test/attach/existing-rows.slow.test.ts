@@ -323,6 +323,43 @@ test('a backfill that is stopped again and again goes on where it was, while use
     ).toEqual([]);
 });
 
+test('a large table goes directly to nodes without rows, also if the job is stopped and users write', async () => {
+  await using cluster = await replicatedCluster();
+  const rows = 30_000;
+  await cluster.query(0, 'create table notes (id bigint primary key, writer integer, n integer)');
+  await cluster.query(
+    0,
+    `insert into notes select i, i % 3, 0 from generate_series(-${rows - 2000}, 1999) i`,
+  );
+  await attach(cluster, 'notes', { table: 'public.notes' });
+  const users = [0, 1, 2].map((place) => new User(cluster, place));
+  const working = users.map((user) => user.work());
+  const id = await startAttachJob(cluster, 'notes');
+  const kept = async () =>
+    (await cluster.query(0, 'select from pgquorum.version_notes where applied and origin = 1')).length;
+  try {
+    const stop = new AbortController();
+    const stopping = eventually('rows are loaded', async () => (await kept()) > 0).finally(() =>
+      stop.abort(),
+    );
+    await Promise.all([runAttachJob(cluster, id, { stop: stop.signal }), stopping]);
+    expect(await runAttachJob(cluster, id)).toMatchObject({ state: 'done', error: null });
+  } finally {
+    for (const user of users) user.stop();
+    await Promise.all(working);
+  }
+  await expectSame(cluster, 'notes');
+  expect(await kept()).toBeGreaterThan(rows / 4);
+  const found = new Map(
+    (await cluster.query<{ id: string; n: number }>(2, 'select id::text, n from notes')).map((row) => [
+      row.id,
+      row.n,
+    ]),
+  );
+  for (const user of users)
+    for (const [key, n] of user.written) expect([key, found.get(key)]).toEqual([key, n]);
+});
+
 /** Changes, deletes and adds its own rows on one node, one after the other. */
 class User {
   /** Maps each key to the last number that was written to it. Undefined if the key was deleted. */

@@ -14,9 +14,9 @@ import {
   allResolved,
   conflictsOf,
   metricOf,
-  primaryOf,
   primaryPlace,
 } from './resolving.ts';
+import { primaryOfName } from '../support/primaries.ts';
 
 const mergeModule = `
 interface Side { row: { metadata: { tags: string[] }; embedding: number[] } | null }
@@ -139,7 +139,7 @@ describe('a resolver that fails', () => {
         expect(attempt).toMatchObject({
           resolver: name === 'failing' ? 'module:fails.mjs' : 'sql:public.failing',
           version: expect.stringMatching(/^[0-9a-f]{12}$/),
-          node: await primaryOf(cluster, name, key),
+          node: primaryOfName(name),
         });
         expect(decidedBy).not.toMatch(/^custom:/);
       }
@@ -155,7 +155,7 @@ describe('a resolver that fails', () => {
     const tries = async () => (await conflictsOf(cluster, 'failing', 'throws')).items[0]!.attempt!.tries;
     await eventually('it was asked again', async () => (await tries()) >= 2);
     const [row] = await cluster.query<{ retry: number }>(
-      await primaryPlace(cluster, 'failing', 'throws'),
+      primaryPlace(cluster, 'failing'),
       `select max((attempt ->> 'retryInMs')::integer) as retry
         from pgquorum.conflict where collection = 'failing' and key = 'throws'`,
     );

@@ -1,12 +1,10 @@
 /** A cluster whose replicator runs custom resolvers, and writes that are guaranteed to be concurrent. */
 import type { ConflictView } from '#core/data/conflicts/view.ts';
 import { eventually } from '#testing/wait.ts';
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import type { ShardNumber } from '#core/model/versioning/version.ts';
-import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import type { LogName } from '#testing/change-logs.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
+import { primaryOfName } from '../support/primaries.ts';
 
 export interface Row {
   readonly metadata: { readonly tags: readonly string[]; readonly asked?: number };
@@ -153,22 +151,5 @@ export async function metricOf(cluster: Cluster, metric: string, collection: str
   return metricIn(await metricsAt(metricsPortIn(cluster.log)), metric, { collection }) ?? 0;
 }
 
-export async function primaryOf(cluster: Cluster, name: string, key: string): Promise<string> {
-  const [row] = await cluster.query<{ shard: number }>(
-    0,
-    `select (pgquorum.key_hash($1) % ${shards})::integer as shard`,
-    [key],
-  );
-  const nodes = cluster.nodes.map(({ name }, at) => ({
-    name,
-    number: (at + 1) as NodeNumber,
-    address: { zone: 'default', weight: 1 },
-  }));
-  const placement = new ShardPlacement(nodes, { placement: 'ketama', virtualNodes: 150 });
-  return placement.nodesOf(name, row!.shard as ShardNumber)[0]!;
-}
-
-export async function primaryPlace(cluster: Cluster, name: string, key: string): Promise<number> {
-  const primary = await primaryOf(cluster, name, key);
-  return cluster.nodes.findIndex((node) => node.name === primary);
-}
+export const primaryPlace = (cluster: Cluster, name: string): number =>
+  cluster.nodes.findIndex((node) => node.name === primaryOfName(name));

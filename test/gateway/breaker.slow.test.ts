@@ -10,7 +10,9 @@ import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
-const vectors = '/v1/collections/docs/vectors';
+// The name of the collection `notes` makes n1 its primary.
+
+const vectors = '/v1/collections/notes/vectors';
 const ids = Array.from({ length: 20 }, (_, at) => `k${at}`);
 
 let fresh: FreshNodes;
@@ -24,7 +26,7 @@ beforeAll(async () => {
     nodes: [{ ...first!, url: proxy.through(first!.url) }, ...others],
     cluster: fresh.cluster,
   });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1 } });
+  await gateway.send('PUT', '/v1/collections/notes', { body: { dimension: 1 } });
 });
 afterAll(async () => {
   await gateway[Symbol.asyncDispose]();
@@ -61,7 +63,7 @@ const verbs: readonly ((id: string) => Promise<{ status: number }>)[] = [
   (id) => gateway.send('GET', `${vectors}/${id}?consistency=quorum`),
   // No node has this id, so all nodes are asked.
   (id) => gateway.send('GET', `${vectors}/no-${id}`),
-  () => gateway.send('POST', '/v1/collections/docs/search', { body: { embedding: [1], k: 1 } }),
+  () => gateway.send('POST', '/v1/collections/notes/search', { body: { embedding: [1], k: 1 } }),
 ];
 
 /** Runs every request for every key, a few at a time. Returns the longest time after leaving out the slowest ones. */
@@ -137,7 +139,7 @@ test('a node that answers too late is as good as none, until it is quick again',
   // The breaker may be testing the node at this moment.
   expect(await breaker()).not.toBe('closed');
   // Other gateways may still run their transactions on it, so this one must not take the locks elsewhere.
-  const operations = [{ op: 'get', collection: 'docs', ids: ['k0'], forUpdate: true }];
+  const operations = [{ op: 'get', collection: 'notes', ids: ['k0'], forUpdate: true }];
   const locking = await gateway.send('POST', '/v1/transactions/run?timeoutMs=500', { body: { operations } });
   expect(locking.body).toMatchObject({ code: 'transaction_aborted', reason: 'node' });
   proxy.heal();

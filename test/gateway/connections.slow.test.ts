@@ -9,6 +9,7 @@ import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { listen } from '../changelog/change-listener.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { nameWithPrimary } from '../support/primaries.ts';
 
 const most = 10;
 /** The most connections that requests can use. Two are reserved for probes. */
@@ -164,22 +165,17 @@ test('who finds none free waits for a moment, and is then told when to come back
 });
 
 test('writes with a key do not depend on a node that has no connection free for them', async () => {
-  const ids = Array.from({ length: 40 }, (_, at) => `f${at}`);
-  const home = async (id: string) =>
-    ((await upsert(id, 'consistency=one')).body as { results: { coordinator: string }[] }).results[0]!;
-  const homes = await Promise.all(ids.map(home));
-  const [ofFirst, ofSecond] = ['n1', 'n2'].map((name) =>
-    ids.filter((_, at) => homes[at]!.coordinator === name),
-  );
+  const other = `/v1/collections/${nameWithPrimary('other', 'n2', 2)}`;
+  await gateway.send('PUT', other, { body: { dimension: 1, index: { type: 'none' } } });
   await using _blocked = await blockWrites(0);
   const stuck = Array.from({ length: 2 * requestsMost }, (_, at) =>
-    upsert(ofFirst![at % ofFirst!.length]!, 'consistency=one&timeoutMs=6000'),
+    upsert(`f${at}`, 'consistency=one&timeoutMs=6000'),
   );
   // The key decides on which node the request is stored.
   for (const key of ['a', 'b', 'c', 'd'])
     expect(
-      await gateway.send('POST', `${vectors}?consistency=one`, {
-        body: { vectors: [{ id: ofSecond![0], embedding: [1] }] },
+      await gateway.send('POST', `${other}/vectors?consistency=one`, {
+        body: { vectors: [{ id: 'a', embedding: [1] }] },
         headers: { 'idempotency-key': key },
       }),
     ).toMatchObject({ status: 200 });

@@ -47,6 +47,9 @@ const dotsOf = async (gateway: TestGateway, node: number): Promise<string[]> =>
       `select id || ' ' || origin || '.' || counter as dot from pgquorum.version_docs order by 1`,
     )
   ).map(({ dot }) => dot);
+const coordinatorsOf = ({ body }: { body: { results: Result[] } }): string[] => [
+  ...new Set(body.results.map(({ coordinator }) => coordinator)),
+];
 const idsOf = (prefix: string, count: number) => Array.from({ length: count }, (_, at) => `${prefix}-${at}`);
 
 test('writes and reads go on while a node is down, and it is used again when it is back', async () => {
@@ -55,21 +58,17 @@ test('writes and reads go on while a node is down, and it is used again when it 
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
   const ids = idsOf('key', 40);
   const before = await upsert(gateway, ids, { key: 'repeat' });
-  expect(new Set(before.body.results.map((result) => result.coordinator)).size).toBe(3);
+  expect(coordinatorsOf(before)).toEqual(['n3']);
 
-  await servers.nodes[1]!.kill9();
+  await servers.nodes[2]!.kill9();
   const during = await upsert(gateway, idsOf('during', 40));
   expect(during.status).toBe(200);
-  expect(new Set(during.body.results.map((result) => result.coordinator))).toEqual(new Set(['n1', 'n3']));
-  // Shards of the other nodes keep their coordinator.
-  const moved = (await upsert(gateway, ids)).body.results;
-  for (const [at, result] of before.body.results.entries())
-    if (result.coordinator !== 'n2') expect(moved[at]!.coordinator).toBe(result.coordinator);
+  expect(coordinatorsOf(during)).toEqual(['n1']);
   expect(
     (await gateway.send('POST', '/v1/collections/docs/search', { body: { embedding: [1, 2, 3] } })).status,
   ).toBe(200);
   expect((await gateway.send('GET', '/v1/cluster/nodes')).body).toMatchObject({
-    items: [{ id: 'n1' }, { id: 'n2', status: 'down' }, { id: 'n3' }],
+    items: [{ id: 'n1' }, { id: 'n2' }, { id: 'n3', status: 'down' }],
   });
   expect((await gateway.send('GET', '/v1/cluster/health')).body).toMatchObject({
     status: 'degraded',
@@ -81,9 +80,10 @@ test('writes and reads go on while a node is down, and it is used again when it 
   });
   expect((await gateway.send('GET', '/v1/collections/half')).status).toBe(200);
 
-  await servers.nodes[1]!.start();
-  await eventually('n2 is used again', async () =>
-    (await upsert(gateway, ids)).body.results.some((result) => result.coordinator === 'n2'),
+  await servers.nodes[2]!.start();
+  await eventually(
+    'n3 is used again',
+    async () => coordinatorsOf(await upsert(gateway, ids)).join() === 'n3',
   );
 });
 
@@ -93,20 +93,17 @@ test('a repeat on another node under the same key carries the same request', asy
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
   const ids = idsOf('key', 20);
   const first = await upsert(gateway, ids, { key: 'k' });
-  const onSecond = first.body.results
-    .filter((result) => result.coordinator === 'n2')
-    .map((result) => result.id);
-  expect(onSecond.length).toBeGreaterThan(0);
-  await servers.nodes[1]!.stop();
+  expect(coordinatorsOf(first)).toEqual(['n1']);
+  await servers.nodes[0]!.stop();
   const repeated = await upsert(gateway, ids, { key: 'k' });
   expect(repeated.status).toBe(200);
-  expect(repeated.body.results.every((result) => result.coordinator === 'n1')).toBe(true);
-  await servers.nodes[1]!.start();
+  expect(coordinatorsOf(repeated)).toEqual(['n2']);
+  await servers.nodes[0]!.start();
   const requests = async (node: number) =>
     gateway.sql<{ request: string }>(
       node,
       'select distinct request::text from pgquorum.version_docs where id = any($1)',
-      [onSecond],
+      [ids],
     );
   expect(await requests(1)).toEqual(await requests(0));
   expect(await requests(0)).toHaveLength(1);
@@ -117,7 +114,7 @@ test('a repeat on another node under the same key carries the same request', asy
   expect(third.status).toBe(200);
   expect(await dots()).toEqual(before);
   expect(
-    (await gateway.sql<{ count: number }>(0, 'select count(*)::int as count from pgquorum.request'))[0]!
+    (await gateway.sql<{ count: number }>(1, 'select count(*)::int as count from pgquorum.request'))[0]!
       .count,
   ).toBe(20);
 });
@@ -127,10 +124,9 @@ test('a node whose commits do not come back gets writes last until they do, and 
   await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'stalled' });
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
   const ids = idsOf('key', 40);
-  const homes = new Map((await upsert(gateway, ids)).body.results.map((one) => [one.id, one.coordinator]));
-  const ofSecond = ids.filter((id) => homes.get(id) === 'n2');
+  expect(coordinatorsOf(await upsert(gateway, ids))).toEqual(['n3']);
   const set = async (standbys: string) => {
-    const client = new pg.Client(servers.nodes[1]!.superUrl);
+    const client = new pg.Client(servers.nodes[2]!.superUrl);
     await client.connect();
     await client.query(`alter system set synchronous_standby_names = '${standbys}'`);
     await client.query('select pg_reload_conf()');
@@ -138,26 +134,26 @@ test('a node whose commits do not come back gets writes last until they do, and 
   };
   await set('nobody');
   await eventually('a commit takes long', async () => {
-    await upsert(gateway, [ofSecond[0]!], { query: '?timeoutMs=1700' });
-    return (await breakerOf(gateway, 'n2')) === 'stalled';
+    await upsert(gateway, [ids[0]!], { query: '?timeoutMs=1700' });
+    return (await breakerOf(gateway, 'n3')) === 'stalled';
   });
   const began = performance.now();
   const during = await upsert(gateway, ids);
   expect(performance.now() - began).toBeLessThan(1000);
-  expect(new Set(during.body.results.map(({ coordinator }) => coordinator))).toEqual(new Set(['n1', 'n3']));
+  expect(coordinatorsOf(during)).toEqual(['n1']);
   // Each request with a key is first stored on one of the nodes.
   for (const key of ['a', 'b', 'c', 'd', 'e', 'f'])
-    expect((await upsert(gateway, [ofSecond[1]!], { query: '?timeoutMs=1000', key })).status).toBe(200);
-  expect((await gateway.send('GET', `${vectors}/${ofSecond[1]}`)).status).toBe(200);
+    expect((await upsert(gateway, [ids[1]!], { query: '?timeoutMs=1000', key })).status).toBe(200);
+  expect((await gateway.send('GET', `${vectors}/${ids[1]}`)).status).toBe(200);
   // Only one connection tests the node, however long that takes.
   await delay(3000);
-  const trials = await gateway.sql(1, `select from pg_stat_activity where application_name like '%commits'`);
+  const trials = await gateway.sql(2, `select from pg_stat_activity where application_name like '%commits'`);
   expect(trials).toHaveLength(1);
   await set('');
   await eventually('it is written to again', async () =>
-    (await upsert(gateway, ofSecond)).body.results.every(({ coordinator }) => coordinator === 'n2'),
+    (await upsert(gateway, ids)).body.results.every(({ coordinator }) => coordinator === 'n3'),
   );
-  expect(await breakerOf(gateway, 'n2')).toBe('closed');
+  expect(await breakerOf(gateway, 'n3')).toBe('closed');
 });
 
 test('without any node nothing is written and it says so, and the gateway stays up', async () => {

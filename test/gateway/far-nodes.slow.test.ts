@@ -12,8 +12,10 @@ import { settingsFor, startGateway, type NodeUrl, type TestGateway } from '../su
 import { untilHealthy } from '../health/health-fixture.ts';
 import { tlsBefore } from '../security/tls-front.ts';
 
+// The name of the collection `books` makes n2 its primary.
+
 const oneWayMs = 175;
-const vectors = '/v1/collections/docs/vectors';
+const vectors = '/v1/collections/books/vectors';
 
 const stack = new AsyncDisposableStack();
 let fresh: FreshNodes;
@@ -32,7 +34,7 @@ beforeAll(async () => {
   fresh = stack.use(await freshNodes({ count: 3 }));
   const [n1, n2, n3] = fresh.nodes;
   near = stack.use(await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster }));
-  await near.send('PUT', '/v1/collections/docs', { body: { dimension: 1, index: { type: 'none' } } });
+  await near.send('PUT', '/v1/collections/books', { body: { dimension: 1, index: { type: 'none' } } });
   nodes = [n1!, await farAway(n2!), await farAway(n3!)];
   const serve = async (from: readonly NodeUrl[], served: string) => {
     const settings = settingsFor(from, fresh.cluster, { PGQUORUM_REPLICATOR_NODES: served });
@@ -85,7 +87,7 @@ test('one slow commit does not leave a far node stalled', async () => {
   await near.sql(
     1,
     `create function stall() returns trigger language plpgsql as 'begin perform pg_sleep(1.5); return null; end';
-     create constraint trigger stall after update on docs initially deferred for each row execute function stall()`,
+     create constraint trigger stall after update on books initially deferred for each row execute function stall()`,
   );
   const isTested = async (): Promise<boolean> => {
     const text = `select from pg_stat_activity where datname = current_database() and application_name ~ 'commits$'`;

@@ -88,7 +88,7 @@ describe('a gateway, while a table is locked', () => {
     await cluster?.[Symbol.asyncDispose]();
   });
 
-  /** A new collection, with the row `own` whose primary is n1, and the row `other` whose primary is not. */
+  /** A new collection with the rows `own` and `other`. Its name must make n1 its primary. */
   async function create(name: string, more: object = {}) {
     const path = `/v1/collections/${name}`;
     const body = { dimension: 2, shards: 16, index: { type: 'none' }, coordinator: 'primary', ...more };
@@ -100,7 +100,8 @@ describe('a gateway, while a table is locked', () => {
       });
     const ids = Array.from({ length: 24 }, (_, at) => `k${at}`);
     const written = resultsOf(await upsert(ids, `consistency=all&${patient}`));
-    const [own, other] = [true, false].map((is) => written.find((one) => (one.coordinator === 'n1') === is)!);
+    const [own, other] = written;
+    expect(own!.coordinator).toBe('n1');
     return {
       ids,
       own: own!,
@@ -134,7 +135,7 @@ describe('a gateway, while a table is locked', () => {
     `on node n1, session ${pid} .*"a migration"\\) holds a lock on table (public.)?${table} in ${mode} mode`;
 
   test.each([
-    { name: 'indexed', sql: 'create index on indexed (metadata)', more: {} },
+    { name: 'indexed1', sql: 'create index on indexed1 (metadata)', more: {} },
     { name: 'altered', sql: 'alter table altered add column note text', more: {} },
     { name: 'parted', sql: 'reindex table parted', more: { replicationFactor: 3 } },
   ])('serves writes, reads and searches on other nodes during $sql', async ({ name, sql, more }) => {
@@ -142,7 +143,7 @@ describe('a gateway, while a table is locked', () => {
     {
       await using _lock = await lock(0, sql);
       const results = resultsOf(await upsert(ids, patient, { a: 1 }, { 'idempotency-key': 'all' }));
-      expect(new Set(results.map(({ coordinator }) => coordinator))).toEqual(new Set(['n2', 'n3']));
+      expect(results.filter(({ coordinator = 'n1' }) => coordinator === 'n1')).toEqual([]);
       expect(await row('PATCH', own.id, patient, { body: { metadata: { b: 2 } } })).toMatchObject({
         status: 200,
       });
@@ -196,11 +197,11 @@ describe('a gateway, while a table is locked', () => {
   });
 
   test('does not compare with a version that other nodes have replaced meanwhile', async () => {
-    const { own, upsert, row } = await create('compared');
+    const { own, upsert, row } = await create('compared1');
     await cluster.stopEdges();
     try {
       {
-        await using _lock = await lock(0, 'lock table compared in share mode');
+        await using _lock = await lock(0, 'lock table compared1 in share mode');
         expect(await upsert([own.id], patient, { a: 1 })).toMatchObject({ status: 200 });
       }
       const send = { body: { metadata: { b: 2 } }, headers: { 'if-match': own.version.text } };

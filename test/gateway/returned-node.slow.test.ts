@@ -9,7 +9,9 @@ import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
-const vectors = '/v1/collections/docs/vectors';
+// The name of the collection `books` makes n2 its primary.
+
+const vectors = '/v1/collections/books/vectors';
 const cluster = 'returned';
 
 let servers: Servers;
@@ -29,7 +31,7 @@ beforeAll(async () => {
     cluster,
     env: { PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
   });
-  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 2, index: { type: 'none' } } });
+  await gateway.send('PUT', '/v1/collections/books', { body: { dimension: 2, index: { type: 'none' } } });
   await Promise.all(servers.nodes.map(({ name }) => replicate(name)));
 });
 afterAll(async () => {
@@ -51,13 +53,10 @@ const coordinators = async (ids: readonly string[]): Promise<string[]> => {
 };
 
 test('until it has caught up, it is written and read last, and patches lose nothing', async () => {
-  const ids = Array.from({ length: 40 }, (_, at) => `k${at}`);
-  let homes: string[] = [];
-  await eventually('each node has its shards', async () => {
-    homes = await coordinators(ids);
-    return new Set(homes).size === 3;
-  });
-  const ofSecond = ids.filter((_, at) => homes[at] === 'n2').slice(0, 4);
+  const ofSecond = ['a', 'b', 'c', 'd'];
+  await eventually('n2 is the primary', async () =>
+    (await coordinators(ofSecond)).every((one) => one === 'n2'),
+  );
   await running.get('n2')!.close();
   for (const id of ofSecond) await patch(id, { a: 1 });
   // The node that takes over may lack the last patches, which only one of the other nodes has.

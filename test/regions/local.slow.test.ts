@@ -6,6 +6,7 @@ import type { WrittenItem } from '../../libs/client/types.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { startRegions, roundTrips, type Site, type RegionalCluster } from './distances.ts';
+import { nameWithPrimary } from '../support/primaries.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const embedding = [1, 2, 3];
@@ -35,7 +36,6 @@ describe('with replication', () => {
   });
   afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
-  /** Each uses enough keys that some have their primary in another region. */
   function requestsOf(place: Site): Record<string, (name: string) => Promise<unknown>> {
     const { vectors } = place.client;
     const each = (name: string, work: (id: string) => Promise<unknown>) =>
@@ -153,19 +153,20 @@ describe('while nothing is replicated', () => {
   };
 
   test('a collection can ask for the primary, and a request for either', async () => {
-    const ids = idsOf('chosen', 30);
+    const chosen = nameWithPrimary('chosen', 'n3');
+    const ids = idsOf(chosen, 30);
     const write = async (options: WriteOptions = {}) =>
-      coordinatorsOf(await upsert(second, ids, { collection: 'chosen', ...options }));
+      coordinatorsOf(await upsert(second, ids, { collection: chosen, ...options }));
     const { collections, vectors } = second.client;
-    await first.client.collections.put('chosen', { dimension: 3, coordinator: 'primary' });
-    expect(await write()).toEqual(['n1', 'n2', 'n3']);
-    expect((await vectors.getAll('chosen', ids)).filter((one) => 'error' in one)).toEqual([]);
+    await first.client.collections.put(chosen, { dimension: 3, coordinator: 'primary' });
+    expect(await write()).toEqual(['n3']);
+    expect((await vectors.getAll(chosen, ids)).filter((one) => 'error' in one)).toEqual([]);
     expect(await write({ coordinator: 'nearest' })).toEqual(['n2']);
-    await collections.change('chosen', { consistency: 'one' });
-    expect((await collections.get('chosen')).definition.coordinator).toBe('primary');
-    await collections.change('chosen', { coordinator: 'nearest' });
+    await collections.change(chosen, { consistency: 'one' });
+    expect((await collections.get(chosen)).definition.coordinator).toBe('primary');
+    await collections.change(chosen, { coordinator: 'nearest' });
     expect(await write()).toEqual(['n2']);
-    expect(await write({ coordinator: 'primary' })).toEqual(['n1', 'n2', 'n3']);
+    expect(await write({ coordinator: 'primary' })).toEqual(['n3']);
   });
 
   test.each(['quorum', 'all'] as const)('upserts and deletes at %s begin nearby too', async (consistency) => {

@@ -2,32 +2,32 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { PgquorumClient } from '../../libs/client/client.ts';
 import { nearestMs, startRegions, roundTrips, type RegionalCluster } from './distances.ts';
+import { nameWithPrimary, primaryOfName } from '../support/primaries.ts';
 
 const dimension = 2000;
 const embedding = Array.from({ length: dimension }, (_, at) => Math.sin(at));
 const farthest = 150 / nearestMs;
 const quorum = { consistency: 'quorum' } as const;
 
+const ledBy = (primary: string): string =>
+  primary === primaryOfName('docs') ? 'docs' : nameWithPrimary('led', primary);
+
 let cluster: RegionalCluster;
 let vectors: PgquorumClient['vectors'];
 
 beforeAll(async () => {
-  cluster = await startRegions({ collections: { docs: { dimension } } });
+  const names = ['docs', ...['n1', 'n2'].map(ledBy)];
+  cluster = await startRegions({
+    collections: Object.fromEntries(names.map((name) => [name, { dimension }])),
+  });
   ({ vectors } = cluster.sites[0].client);
 });
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
 /** Writes a row on all nodes, and returns its version. A recent row may not be on the disks of all replicas yet. */
-async function put(id: string): Promise<string> {
-  await vectors.upsert('docs', [{ id, embedding }], { consistency: 'all' });
-  return (await vectors.get('docs', id, quorum)).version!.text;
-}
-
-async function idWithPrimary(name: string, primary: string): Promise<string> {
-  for (let turn = 0; ; turn++) {
-    const { body } = await cluster.sites[0].gateway.send('GET', `/v1/cluster/shards/docs/of/${name}${turn}`);
-    if ((body as { primary: string }).primary === primary) return `${name}${turn}`;
-  }
+async function put(id: string, name = 'docs'): Promise<string> {
+  await vectors.upsert(name, [{ id, embedding }], { consistency: 'all' });
+  return (await vectors.get(name, id, quorum)).version!.text;
 }
 
 /** One more round trip would add at least 1. */
@@ -63,15 +63,15 @@ test.each([
   ['n2', 1],
   ['n3', farthest],
 ])('a patch and a compare-and-set with the primary %s take their round trips', async (primary, trips) => {
-  const id = await idWithPrimary('patched', primary);
-  await put(id);
+  const [name, id] = [ledBy(primary), 'patched'];
+  await put(id, name);
   let version: string | undefined;
   // On a busy machine, another node may stand in for the primary. Such a patch only makes its sample longer.
   const patch = async (isCompared: boolean): Promise<void> => {
-    const ifMatch = version ?? (await vectors.get('docs', id, quorum)).version!.text;
+    const ifMatch = version ?? (await vectors.get(name, id, quorum)).version!.text;
     version = undefined;
     const options = isCompared ? { ...quorum, ifMatch } : quorum;
-    const patched = await vectors.patch('docs', id, { metadata: { ifMatch } }, options);
+    const patched = await vectors.patch(name, id, { metadata: { ifMatch } }, options);
     version = patched.version.text;
     if (patched.coordinator !== primary) await patch(isCompared);
   };
@@ -79,15 +79,14 @@ test.each([
 });
 
 test('a refusal takes one round trip', async () => {
-  const [there, missing] = [await idWithPrimary('there', 'n2'), await idWithPrimary('missing', 'n2')];
-  await put(there);
+  await put('there', ledBy('n2'));
   for (const [id, code] of [
-    [there, 'version_mismatch'],
-    [missing, 'vector_not_found'],
+    ['there', 'version_mismatch'],
+    ['missing', 'vector_not_found'],
   ] as const)
     await expectTrips(1, () =>
       expect(
-        vectors.patch('docs', id, { metadata: {} }, { ...quorum, ifMatch: '1.0' }),
+        vectors.patch(ledBy('n2'), id, { metadata: {} }, { ...quorum, ifMatch: '1.0' }),
       ).rejects.toMatchObject({
         code,
       }),

@@ -1,19 +1,26 @@
-/** Runs the contract of the port to a replica with Postgres, and with the nodes in memory of the simulation. */
+/** Runs the contracts of the port to a replica with Postgres, and with the nodes in memory of the simulation. */
 import { afterAll, beforeAll, describe } from '@jest/globals';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { PostgresReplicas } from '#core/replica/postgres/replica.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { MemoryCluster } from '../simulation/requests/cluster.ts';
 import { replicaContract, type Subject } from './contract.ts';
+import { decisionContract, transactionContract, type TransactionSubject } from './transaction-contract.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
+import { postgresTransactions } from '#core/data/transactions/replica.pg.ts';
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
 
 const counter = { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } } as const;
 
 describe('with Postgres,', () => {
   const stack = new AsyncDisposableStack();
-  let subject: Subject;
+  let subject: Subject & TransactionSubject;
+  let decide: () => Promise<unknown>;
   beforeAll(async () => {
     const cluster = stack.use(await foundTestCluster({ count: 2, collections: ['docs'] }));
     await cluster.create('counted', counter);
@@ -21,8 +28,13 @@ describe('with Postgres,', () => {
     const logger = createLogger({ app: 'test', level: 'silent' });
     const states = stack.adopt(new ReplicaStates({ nodes, sessionsMax: 1, logger }), (one) => one.close());
     const client = await cluster.client(0);
+    const settings = settingsFor(cluster.servers, cluster.cluster);
+    const placement = new ShardPlacement(nodes.all, settings);
+    const router = new ReplicaRouter({ nodes, states, placement, directory: new CollectionDirectory(nodes) });
+    decide = async () => stack.adopt(await startReplicator(settings, logger), (one) => one.close());
     subject = {
-      replicas: new PostgresReplicas(nodes, states),
+      replicas: router.replicas,
+      transactions: stack.adopt(postgresTransactions(router, states, 8), (one) => one.close()),
       docs: (await readCollection(client, 'docs'))!,
       counted: (await readCollection(client, 'counted'))!,
       replicate: async () => {
@@ -34,14 +46,21 @@ describe('with Postgres,', () => {
   });
   afterAll(() => stack.disposeAsync());
   replicaContract(() => subject);
+  describe('a transaction:', () => transactionContract(() => subject));
+  describe('with the control plane:', () => {
+    beforeAll(() => decide());
+    decisionContract(() => subject);
+  });
 });
 
 describe('in memory,', () => {
   const cluster = new MemoryCluster(2);
-  let subject: Subject;
+  let subject: Subject & TransactionSubject;
   beforeAll(() => {
+    const { replicas, transactions } = cluster.gateway('g1');
     subject = {
-      replicas: cluster.gateway('g1').replicas,
+      replicas,
+      transactions,
       docs: cluster.create('docs'),
       counted: cluster.create('counted', counter),
       replicate: () => Promise.resolve(void cluster.replicate()),
@@ -49,4 +68,9 @@ describe('in memory,', () => {
   });
   afterAll(() => void (cluster.isClosed = true));
   replicaContract(() => subject);
+  describe('a transaction:', () => transactionContract(() => subject));
+  describe('with the control plane:', () => {
+    beforeAll(() => void cluster.control.run());
+    decisionContract(() => subject);
+  });
 });

@@ -12,6 +12,8 @@ import { allOf } from '../imports/line-client.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 
+// The name of the collection `notes` makes n1 its primary.
+
 let cluster: TestCluster;
 let gateway: TestGateway;
 let client: PgquorumClient;
@@ -42,11 +44,11 @@ const held = (id: string) =>
   Promise.all(
     range(3).map(
       async (place) =>
-        (await cluster.query(place, 'select metadata from docs where id = $1', [id]))[0]?.['metadata'] ??
+        (await cluster.query(place, 'select metadata from notes where id = $1', [id]))[0]?.['metadata'] ??
         null,
     ),
   );
-async function primaryOf(id: string, collection = 'docs'): Promise<number> {
+async function primaryOf(id: string, collection = 'notes'): Promise<number> {
   const { primary } = await client.cluster.shardOf(collection, id);
   return cluster.nodes.findIndex(({ name }) => name === primary);
 }
@@ -55,7 +57,7 @@ beforeAll(async () => {
   cluster = await foundTestCluster({ count: 3 });
   gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   client = new PgquorumClient({ url: `http://127.0.0.1:${gateway.gateway.httpPort}` });
-  await create('docs', { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
+  await create('notes', { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
   await create('parts', { replicationFactor: 2, metadataIndex: true });
   await put('parts', numbered(60));
 });
@@ -105,7 +107,7 @@ describe('in a collection that is held in parts,', () => {
     await put('parts', { m2: { m: 1 }, m4: { m: 1 } });
     expect(await idsOf('parts', { filter, cursor })).toEqual(['m4', 'm5']);
     for (const [name, wrong] of [
-      ['docs', cursor],
+      ['notes', cursor],
       ['parts', 'x'],
     ])
       await expect(client.vectors.list(name!, { cursor: wrong })).rejects.toMatchObject({
@@ -286,12 +288,12 @@ test.each([
 
 test('a row that stops matching while the write waits for it is left alone', async () => {
   for (const verb of ['delete', 'patch']) {
-    await put('docs', { raced: { race: 1 } });
+    await put('notes', { raced: { race: 1 } });
     const place = await primaryOf('raced');
     const user = await cluster.client(place);
-    await user.query(`begin; update docs set metadata = '{"race": 2}' where id = 'raced'`);
+    await user.query(`begin; update notes set metadata = '{"race": 2}' where id = 'raced'`);
     const body = { filter: { race: 1 }, ...(verb === 'patch' && { metadata: { hit: true } }) };
-    const changing = post(`docs/vectors/${verb}?consistency=one&timeoutMs=300000`, body);
+    const changing = post(`notes/vectors/${verb}?consistency=one&timeoutMs=300000`, body);
     try {
       await eventually('the write waits for the row', async () => {
         const waiting = `select from pg_stat_activity where datname = current_database()
@@ -309,17 +311,16 @@ test('a row that stops matching while the write waits for it is left alone', asy
 describe('if the primary lacks a write that the other two nodes have,', () => {
   /** Makes sure that the lagging node is also the first one that is asked for keys. */
   async function lagging(
-    prefix: string,
+    id: string,
     before: Record<string, unknown> | null,
     metadata: object,
   ): Promise<string> {
-    let id = prefix;
-    while ((await primaryOf(id)) !== 0) id += '+';
-    if (before !== null) await put('docs', { [id]: before });
+    expect(await primaryOf(id)).toBe(0);
+    if (before !== null) await put('notes', { [id]: before });
     for (const place of [1, 2])
       await cluster.query(
         place,
-        'insert into docs values ($1, null, $2) on conflict (id) do update set metadata = excluded.metadata',
+        'insert into notes values ($1, null, $2) on conflict (id) do update set metadata = excluded.metadata',
         [id, metadata],
       );
     return id;
@@ -328,24 +329,26 @@ describe('if the primary lacks a write that the other two nodes have,', () => {
 
   test('a delete finds the row', async () => {
     const id = await lagging('new', null, { lag: 1 });
-    expect(await client.vectors.deleteWhere('docs', { filter: { lag: 1 } }, options)).toMatchObject({
+    expect(await client.vectors.deleteWhere('notes', { filter: { lag: 1 } }, options)).toMatchObject({
       count: 1,
     });
-    await expect(client.vectors.get('docs', id, options)).rejects.toMatchObject({ code: 'vector_not_found' });
+    await expect(client.vectors.get('notes', id, options)).rejects.toMatchObject({
+      code: 'vector_not_found',
+    });
   });
 
   test('a delete leaves a row that only matches on the primary', async () => {
     const id = await lagging('old', { lag: 2 }, { lag: 3 });
-    expect(await client.vectors.deleteWhere('docs', { filter: { lag: 2 } }, options)).toMatchObject({
+    expect(await client.vectors.deleteWhere('notes', { filter: { lag: 2 } }, options)).toMatchObject({
       count: 0,
     });
-    expect(await client.vectors.get('docs', id, options)).toMatchObject({ metadata: { lag: 3 } });
+    expect(await client.vectors.get('notes', id, options)).toMatchObject({ metadata: { lag: 3 } });
   });
 
   test('a patch does not undo that write', async () => {
     const id = await lagging('both', { lag: 4 }, { lag: 4, later: true });
-    await client.vectors.patchWhere('docs', { filter: { lag: 4 }, metadata: { hit: true } }, options);
-    expect((await client.vectors.get('docs', id, options)).metadata).toEqual({
+    await client.vectors.patchWhere('notes', { filter: { lag: 4 }, metadata: { hit: true } }, options);
+    expect((await client.vectors.get('notes', id, options)).metadata).toEqual({
       lag: 4,
       later: true,
       hit: true,
@@ -354,33 +357,33 @@ describe('if the primary lacks a write that the other two nodes have,', () => {
 });
 
 test('a delete that only its coordinator has is brought to the level by the next one', async () => {
-  await put('docs', { half: { half: 1 } });
-  await cluster.query(await primaryOf('half'), `delete from docs where id = 'half'`);
-  await client.vectors.deleteWhere('docs', { filter: { half: 1 } }, { consistency: 'all' });
+  await put('notes', { half: { half: 1 } });
+  await cluster.query(await primaryOf('half'), `delete from notes where id = 'half'`);
+  await client.vectors.deleteWhere('notes', { filter: { half: 1 } }, { consistency: 'all' });
   expect(await held('half')).toEqual([null, null, null]);
 });
 
 test('a repeat with the same idempotency key gets the first answer, and leaves rows that came since', async () => {
-  await put('docs', { once1: { once: 1 }, once2: { once: 1 } });
+  await put('notes', { once1: { once: 1 }, once2: { once: 1 } });
   const repeat = (filter: object) =>
-    post('docs/vectors/delete?consistency=quorum', { filter }, { 'idempotency-key': 'once' });
+    post('notes/vectors/delete?consistency=quorum', { filter }, { 'idempotency-key': 'once' });
   expect((await repeat({ once: 1 })).body).toMatchObject({ count: 2 });
-  await put('docs', { once2: { once: 1 }, once3: { once: 1 } });
+  await put('notes', { once2: { once: 1 }, once3: { once: 1 } });
   expect((await repeat({ once: 1 })).body).toMatchObject({ count: 2 });
-  expect(await idsOf('docs', { filter: { once: 1 } })).toEqual(['once2', 'once3']);
+  expect(await idsOf('notes', { filter: { once: 1 } })).toEqual(['once2', 'once3']);
   expect((await repeat({ once: 2 })).body).toMatchObject({ code: 'idempotency_key_reused' });
 });
 
 test('filters see CRDT fields and long numbers, and a patch keeps the fields', async () => {
-  await put('docs', { seen: {}, unseen: {} });
-  await client.vectors.patch('docs', 'seen', { crdt: { views: { increment: 3 } } }, { consistency: 'all' });
+  await put('notes', { seen: {}, unseen: {} });
+  await client.vectors.patch('notes', 'seen', { crdt: { views: { increment: 3 } } }, { consistency: 'all' });
   const raw = '{"filter": {"crdt.views": {"$gt": 2}}, "metadata": {"big": 9007199254740993}}';
-  expect((await gateway.send('POST', '/v1/collections/docs/vectors/patch', { raw })).body).toMatchObject({
+  expect((await gateway.send('POST', '/v1/collections/notes/vectors/patch', { raw })).body).toMatchObject({
     count: 1,
   });
   const list = async (big: string) =>
     (
-      await gateway.send('POST', '/v1/collections/docs/vectors/list', {
+      await gateway.send('POST', '/v1/collections/notes/vectors/list', {
         raw: `{"filter": {"big": ${big}}, "include": ["crdt"]}`,
       })
     ).body;
@@ -389,31 +392,31 @@ test('filters see CRDT fields and long numbers, and a patch keeps the fields', a
 });
 
 test('a patch that would make a row too large changes nothing', async () => {
-  await put('docs', { large: { large: 1, a: 'a'.repeat(metadataBytesMax / 2) } });
+  await put('notes', { large: { large: 1, a: 'a'.repeat(metadataBytesMax / 2) } });
   const patch = { filter: { large: 1 }, metadata: { b: 'b'.repeat(metadataBytesMax / 2) } };
-  await expect(client.vectors.patchWhere('docs', patch)).rejects.toMatchObject({ code: 'invalid_metadata' });
-  expect(await client.vectors.count('docs', { filter: { b: { $exists: true } } })).toEqual({ count: 0 });
+  await expect(client.vectors.patchWhere('notes', patch)).rejects.toMatchObject({ code: 'invalid_metadata' });
+  expect(await client.vectors.count('notes', { filter: { b: { $exists: true } } })).toEqual({ count: 0 });
 });
 
 test('a list with a token reads a replica that has the write, and waits if there is none', async () => {
   const place = ((await primaryOf('told')) + 1) % 3;
-  await cluster.query(place, `insert into docs values ('told', null, '{"told": 1}')`);
+  await cluster.query(place, `insert into notes values ('told', null, '{"told": 1}')`);
   const [version] = await cluster.query<VersionColumns>(
     place,
-    `select origin, counter from pgquorum.version_docs where id = 'told'`,
+    `select origin, counter from pgquorum.version_notes where id = 'told'`,
   );
   const tokenOf = (id: string) =>
-    encodeToken({ collection: 'docs', writes: [{ id, dot: dotOf(version!) }], positions: [] });
+    encodeToken({ collection: 'notes', writes: [{ id, dot: dotOf(version!) }], positions: [] });
   const filter = { told: 1 };
-  expect(await idsOf('docs', { filter })).toEqual([]);
-  expect(await idsOf('docs', { filter, token: tokenOf('told') })).toEqual(['told']);
-  expect((await post('docs/vectors/count?timeoutMs=200', { token: tokenOf('never') })).status).toBe(504);
+  expect(await idsOf('notes', { filter })).toEqual([]);
+  expect(await idsOf('notes', { filter, token: tokenOf('told') })).toEqual(['told']);
+  expect((await post('notes/vectors/count?timeoutMs=200', { token: tokenOf('never') })).status).toBe(504);
 });
 
 test('gRPC has the same operations, and the audit log shows those that write by filter', async () => {
   using grpc = new GrpcClient(gateway.gateway.grpcPort);
-  await put('docs', { g1: { g: 1 }, g2: { g: 1 }, g3: { g: 1 } });
-  const chosen = { collection: 'docs', filterJson: '{"g": 1}' };
+  await put('notes', { g1: { g: 1 }, g2: { g: 1 }, g3: { g: 1 } });
+  const chosen = { collection: 'notes', filterJson: '{"g": 1}' };
   const call = (name: string, more: object = {}) => grpc.call('Vectors', name, { ...chosen, ...more });
   const logged = gateway.log.length;
   expect(await call('List', { limit: 2, include: ['metadata', 'embedding'] })).toMatchObject({

@@ -109,11 +109,9 @@ test('a vector is read by its id from its primary, however slow, and elsewhere s
       embedding: (body as { embedding?: unknown }).embedding,
     };
   };
-  let number = 0;
-  const id = await eventually('a key has n1 as its primary', async () => {
-    const key = `k${(number += 1)}`;
-    const { body } = await gateway.send('GET', `/v1/cluster/shards/docs/of/${key}`);
-    return (body as { primary: string }).primary === 'n1' && key;
+  const id = 'k1';
+  expect((await gateway.send('GET', `/v1/cluster/shards/docs/of/${id}`)).body).toMatchObject({
+    primary: 'n1',
   });
   await gateway.sql(1, `insert into docs values ('${id}', '[1,2]'), ('elsewhere', '[1,2]')`);
   await gateway.sql(0, `insert into docs values ('${id}', '[3,4]')`);

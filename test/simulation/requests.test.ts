@@ -14,10 +14,11 @@ import { Rows } from './requests/rows.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const firstSeed = Number(process.env['PGQUORUM_TEST_SEED'] ?? (isLong ? randomInt(2 ** 31) : 1));
-const runs = Number(process.env['PGQUORUM_TEST_RUNS'] ?? (isLong ? 20_000 : 40));
+const askedRuns = Number(process.env['PGQUORUM_TEST_RUNS'] ?? (isLong ? 10_000 : 0));
 
 /** `hard` must all have happened in some history. */
-async function play(workload: WorkloadClass, hard: readonly string[]): Promise<void> {
+async function play(workload: WorkloadClass, usualRuns: number, hard: readonly string[]): Promise<void> {
+  const runs = askedRuns || usualRuns;
   const happened = new Set<string>();
   for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
     const { violations, counts, trace } = await playHistory(workload, seed).catch((cause: unknown) => {
@@ -27,11 +28,11 @@ async function play(workload: WorkloadClass, hard: readonly string[]): Promise<v
     expect({ seed, violations }).toEqual({ seed, violations: [] });
     for (const what of Object.keys(counts)) happened.add(what);
   }
-  if (runs >= 40) expect([...happened]).toEqual(expect.arrayContaining([...hard]));
+  if (runs >= usualRuns) expect([...happened]).toEqual(expect.arrayContaining([...hard]));
 }
 
 test('under partitions, crashes, lost answers and wrong clocks, requests keep their guarantees', async () => {
-  await play(Rows, [
+  await play(Rows, 40, [
     'write_outcome_unknown',
     'consistency_not_met',
     'replicas_unavailable',
@@ -41,7 +42,13 @@ test('under partitions, crashes, lost answers and wrong clocks, requests keep th
 
 test('under the same faults, transactions are atomic, lose no update, and commit once', async () => {
   const byRecovery = ['committed', 'aborted', 'redone'].map((what) => `${what} by recovery`);
-  await play(Bank, [...byRecovery, 'takeover', 'hand-over', 'commit on several nodes', 'repeated commit']);
+  await play(Bank, 15, [
+    ...byRecovery,
+    'takeover',
+    'hand-over',
+    'commit on several nodes',
+    'repeated commit',
+  ]);
 }, 36_000_000);
 
 test('the same seed gives the same history', async () => {

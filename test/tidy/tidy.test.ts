@@ -74,7 +74,7 @@ describe('circles of imports', () => {
   });
 });
 
-test('writes, reads by id and transactions stand above the port to a replica, and load no file that talks to Postgres', () => {
+test('writes, reads by id and transactions stand above the port, and load no file that talks to Postgres', () => {
   const loadedBy = (...first: string[]): string[] => {
     const loaded = new Set(first.map((path) => `libs/core/src/${path}`));
     for (const file of loaded.values().flatMap((path) => files.filter((one) => one.path === path)))

@@ -5,6 +5,8 @@ import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
+// The name of the collection `notes` makes n1 its primary.
+
 const places = [0, 1, 2];
 let cluster: TestCluster;
 let gateway: TestGateway;
@@ -13,7 +15,7 @@ beforeAll(async () => {
   cluster = await foundTestCluster({ count: 3 });
   gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   for (const [name, extra] of [
-    ['docs', {}],
+    ['notes', {}],
     ['spread', { replicationFactor: 2, shards: 8 }],
     ['shown', { conflicts: { strategy: 'vector-clock' } }],
   ] as const)
@@ -33,10 +35,10 @@ afterAll(async () => {
 
 const at = (name: string): number => cluster.nodes.findIndex((node) => node.name === name);
 
-const get = (id: string, query: string, collection = 'docs') =>
+const get = (id: string, query: string, collection = 'notes') =>
   gateway.send('GET', `/v1/collections/${collection}/vectors/${id}${query}`);
 
-const put = async (id: string, n: number, query = '', collection = 'docs') => {
+const put = async (id: string, n: number, query = '', collection = 'notes') => {
   const answer = await gateway.send('POST', `/v1/collections/${collection}/vectors${query}`, {
     body: { vectors: [{ id, embedding: [1, 2, 3], metadata: { n } }] },
   });
@@ -44,7 +46,7 @@ const put = async (id: string, n: number, query = '', collection = 'docs') => {
 };
 
 /** What each node has for a key: its metadata, `deleted`, or nothing. */
-const held = (id: string, collection = 'docs') =>
+const held = (id: string, collection = 'notes') =>
   Promise.all(
     places.map(async (place) => {
       const [row] = await cluster.query<{ metadata: unknown; deleted: boolean }>(
@@ -80,7 +82,7 @@ test('what one node has is found at QUORUM, and on a majority afterwards', async
 test('a later write on any node is what a read at ALL gives back, and repairs', async () => {
   await put('b', 1, '?consistency=all');
   for (const place of places) {
-    await cluster.query(place, `update docs set metadata = '{"n": ${place + 2}}' where id = 'b'`);
+    await cluster.query(place, `update notes set metadata = '{"n": ${place + 2}}' where id = 'b'`);
     expect(await get('b', '?consistency=all')).toMatchObject({
       status: 200,
       body: { metadata: { n: place + 2 } },
@@ -93,7 +95,7 @@ test('a tombstone beats an older row, whoever has it, and is no error', async ()
   await put('c', 1, '?consistency=all');
   for (const place of places) {
     await put('c', place + 5, '?consistency=all');
-    await cluster.query(place, `delete from docs where id = 'c'`);
+    await cluster.query(place, `delete from notes where id = 'c'`);
     expect(await get('c', '?consistency=all')).toMatchObject({
       status: 404,
       body: { code: 'vector_not_found' },
@@ -109,7 +111,7 @@ test('a tombstone beats an older row, whoever has it, and is no error', async ()
 test('concurrent writes do not fail a read: the winner everywhere, and the other one kept', async () => {
   await put('d', 1, '?consistency=all');
   for (const place of [0, 1])
-    await cluster.query(place, `update docs set metadata = '{"by": ${place}}' where id = 'd'`);
+    await cluster.query(place, `update notes set metadata = '{"by": ${place}}' where id = 'd'`);
   const first = await get('d', '?consistency=all');
   expect(first).toMatchObject({ status: 200, body: { metadata: { by: 1 } } });
   expect(await held('d')).toEqual([{ by: 1 }, { by: 1 }, { by: 1 }]);
@@ -151,38 +153,28 @@ test('many keys at once, of shards on two of three nodes', async () => {
 
 test('a delete and a patch beyond ONE find what the primary does not have', async () => {
   for (const id of ['f', 'g']) {
-    const route = await gateway.send('GET', `/v1/cluster/shards/docs/of/${id}`);
+    const route = await gateway.send('GET', `/v1/cluster/shards/notes/of/${id}`);
     const primary = at((route.body as { primary: string }).primary);
     // Each majority must have the row.
     for (const other of places.filter((place) => place !== primary))
-      await cluster.query(other, `insert into docs (id, metadata) values ($1, '{"n": 2}')`, [id]);
+      await cluster.query(other, `insert into notes (id, metadata) values ($1, '{"n": 2}')`, [id]);
   }
   expect(
     (
-      await gateway.send('PATCH', '/v1/collections/docs/vectors/f?consistency=quorum', {
+      await gateway.send('PATCH', '/v1/collections/notes/vectors/f?consistency=quorum', {
         body: { metadata: { more: 1 } },
       })
     ).body,
   ).toMatchObject({ consistency: 'quorum' });
   expect((await get('f', '?consistency=all')).body).toMatchObject({ metadata: { n: 2, more: 1 } });
   expect(
-    (await gateway.send('DELETE', '/v1/collections/docs/vectors/g?consistency=quorum')).body,
+    (await gateway.send('DELETE', '/v1/collections/notes/vectors/g?consistency=quorum')).body,
   ).toMatchObject({ consistency: 'quorum' });
   expect((await get('g', '?consistency=all')).status).toBe(404);
 });
 
-/** Returns new ids whose shards have n1 as their primary. */
-async function idsOfFirst(name: string, count: number): Promise<string[]> {
-  const ids: string[] = [];
-  for (let turn = 0; ids.length < count; turn++) {
-    const route = await gateway.send('GET', `/v1/cluster/shards/docs/of/${name}${turn}`);
-    if ((route.body as { primary: string }).primary === 'n1') ids.push(`${name}${turn}`);
-  }
-  return ids;
-}
-
 test('a patch builds on the writes that were acknowledged without its primary', async () => {
-  const [merged, stale, current, deleted] = (await idsOfFirst('base', 4)) as [string, string, string, string];
+  const [merged, stale, current, deleted] = ['merged', 'stale', 'current', 'deleted'] as const;
   const old = await put(stale, 1, '?consistency=all');
   for (const id of [merged, current, deleted]) await put(id, 1, '?consistency=all');
   const [first, ...others] = cluster.servers;
@@ -192,7 +184,7 @@ test('a patch builds on the writes that were acknowledged without its primary', 
     cluster: cluster.cluster,
     env: { PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
   });
-  const vectors = '/v1/collections/docs/vectors';
+  const vectors = '/v1/collections/notes/vectors';
   const written = await apart.send('POST', vectors, {
     body: { vectors: [current, merged, stale].map((id) => ({ id, embedding: null, metadata: { n: 2 } })) },
   });
@@ -213,12 +205,12 @@ test('a patch builds on the writes that were acknowledged without its primary', 
 });
 
 test('a patch at ONE builds on what the replica beside its gateway has', async () => {
-  const [id] = (await idsOfFirst('beside', 1)) as [string];
+  const id = 'beside';
   const env = { PGQUORUM_ZONE: cluster.servers[1]!.zone };
   await using beside = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env });
-  await cluster.query(1, `insert into docs (id, metadata) values ($1, '{"n": 1}')`, [id]);
+  await cluster.query(1, `insert into notes (id, metadata) values ($1, '{"n": 1}')`, [id]);
   const send = { body: { metadata: { m: 1 } } };
-  expect(await beside.send('PATCH', `/v1/collections/docs/vectors/${id}`, send)).toMatchObject({
+  expect(await beside.send('PATCH', `/v1/collections/notes/vectors/${id}`, send)).toMatchObject({
     status: 200,
     body: { coordinator: 'n1' },
   });

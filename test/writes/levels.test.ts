@@ -229,19 +229,9 @@ test('a batch says of each item who has it, and a locked row holds up those that
   const ids = Array.from({ length: 20 }, (_, at) => `g${at}`);
   const home = (await write('docs/vectors?consistency=all', vectors(...ids))).body.results[0]!.coordinator;
   const others = [0, 1, 2].filter((place) => names[place] !== home);
-  const { status, body } = await locked(others, 'g0', () =>
-    write('docs/vectors?timeoutMs=1500', vectors(...ids)),
-  );
-  expect(status).toBe(200);
-  const short = body.results.filter(({ error }) => error !== undefined);
-  expect(short[0]!.id).toBe('g0');
-  expect(short.length).toBeGreaterThan(1);
-  for (const { error } of short)
-    expect(error).toMatchObject({ code: 'consistency_not_met', receipt: { acks: [home], required: 2 } });
-  for (const { coordinator, acks } of body.results.filter(({ error }) => error === undefined)) {
-    expect(coordinator).not.toBe(home);
-    expect(acks.length).toBeGreaterThanOrEqual(2);
-  }
+  const { body } = await locked(others, 'g0', () => write('docs/vectors?timeoutMs=1500', vectors(...ids)));
+  const error = { code: 'consistency_not_met', receipt: { acks: [home], required: 2 } };
+  expect(body.results).toMatchObject(ids.map((id) => ({ id, error })));
 });
 
 test('what another node wrote meanwhile is not lost to it: it is a conflict there', async () => {

@@ -134,10 +134,10 @@ test('when all items fail the request fails with the first error and still tells
   });
 });
 
-test('a batch is spread over the nodes by shard, and the shard is the one that SQL computes', async () => {
+test('all shards have one primary, and the shard of a key is the one that SQL computes', async () => {
   const ids = Array.from({ length: 60 }, (_, at) => `spread-${at}`);
   const { body } = await upsert(ids.map((id) => ({ id, embedding: [1, 2, 3] })));
-  expect(new Set(body.results.map((result) => result.coordinator))).toEqual(new Set(['n1', 'n2', 'n3']));
+  expect(new Set(body.results.map((result) => result.coordinator))).toEqual(new Set(['n3']));
   const [sql] = await gateway.sql<{ shards: number[] }>(
     0,
     `select array_agg(pgquorum.key_hash(k) % 64 order by n)::int[] as shards from unnest($1::text[])

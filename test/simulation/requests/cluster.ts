@@ -75,15 +75,13 @@ export class MemoryCluster {
   create(name: string, given: Partial<CollectionDefinition> = {}): CollectionRow {
     const definition = { ...testDefinition, shards: 4, ...given };
     const { shards, replicationFactor } = definition;
-    const map = this.#placement
-      .newReplicas({ name, definition })
-      .map((replicas, shard) => ({
-        collection: name,
-        shard: shard as ShardNumber,
-        epoch: 1,
-        next: null,
-        replicas,
-      }));
+    const map = this.#placement.newReplicas({ name, definition }).map((replicas, shard) => ({
+      collection: name,
+      shard: shard as ShardNumber,
+      epoch: 1,
+      next: null,
+      replicas,
+    }));
     const table = {
       collection: name,
       schema: 'public',
@@ -96,7 +94,7 @@ export class MemoryCluster {
       table,
       definition,
       createdAt: new Date(0),
-      epoch: 1,
+      epoch: 0,
       ...(replicationFactor === undefined ? {} : { map }),
     };
     this.collections.set(name, collection);

@@ -1,10 +1,10 @@
 /**
- * A model of the control plane, for transactions. It stands for Raft, for the leader's failure detector, and for the loop
- * that opens and hands over transaction leases (shards/writers). consensus.slow.test.ts and leases.slow.test.ts simulate
- * the real code of the first two.
+ * A model of the control plane, for transactions. It stands for Raft, for the leader's failure detector, and for the
+ * loop that opens and hands over transaction leases (shards/writers). consensus.slow.test.ts and leases.slow.test.ts
+ * simulate the real code of the first two.
  *
- * There is one log. A node can use it only while it reaches a majority, so the others keep outdated leases and decisions.
- * The product's own state machine decides about transactions.
+ * There is one log. A node can use it only while it reaches a majority, so the others keep outdated leases and
+ * decisions. The product's own state machine decides about transactions.
  */
 import { noLeases, type Lease } from '#core/cluster/topology/lease-state.ts';
 import {

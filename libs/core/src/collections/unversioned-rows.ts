@@ -41,9 +41,9 @@ const targetOf = (table: CollectionTable): string => quoteTable({ schema: table.
 
 /**
  * Gives versions to those rows of `source` that have none. `source` has the alias t and the table's columns. `fresh`
- * contains the rows with their new dots, `inserted` the keys that got them.
+ * contains the rows with their new dots, `inserted` the keys that got them. With `isKept`, the versions are not sent.
  */
-export const stampCtes = (table: StampedTable, source: string, more = ''): string =>
+export const stampCtes = (table: StampedTable, source: string, { more = '', isKept = false } = {}): string =>
   `fresh as materialized (
      select ${keyColumnsSql(table, 't.')}, ${unversionedHlcSql(table, 't')} as pgquorum_hlc,
      n.number as pgquorum_origin, nextval('pgquorum.dot') as pgquorum_counter${more}
@@ -52,7 +52,8 @@ export const stampCtes = (table: StampedTable, source: string, more = ''): strin
    ), inserted as (
      insert into ${versionTable(table)} (${versionKeys(table)}, ${versionColumns})
      select ${keyColumnsSql(table, 'f.')}, 0, ${epochOf(table)}, f.pgquorum_hlc, f.pgquorum_origin, f.pgquorum_counter,
-     jsonb_build_object(f.pgquorum_origin, f.pgquorum_counter), null, false, false, ${shardSql(table, 'f.')}, null, null
+     jsonb_build_object(f.pgquorum_origin, f.pgquorum_counter), null, false, ${isKept},
+     ${shardSql(table, 'f.')}, null, null
      from fresh f order by ${keyColumnsSql(table, 'f.')} on conflict do nothing returning ${versionKeys(table)}
    )`;
 
@@ -80,7 +81,12 @@ export const keyTextsSql = (table: CollectionTable, alias: string): string =>
  * Gives versions to one batch of rows. If `hashed` names columns, the new versions are returned with the hashes of
  * their rows.
  */
-export function stampNextSql(table: StampedTable, after: boolean, hashed: readonly string[] | null): string {
+export function stampNextSql(
+  table: StampedTable,
+  after: boolean,
+  hashed: readonly string[] | null,
+  isKept = false,
+): string {
   const hash = hashed === null ? '' : `, ${rowHashSql(hashed, 't')} as pgquorum_row`;
   const stamped =
     `jsonb_build_object('key', ${keyTextsSql(table, 'f.')}, 'hlc', f.pgquorum_hlc::text, 'origin', ` +
@@ -89,12 +95,18 @@ export function stampNextSql(table: StampedTable, after: boolean, hashed: readon
     hashed === null
       ? 'null'
       : `(select jsonb_agg(${stamped}) from fresh f join inserted i on ${isVersionOfSql(table, 'i', 'f')})`;
-  return `with batch as materialized (${nextRowsSql(table, after)}), ${stampCtes(table, 'batch t', hash)}
+  return `with batch as materialized (${nextRowsSql(table, after)}),
+   ${stampCtes(table, 'batch t', { more: hash, isKept })}
    select (select count(*)::int from batch) as scanned, (select count(*)::int from inserted) as stamped,
      (select ${keyTextsSql(table, 'b.')} from batch b
      order by ${table.key.map(({ name }) => `b.${quoteName(name)} desc`).join(', ')} limit 1) as last,
      ${versions} as versions`;
 }
+
+/** Returns a row if the table has one without a version. */
+export const unversionedSql = (table: CollectionTable): string =>
+  `select from ${targetOf(table)} t
+    where not exists (select from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 't')}) limit 1`;
 
 /** The next key after a place. Used to skip a row that stays locked. Parameters as in nextRowsSql. */
 export const nextKeySql = (table: CollectionTable, after: boolean): string =>

@@ -10,6 +10,7 @@ import { RenewedLeases } from '../../cluster/leases/renewals.ts';
 import { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import { defineJob, type JobHandle, type JobNode, type JobRequest, type JobWork } from '../../jobs/job.ts';
+import { BatchSize } from '../../platform/batch-size.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -24,7 +25,7 @@ import { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
 import { Writer } from '../writes/writer.ts';
 import type { WriteContext } from '../writes/request.ts';
 import { splitTenant } from '../search/tenant-filter.ts';
-import { RowChanger, type Batch } from './changer.pg.ts';
+import { batchRows, RowChanger, type Batch } from './changer.pg.ts';
 import type { RowChange } from './row-change.ts';
 import { RowScanner } from './scanner.pg.ts';
 
@@ -63,6 +64,8 @@ export const changeJobRequest = (
     { change: JSON.stringify(change), fence, caller: caller?.tenant ?? caller?.principal ?? '' },
   );
 
+/** Users of a row wait for one batch at most. */
+const batchLimits = { first: batchRows, max: 10_000, aimMs: 1000 };
 const batchTimeoutMs = 120_000;
 const countTimeoutMs = 3_600_000;
 
@@ -120,9 +123,10 @@ async function changeRows(
     const total = await scanner.count({ collection, deadline, filter: change.filter });
     at = { count: 0, total, ...(await changer.find(await context(), change, null)) };
   }
-  for (;;) {
+  for (const size = new BatchSize(batchLimits); ;) {
     await job.report({ done: at.count, total: Math.max(at.count, at.total), unit: 'rows' }, at);
-    const written = at.ids.length === 0 ? 0 : await write(at.ids);
+    const { ids } = at;
+    const written: number = ids.length === 0 ? 0 : await size.run(() => write(ids), ids.length);
     failpoint('rows-changed');
     onChanged({ collection: name, action: change.metadata === null ? 'delete' : 'patch' }, written);
     const count: number = at.count + written;
@@ -133,7 +137,7 @@ async function changeRows(
       );
       return { count };
     }
-    at = { count, total: at.total, ...(await changer.find(await context(), change, at.next)) };
+    at = { count, total: at.total, ...(await changer.find(await context(), change, at.next, size.keys)) };
   }
 }
 

@@ -39,7 +39,7 @@ import type { Writer } from '../writes/writer.ts';
 import type { RowChange } from './row-change.ts';
 import type { RowScanner } from './scanner.pg.ts';
 
-/** The number of rows in a batch. Users of a row wait for one batch at most. */
+/** The most rows that a request changes by itself. It is also the size of the first batch of a job. */
 export const batchRows = 500;
 
 export interface Batch {
@@ -72,9 +72,10 @@ export class RowChanger {
     { collection, deadline, level }: WriteContext,
     { filter }: RowChange,
     after: string | null,
+    limit = batchRows,
   ): Promise<Batch> {
     const columns = { embedding: null, metadata: false, crdt: false };
-    const scan = { collection, deadline, level, filter, columns, after, limit: batchRows };
+    const scan = { collection, deadline, level, filter, columns, after, limit };
     const { rows, next } = await this.#parts.scanner.page(scan);
     return { ids: rows.map(({ id }) => id), next };
   }

@@ -434,8 +434,9 @@ export class Transaction {
   }
 
   /**
-   * Beyond ONE, a transaction must see each write that was acknowledged at QUORUM before. Its node may lack one, because
-   * other writes go to any replica. So the versions are compared, and rows are copied if they differ, which is rare.
+   * Beyond ONE, a transaction must see each write that was acknowledged at QUORUM before. Its node may lack one,
+   * because other writes go to any replica. So the versions are compared, and rows are copied if they differ, which is
+   * rare.
    *
    * The copy is written on another connection, so keys that this transaction holds are left out. It may wait for a lock
    * of another transaction, so it has the same time limit as such a wait.

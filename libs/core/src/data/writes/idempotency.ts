@@ -41,8 +41,12 @@ export async function recallRequest(
     ...options,
     collection: table.collection,
     recall: (replica, question) => replica.recallWrites(question, table, keys),
-    isAll: (recorded) =>
-      keys.every((key) => recorded.some((one) => one.id === key && !one.isUnchanged && one.hlc !== null)),
+    isAll: (recorded) => {
+      const current = new Set(
+        recorded.flatMap((one) => (!one.isUnchanged && one.hlc !== null ? one.id : [])),
+      );
+      return keys.every((key) => current.has(key));
+    },
   });
   const found = new Map<string, RecordedKey>();
   for (const row of rows) if (isBetter(row, found.get(row.id))) found.set(row.id, row);

@@ -113,7 +113,7 @@ export class QuorumReplicator {
   sendsState({ collection, level }: LevelContext, node: RoutedNode, shard: ShardNumber): boolean {
     if (level === 'one') return false;
     const key = { sets: replicaSets(collection, shard, this.#router.nodes), holders: new Set([node.name]) };
-    return this.#deliveredByLog(node, key, level).length === 0;
+    return !isMet(level, key.sets, key.holders) && this.#deliveredByLog(node, key, level).length === 0;
   }
 
   /**

@@ -373,7 +373,7 @@ export const replicationSettings = {
   resyncKeysPerS: setting(
     'PGQUORUM_RESYNC_KEYS_PER_S',
     integer(1, 10_000_000),
-    20_000,
+    200_000,
     'Largest number of keys per second that the resync of an edge copies.',
     { unit: 'keys' },
   ),

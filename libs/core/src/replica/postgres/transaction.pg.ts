@@ -87,7 +87,13 @@ export interface WriteOptions<T extends KeyItem> extends TransactionOptions {
   readonly readBack?: ReadWritten | undefined;
 }
 
-export const byBytes = (a: string, b: string): number => Buffer.compare(Buffer.from(a), Buffer.from(b));
+/** JavaScript sorts texts by their bytes in UTF-8 too, unless they have surrogates. */
+const surrogate = /[\ud800-\udfff]/;
+
+export function byBytes(a: string, b: string): number {
+  if (surrogate.test(a) || surrogate.test(b)) return Buffer.compare(Buffer.from(a), Buffer.from(b));
+  return a < b ? -1 : Number(a > b);
+}
 
 export const run = <R extends pg.QueryResultRow>(
   client: pg.PoolClient,

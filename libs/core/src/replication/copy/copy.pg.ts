@@ -1,6 +1,8 @@
 /**
  * Copies whole states of keys (port.ts says what both ends promise). Used by joining, resync, moving shards and repair.
  *
+ * States are merged in batches. While the target lacks nearly all of them, they are loaded instead (fill.pg.ts).
+ *
  * Each returned step is durable at the sink, so the caller can save its `next` and continue there later. If a
  * connection is lost, the copy rejects and is not resumed here. The caller must first check whether its assumptions
  * still hold: a restarted server may lack changes that the source had applied.
@@ -12,14 +14,17 @@
  */
 import type pg from 'pg';
 import { keepRate } from '../../platform/bandwidth/keep-pace.ts';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Pace, Paces } from '../../platform/bandwidth/pace.ts';
 import type { KeyTexts, StatePlace } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { countRowByRow } from '../../platform/observability/row-by-row.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import { bytesReadBy } from '../../postgres/session.pg.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
+import { fill } from './fill.pg.ts';
 import { NodeSink, type NodeSinkOptions } from './node-sink.pg.ts';
-import { NodeSource, type BatchLimit } from './node-source.pg.ts';
+import { NodeSource, type BatchLimit, type NodeSourceOptions } from './node-source.pg.ts';
 import type { StateBatch, StateSink, SinkResult } from './port.ts';
 
 export interface CopyStep extends SinkResult, Pick<StateBatch, 'rowless' | 'skipped' | 'next'> {
@@ -61,6 +66,17 @@ export interface NodeCopyOptions extends Omit<NodeSinkOptions, 'application'>, C
 }
 
 const answerWithinMs = 60_000;
+/** The target counts as empty if it lacks this share of a batch. */
+const lackingShare = 0.75;
+const pageKeysMax = 50_000;
+/** After so many attempts to load a collection that ended at once, the rest of it is merged. */
+const vainFillsMax = 3;
+
+interface Range {
+  readonly collection: string;
+  readonly lastShard?: number | undefined;
+  readonly lackedBy?: pg.Client;
+}
 
 /** Copies from one node to another, one collection after the other. */
 export class NodeCopy implements AsyncDisposable {
@@ -94,26 +110,80 @@ export class NodeCopy implements AsyncDisposable {
   }
 
   /** Copies the keys of a collection from a place to the end of `lastShard`, or of the collection. */
-  async *from(collection: string, place: StatePlace, lastShard?: number): AsyncGenerator<CopyStep> {
-    yield* copyStates((await this.#open(collection)).from(place, lastShard), this.#sink, this.#options);
+  from(collection: string, place: StatePlace, lastShard?: number): AsyncGenerator<CopyStep> {
+    return this.#copy({ collection, lastShard }, place);
   }
 
   /** Like `from`, but reads only the states that the target lacks. It asks on this connection to the target. */
-  async *lacking(collection: string, place: StatePlace, target: pg.Client): AsyncGenerator<CopyStep> {
-    yield* copyStates((await this.#open(collection, target)).from(place), this.#sink, this.#options);
+  lacking(collection: string, place: StatePlace, target: pg.Client): AsyncGenerator<CopyStep> {
+    return this.#copy({ collection, lackedBy: target }, place);
   }
 
   async *keys(collection: string, keys: readonly KeyTexts[]): AsyncGenerator<CopyStep> {
     yield* copyStates((await this.#open(collection)).of(keys), this.#sink, this.#options);
   }
 
-  #open(collection: string, lackedBy?: pg.Client): Promise<NodeSource> {
-    const { source, target, signal, paces, limit, keysPerSecond } = this.#options;
-    const pace = paces?.of(source.number, target.number);
+  /** It begins with merges. So a small collection, or a target that has the keys, costs no attempt to load. */
+  async *#copy(range: Range, start: StatePlace): AsyncGenerator<CopyStep> {
+    const { collection, lastShard, lackedBy } = range;
+    for (let place: StatePlace | null = start, vainFills = 0; place !== null;) {
+      /** The size of a batch that the target has lacked. */
+      let lacked = 0;
+      // Under a bandwidth limit the link is what is slow, and batches keep its load even.
+      const stops = (): boolean => lacked > 0 && vainFills < vainFillsMax && this.#pace?.askBytesMax == null;
+      const batches = (await this.#open(collection, { lackedBy, stops })).from(place, lastShard);
+      for await (const step of copyStates(batches, this.#sink, this.#options)) {
+        if (step.read > 0) lacked = step.written >= lackingShare * (step.read + step.skipped) ? step.read : 0;
+        place = step.next;
+        yield step;
+      }
+      if (place === null || lacked === 0) continue;
+      vainFills += 1;
+      for await (const step of this.#fill(range, place, lacked)) {
+        [place, vainFills] = [step.next, 0];
+        yield step;
+      }
+    }
+  }
+
+  async *#fill({ collection, lastShard }: Range, place: StatePlace, first: number): AsyncGenerator<CopyStep> {
+    const { target, signal, keysPerSecond: perSecond = Infinity, copied = false } = this.#options;
+    const keys = { first, max: Math.min(pageKeysMax, perSecond) };
+    const options = {
+      from: this.client,
+      session: await this.#sink.session(),
+      collection,
+      lastShard,
+      keys,
+      copied,
+    };
+    const startedMs = monotonicMs();
+    let [done, spentBytes] = [0, bytesReadBy(this.client)];
+    for await (const { loaded, left, next } of fill(options, place)) {
+      this.#pace?.spend(bytesReadBy(this.client) - spentBytes);
+      countRowByRow(target.name, 'copy', loaded);
+      let step: CopyStep = { ...noStep, read: loaded, written: loaded, next };
+      if (left.length > 0)
+        for await (const merged of this.keys(collection, left)) step = addSteps(step, merged);
+      yield step;
+      [done, spentBytes] = [done + loaded + left.length, bytesReadBy(this.client)];
+      if (perSecond < Infinity) await keepRate({ done, startedMs, perSecond }, signal);
+      signal.throwIfAborted();
+      if (this.#pace?.askBytesMax != null) return;
+    }
+  }
+
+  get #pace(): Pace | undefined {
+    const { paces, source, target } = this.#options;
+    return paces?.of(source.number, target.number);
+  }
+
+  #open(collection: string, more: Pick<NodeSourceOptions, 'lackedBy' | 'stops'> = {}): Promise<NodeSource> {
+    const [{ signal, limit, keysPerSecond }, pace] = [this.#options, this.#pace];
     return NodeSource.open(this.client, collection, {
       limit,
       keysPerSecond,
-      lackedBy,
+      ...more,
       pacing: pace === undefined ? undefined : { pace, signal },
     });
   }
@@ -123,3 +193,16 @@ export class NodeCopy implements AsyncDisposable {
     await closeClient(this.client);
   }
 }
+
+const noStep = { read: 0, written: 0, skipped: 0, conflicts: 0, rowless: [], refused: [], waiting: [] };
+
+const addSteps = (sum: CopyStep, step: CopyStep): CopyStep => ({
+  next: sum.next,
+  read: sum.read + step.read,
+  written: sum.written + step.written,
+  skipped: sum.skipped + step.skipped,
+  conflicts: sum.conflicts + step.conflicts,
+  rowless: [...sum.rowless, ...step.rowless],
+  refused: [...sum.refused, ...step.refused],
+  waiting: [...sum.waiting, ...step.waiting],
+});

@@ -135,7 +135,7 @@ export class NodeSink implements StateSink {
     changes: readonly DataChange[],
     counts: { written: number; conflicts: number },
   ): Promise<void> {
-    const applied = await applyTransaction(await this.#open(), {
+    const applied = await applyTransaction(await this.session(), {
       changes,
       progress: null,
       lockTimeoutMs,
@@ -152,13 +152,13 @@ export class NodeSink implements StateSink {
 
   async #park(waiting: readonly Left[]): Promise<void> {
     const items = changesOf(waiting).map((change) => ({ change, commit: this.#commit }));
-    await park(await this.#open(), this.#options.source.number, items);
+    await park(await this.session(), this.#options.source.number, items);
   }
 
   async #deadLetter({ collection, unsendable }: StateBatch, refused: readonly Left[]): Promise<void> {
     const { source, keeps, logger } = this.#options;
     if (keeps?.kind !== 'all' || refused.length + unsendable.length === 0) return;
-    const session = await this.#open();
+    const session = await this.session();
     for (const { change, obstacle } of refused)
       await storeDeadLetter(session, keeps.log, { change, commit: this.#commit }, obstacle);
     const reason =
@@ -174,7 +174,8 @@ export class NodeSink implements StateSink {
     );
   }
 
-  async #open(): Promise<ApplySession> {
+  /** Others may use it between two batches. */
+  async session(): Promise<ApplySession> {
     const { cluster, target, application } = this.#options;
     return (this.#session ??= await ApplySession.open({
       node: target.address,

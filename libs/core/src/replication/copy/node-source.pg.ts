@@ -50,6 +50,8 @@ export interface NodeSourceOptions {
   readonly keysPerSecond?: number | undefined;
   /** A connection to the target. If set, `from` leaves out the states that this node does not need. */
   readonly lackedBy?: pg.Client | undefined;
+  /** Once this returns true, `from` ends after the batches that it has asked for already. */
+  readonly stops?: (() => boolean) | undefined;
 }
 
 /**
@@ -118,6 +120,7 @@ export class NodeSource implements StateSource {
     };
     for await (const planned of this.#plan(place, lastShard)) {
       while (ahead.length > 0 && !hasRoom(planned)) yield await ahead.shift()!.batch;
+      if (this.#options.stops?.() === true) break;
       await this.#keepPace();
       ahead.push({ planned, batch: awaitedLater(this.#readPlanned(planned)) });
     }

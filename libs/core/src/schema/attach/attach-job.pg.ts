@@ -26,7 +26,7 @@ import { findChange } from '../../collections/changed-table.pg.ts';
 import { buildDeferredIndexes, deferredIndexes } from '../indexes/deferred.pg.ts';
 import { countOpen } from '../tables/losers-table.pg.ts';
 import { hasRows, refill } from './refill.pg.ts';
-import type { StampedTable } from '../../collections/unversioned-rows.ts';
+import { unversionedSql, type StampedTable } from '../../collections/unversioned-rows.ts';
 import { verifyAttached } from './verify-attached.pg.ts';
 
 export interface AttachJobOptions {
@@ -34,11 +34,13 @@ export interface AttachJobOptions {
   readonly logger: Logger;
   /** How fast rows are copied into a table that was attached again. */
   readonly paces?: Paces | undefined;
+  /** The most rows of a batch. */
   readonly batchRows?: number;
   /** The job gives up if nothing arrives on any node for this time. */
   readonly stallMs?: number;
 }
 
+const firstBatchRows = 1000;
 const countedMax = 1_000_000;
 /**
  * How many times columns may be renamed or dropped while the job runs. If it still fails after that, there is another
@@ -54,7 +56,7 @@ const columnsEveryMs = 500;
 const answerWithinMs = 120_000;
 
 export const attachWork =
-  ({ batchRows = 1000, stallMs = 120_000, ...options }: AttachJobOptions): JobWork<AttachJob> =>
+  ({ batchRows: max = 10_000, stallMs = 120_000, ...options }: AttachJobOptions): JobWork<AttachJob> =>
   async (job, { nodes }) => {
     const { collection } = job.arguments;
     const connection = { application: `pgquorum attach ${collection}`, answerWithinMs };
@@ -64,11 +66,12 @@ export const attachWork =
     // make each statement look up only the keys of its batch. Otherwise every batch could read the whole table.
     for (const client of clients)
       await client.query('set jit = off; set enable_mergejoin = off; set random_page_cost = 0.1');
+    const batchRows = { first: Math.min(firstBatchRows, max), max };
     return await new Attaching({ ...options, job, nodes, clients, batchRows, stallMs }, collection).run();
   };
 
-interface Place extends AttachJobOptions {
-  readonly batchRows: number;
+interface Place extends Omit<AttachJobOptions, 'batchRows'> {
+  readonly batchRows: Filling['batchRows'];
   readonly stallMs: number;
   readonly job: JobHandle<AttachJob>;
   readonly nodes: readonly JobNode[];
@@ -178,8 +181,7 @@ class Attaching {
       await this.#progress.note({ phase: 'verify', node: 0, after: null });
     }
     if (this.#progress.at.phase === 'verify') {
-      for (let { node } = this.#progress.at; node < clients.length; node += 1)
-        await verifyAttached(filling, node);
+      await verifyAttached(filling);
       await this.#progress.note({ phase: 'index', node: 0, after: null });
     }
     await this.#index(table);
@@ -236,12 +238,23 @@ class Attaching {
 }
 
 async function stampAll(filling: Filling, withRows: readonly boolean[]): Promise<void> {
-  const { clients, progress } = filling;
+  const { clients, progress, table } = filling;
   const log = await clients[0]!.query<{ log: string }>('select log from pgquorum.node');
+  const isWal = log.rows[0]!.log === 'wal';
+  const withOwnRows = await Promise.all(
+    clients.map(
+      async (client, at) => withRows[at] && (await client.query(unversionedSql(table))).rows.length > 0,
+    ),
+  );
   for (let { node } = progress.at; node < clients.length; node += 1) {
+    if (!withOwnRows[node]) {
+      await progress.note({}, { done: Math.floor((progress.total ?? 0) / (2 * clients.length)) });
+      continue;
+    }
     const others = clients.filter((_, at) => at !== node && withRows[at]);
-    const mayKeep = log.rows[0]!.log === 'wal' && others.length === clients.length - 1;
-    await backfill({ ...filling, node, others, mayKeep });
+    const mayKeep = isWal && others.length === clients.length - 1;
+    const mayLoad = isWal && clients.length > 1 && withOwnRows.every((has, at) => at === node || !has);
+    await backfill({ ...filling, node, others, mayKeep, mayLoad });
   }
 }
 

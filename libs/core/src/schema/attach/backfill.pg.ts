@@ -1,7 +1,7 @@
 /**
  * Gives versions to the rows that a table had before it was attached, in batches in key order. If a transaction writes
  * a version without its row, capture reads both again and sends them. So existing rows reach the other nodes, in order
- * with all other writes.
+ * with all other writes. The rows of a large table go directly to near nodes that have none (direct-load.pg.ts).
  *
  * If several nodes have the same row (because they were restored from one dump), it gets one version on all of them. So
  * it is not sent, and there is no conflict. The other nodes commit the version before it is committed here. If the
@@ -13,6 +13,7 @@
  */
 import type pg from 'pg';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
+import { BatchSize } from '../../platform/batch-size.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { until } from '../../platform/loops.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
@@ -25,6 +26,7 @@ import {
   type StampedTable,
 } from '../../collections/unversioned-rows.ts';
 import type { AttachProgress, Progress } from './attach-progress.ts';
+import { openDirectLoad, type DirectLoad } from './direct-load.pg.ts';
 
 /** All steps of the job share this. They name a node by its index in `nodes`. */
 export interface Filling {
@@ -36,7 +38,8 @@ export interface Filling {
   readonly table: StampedTable;
   /** The columns that are compared. */
   readonly columns: readonly string[];
-  readonly batchRows: number;
+  /** The limits of a batch. */
+  readonly batchRows: { readonly first: number; readonly max: number };
   /** The job gives up if nothing arrives for this time. */
   readonly stallMs: number;
 }
@@ -50,6 +53,8 @@ export interface BackfillOptions extends Filling {
    * change log.
    */
   readonly mayKeep: boolean;
+  /** True if rows may be left out of the change log, and no other node has rows of its own. */
+  readonly mayLoad: boolean;
 }
 
 interface Stamped {
@@ -61,6 +66,10 @@ interface Stamped {
 
 const givesWay = { settings: { lock_timeout: 200 } };
 const roundPauseMs = 500;
+/** Users who write a row of a batch wait for it. */
+export const batchMs = 500;
+/** After so many refusals, all rows go through the change log. */
+const refusalsMax = 3;
 
 /** Repeats until a round skips no row. Rows that are written in the meantime get their versions from the triggers. */
 export async function backfill(options: BackfillOptions): Promise<void> {
@@ -77,24 +86,28 @@ async function round(options: BackfillOptions, from: Pick<Progress, 'after' | 'l
   const { job, progress, node } = options;
   const client = options.clients[node]!;
   let { after, left } = from;
-  let rows = options.batchRows;
-  for (;;) {
+  const size = new BatchSize({ ...options.batchRows, aimMs: batchMs });
+  await using stack = new AsyncDisposableStack();
+  let [load, refusals] = [undefined as DirectLoad | null | undefined, 0];
+  for (let isLarge = false; ;) {
     job.signal.throwIfAborted();
+    if (isLarge && options.mayLoad && load === undefined) load = await openLoad(stack, options);
     try {
-      const { scanned, stamped, agreed, last } = await transactionWith(client, givesWay, () =>
-        batch(options, after, rows),
+      const direct = refusals < refusalsMax ? (load ?? null) : null;
+      const { scanned, stamped, agreed, last } = await size.run((rows) =>
+        transactionWith(client, givesWay, () => batch(options, { after, rows, load: direct })),
       );
       if (stamped > 0) failpoint('backfill-committed');
       if (last === null) return left;
       after = last;
+      // Batches do not grow if nodes are far apart. There the change log is faster, because it does not wait for
+      // answers.
+      isLarge ||= stamped >= options.batchRows.first && size.keys > options.batchRows.first;
       await progress.note({ node, after, left }, { done: scanned, stamped, agreed });
-      rows = Math.min(options.batchRows, rows * 2);
     } catch (cause) {
-      if (!isLockConflict(cause)) throw cause;
-      if (rows > 1) {
-        rows = Math.max(1, rows >> 3);
-        continue;
-      }
+      if (cause instanceof LoadRefused) refusals += 1;
+      else if (!isLockConflict(cause)) throw cause;
+      if (size.shrink() || cause instanceof LoadRefused) continue;
       const next = await client.query<{ key: string[] }>(nextKeySql(options.table, after !== null), [
         ...(after ?? []),
         1,
@@ -106,14 +119,28 @@ async function round(options: BackfillOptions, from: Pick<Progress, 'after' | 'l
   }
 }
 
-async function batch(options: BackfillOptions, after: Progress['after'], rows: number) {
+class LoadRefused extends Error {}
+
+const openLoad = (stack: AsyncDisposableStack, { nodes, node, clients, table }: BackfillOptions) =>
+  openDirectLoad(stack, {
+    collection: table.collection,
+    client: clients[node]!,
+    node: nodes[node]!,
+    others: nodes.filter((_, at) => at !== node),
+  });
+
+async function batch(
+  options: BackfillOptions,
+  { after, rows, load }: { after: Progress['after']; rows: number; load: DirectLoad | null },
+) {
   const { table, others, columns } = options;
   const client = options.clients[options.node]!;
   const found = await client.query<Stamped>(
-    stampNextSql(table, after !== null, others.length > 0 ? columns : null),
+    stampNextSql(table, after !== null, others.length > 0 && load === null ? columns : null, load !== null),
     [...(after ?? []), rows],
   );
   const { scanned, stamped, last, versions } = found.rows[0]!;
+  if (load !== null && stamped > 0 && !(await load({ after, last: last!, stamped }))) throw new LoadRefused();
   const agreed = versions === null ? [] : await agree(options, versions);
   if (agreed.length > 0) failpoint('backfill-agreed');
   if (agreed.length > 0 && options.mayKeep)

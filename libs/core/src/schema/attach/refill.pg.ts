@@ -35,7 +35,7 @@ export async function refill(options: RefillOptions): Promise<void> {
   const stamped = options.definition.attached === undefined ? targets : [...nodes.keys()];
   const stamp = (node: number): Promise<void> => {
     const others = refilled[node] ? [] : clients.filter((_, at) => at !== node && !refilled[at]);
-    return backfill({ ...options, node, others, mayKeep: false });
+    return backfill({ ...options, node, others, mayKeep: false, mayLoad: false });
   };
   const steps = [
     ['adopt', targets, (target: number) => adopt(options, sources[0]!, target)],
@@ -65,7 +65,7 @@ async function adopt(options: RefillOptions, source: number, target: number): Pr
     job.signal.throwIfAborted();
     const { rows } = await clients[source]!.query<{ key: string[]; version: object }>(
       versionsToAdoptSql(table, columns, after !== null),
-      [nodes[target]!.number, ...(after ?? []), batchRows],
+      [nodes[target]!.number, ...(after ?? []), batchRows.first],
     );
     if (rows.length === 0) return;
     const taken = await clients[target]!.query<{ same: boolean }>(adoptSql(table, columns), [

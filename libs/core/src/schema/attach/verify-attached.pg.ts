@@ -3,31 +3,59 @@
  * in key order, batch by batch, while writes continue. This works because what a node has seen only grows. So each
  * version that is found must be seen on the other nodes after some time. If two nodes have the same version, their rows
  * must be equal too, when version and row are read in one snapshot.
+ *
+ * Usually one sum over a range of keys is the same on all nodes. Only if it is not, the keys are compared one by one.
  */
+import { BatchSize } from '../../platform/batch-size.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { quoteTable } from '../../postgres/identifier.ts';
-import type { Filling } from './backfill.pg.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { batchMs, type Filling } from './backfill.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { hasJsonKeySql, inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { keyTextsSql, rowHashSql } from '../../collections/unversioned-rows.ts';
+import { settled } from '../../postgres/settled.ts';
+import { keyValuesSql } from '../../replication/copy/load.pg.ts';
 
 const pollMs = 100;
 
-const nextVersionsSql = (table: CollectionTable, columns: readonly string[], after: boolean): string => {
+/** The keys after one, up to another. Null: from the first, or to the last. */
+type KeyRange = Readonly<Record<'after' | 'last', readonly string[] | null>>;
+
+/** The versions `v` of a range. */
+function versionsIn(table: CollectionTable, { after, last }: KeyRange): string {
   const keys = keyColumnsSql(inVersions(table), 'v.');
-  const place = table.key.map(({ type }, at) => `$${at + 1}::text::${type}`).join(', ');
-  return `select ${keyTextsSql(inVersions(table), 'v.')} as key, v.origin, v.counter::text as counter,
-    ${rowHashSql(columns, 't')} as row
-    from ${versionTable(table)} v
-      left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${isVersionOfSql(table, 'v', 't')}
-    ${after ? `where (${keys}) > (${place})` : ''} order by ${keys} limit $${after ? table.key.length + 1 : 1}`;
-};
+  const types = table.key.map(({ type }) => type);
+  const from = after === null ? 'true' : `(${keys}) > (${keyValuesSql(types, after)})`;
+  return `select * from ${versionTable(table)} v
+    where ${from} and ${last === null ? 'true' : `(${keys}) <= (${keyValuesSql(types, last)})`} order by ${keys}`;
+}
+
+const withRowsSql = (table: CollectionTable, range: KeyRange): string =>
+  `(${versionsIn(table, range)}) v
+    left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${isVersionOfSql(table, 'v', 't')}`;
+
+const endSql = (table: CollectionTable, after: KeyRange['after'], keys: number): string =>
+  `select ${keyTextsSql(inVersions(table), 'v.')} as key
+    from (${versionsIn(table, { after, last: null })} offset ${keys - 1} limit 1) v`;
+
+const sumSql = (table: CollectionTable, columns: readonly string[], range: KeyRange): string =>
+  `select count(*)::int as keys,
+    sum(hashtextextended(row(${keyColumnsSql(inVersions(table), 'v.')}, v.origin, v.counter,
+    ${columns
+      .toSorted()
+      .map((name) => `t.${quoteName(name)}`)
+      .join(', ')})::text collate "C", 0))::text as sum
+    from ${withRowsSql(table, range)}`;
+
+const versionsSql = (table: CollectionTable, columns: readonly string[], range: KeyRange): string =>
+  `select ${keyTextsSql(inVersions(table), 'v.')} as key, v.origin, v.counter::text as counter,
+    ${rowHashSql(columns, 't')} as row from ${withRowsSql(table, range)}`;
 
 /**
- * $1: the rows from nextVersionsSql as JSON. Returns the versions that have not arrived, and those that have arrived
+ * $1: the rows from versionsSql as JSON. Returns the versions that have not arrived, and those that have arrived
  * with a different row.
  */
 const unlikeSql = (table: CollectionTable, columns: readonly string[]): string => {
@@ -51,19 +79,45 @@ interface VersionMark {
   readonly row: string;
 }
 
-export async function verifyAttached(filling: Filling, node: number): Promise<void> {
+export async function verifyAttached(filling: Filling): Promise<void> {
+  const { progress, clients } = filling;
+  for (let { node } = progress.at; node < clients.length; node += 1)
+    if (await verifyFrom(filling, node)) return;
+}
+
+/** Returns true if all nodes were seen to have the same, so that no other node has anything more. */
+async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
   const { job, progress, clients, table, columns, batchRows } = filling;
   const others = [...clients.keys()].filter((other) => other !== node);
-  for (let { after } = progress.placeOn(node); ;) {
-    job.signal.throwIfAborted();
-    const { rows } = await clients[node]!.query<VersionMark>(
-      nextVersionsSql(table, columns, after !== null),
-      [...(after ?? []), batchRows],
+  const size = new BatchSize({ ...batchRows, aimMs: batchMs });
+  let { after } = progress.placeOn(node);
+  let isAllSame = after === null;
+  const verify = async (keys: number): Promise<{ keys: number; last: KeyRange['last'] }> => {
+    const end = await clients[node]!.query<{ key: string[] }>(endSql(table, after, keys));
+    const range = { after, last: end.rows[0]?.key ?? null };
+    const sums = await settled(
+      clients.map((client) =>
+        client.query<{ keys: number; sum: string | null }>(sumSql(table, columns, range)),
+      ),
     );
-    if (rows.length === 0) return;
-    await Promise.all(others.map((other) => arrived(filling, { node, other }, rows)));
-    after = rows.at(-1)!.key;
-    await progress.note({ node, after }, { done: rows.length });
+    const own = sums[node]!.rows[0]!;
+    const differing = others.filter((other) => sums[other]!.rows[0]!.sum !== own.sum);
+    if (differing.length > 0) {
+      isAllSame = false;
+      const { rows } = await clients[node]!.query<VersionMark>(versionsSql(table, columns, range));
+      await settled(differing.map((other) => arrived(filling, { node, other }, rows)));
+    }
+    return { keys: own.keys, last: range.last };
+  };
+  for (let counted = 0; ;) {
+    job.signal.throwIfAborted();
+    const { keys, last } = await size.run(verify);
+    // The other nodes need no pass of their own then, but the progress counts on them.
+    const done = keys + (last === null && isAllSame ? (counted + keys) * (clients.length - 1 - node) : 0);
+    counted += keys;
+    await progress.note(last === null ? {} : { node, after: last }, { done });
+    if (last === null) return isAllSame;
+    after = last;
   }
 }
 

@@ -10,7 +10,7 @@
  *   decisions, because the log has them before the new lease.
  *
  * A transaction lease needs no merge of whole shards. Plain writes go to other replicas too, so a transaction always
- * compares its keys with a majority (data/transactions/catch-up.ts).
+ * compares its keys with a majority (data/writes/catch-up.ts).
  */
 import type pg from 'pg';
 import { versionEpoch } from '../../collections/epoch.ts';

@@ -1,0 +1,190 @@
+/**
+ * Loads states into a node that has none of their keys. The bytes of a binary `copy` pass from one server to the other,
+ * and nothing is parsed or merged. That costs a fraction of an apply transaction.
+ *
+ * It is only a fast path. It writes what a merge into absent keys would write, or nothing. If a key appears on the
+ * target meanwhile, its primary key refuses the load. The caller then merges the states instead.
+ */
+import type { Readable } from 'node:stream';
+import { finished } from 'node:stream/promises';
+import type pg from 'pg';
+import { binarySql, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
+import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { epochSql } from '../../collections/epoch.ts';
+import { inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
+import { keyTextSql, versionTable } from '../../collections/trigger.ts';
+import { hasCode } from '../../platform/errors/error.ts';
+import { isStatementError } from '../../postgres/classify.ts';
+import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
+import { copyOut } from '../../postgres/driver/copy-out.pg.ts';
+import { quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { settled } from '../../postgres/settled.ts';
+import { begin, rollBack } from '../../postgres/transaction.pg.ts';
+import type { ApplySession } from '../apply/target/session.pg.ts';
+import type { TargetTable } from '../apply/target/target-table.ts';
+import {
+  checkShardsSql,
+  copyRowsSql,
+  tableStateAsOriginSql,
+  tableStateAsReplicaSql,
+} from '../apply/transaction/statements.ts';
+
+export interface Load {
+  /** A transaction is open on it, in which the chosen states do not change. A refused load may have aborted it. */
+  readonly from: pg.Client;
+  readonly source: PublishedCollection;
+  /** SQL: a condition on the version `v`. None of these keys may have CRDT fields or a conflict record. */
+  readonly chosen: string;
+  /** How many of these versions have a row. */
+  readonly rows: number;
+  readonly shards: readonly number[];
+  readonly withRequests: boolean;
+  /** As in ApplyRequest. */
+  readonly copied: boolean;
+  /** Must make the states durable on the source. It may end the transaction there. */
+  readonly beforeCommit: () => Promise<unknown>;
+}
+
+/** As for a merge: users and lanes come first. */
+const settings = { lock_timeout: 300, 'pgquorum.apply': 'on', synchronous_commit: 'on' };
+
+const versionColumns = 'rank, epoch, hlc, origin, counter, clock, seen, deleted, shard, request';
+
+/** Returns null unless the table has exactly the columns of the source, and takes their bytes as they are. */
+export async function loadableTable(
+  session: ApplySession,
+  source: PublishedCollection,
+): Promise<TargetTable | null> {
+  session.catalog.forget(source.collection);
+  const table = await session.catalog.table(source.collection).catch((cause: unknown) => {
+    if (!hasCode(cause, 'schema_drift')) throw cause;
+    return null;
+  });
+  if (table === null || !table.copyable || table.deferrable.length > 0) return null;
+  const written = table.columns.filter(({ generated }) => !generated);
+  const fits = written.every(
+    ({ name, type, shape, named }) =>
+      shape === null &&
+      named === null &&
+      source.columns.some((one) => one.name === name && one.type === type && one.send !== null),
+  );
+  return fits && written.length === source.columns.length ? table : null;
+}
+
+/** Returns false if nothing was loaded. Rejects only if a connection is lost. */
+export async function loadStates(session: ApplySession, table: TargetTable, load: Load): Promise<boolean> {
+  const { client } = session;
+  let isLoaded = false;
+  try {
+    const [, , roles] = await settled([
+      begin(client, { settings }),
+      session.setCommitTime(),
+      client.query<{ role: string }>(checkShardsSql, [table.collection, load.shards]),
+    ]);
+    if (roles.rows.filter(({ role }) => role !== 'none').length < load.shards.length) return false;
+    // A live version without its row, which only a write without triggers leaves, must not be copied.
+    if ((await copyTables(client, table, load)) !== load.rows || !(await isAsExpected(session, table, load)))
+      return false;
+    await load.beforeCommit();
+    await client.query('commit');
+    return (isLoaded = true);
+  } catch (cause) {
+    if (!isStatementError(cause)) throw cause;
+    return false;
+  } finally {
+    if (!isLoaded) await rollBack(client);
+  }
+}
+
+/** Rows come before versions, as in every write. Returns the number of rows. */
+async function copyTables(
+  to: pg.Client,
+  table: TargetTable,
+  { from, source, chosen, withRequests }: Load,
+): Promise<number> {
+  const versions = versionTable(table);
+  const keys = keyColumnsSql(inVersions(table));
+  const columns = source.columns.map(({ name }) => table.columns.find((one) => one.name === name)!);
+  const values = source.columns.map((column) => binarySql(source, column, 't'));
+  const rows = await pipe(
+    [
+      from,
+      `select ${values.join(', ')} from ${versions} v
+      join ${quoteTable({ schema: source.schema, name: source.table })} t
+      on ${isVersionOfSql(table, 'v', 't')} where not v.deleted and ${chosen}`,
+    ],
+    [to, copyRowsSql(table, columns)],
+  );
+  await pipe(
+    [from, `select ${keys}, ${versionColumns}, true from ${versions} v where ${chosen}`],
+    [to, `copy ${versions} (${keys}, ${versionColumns}, applied) from stdin (format binary)`],
+  );
+  if (withRequests)
+    await pipe(
+      [
+        from,
+        `select r.collection, r.key, r.request, r.origin, r.counter, r.hlc, r.clock,
+        coalesce((v.clock ->> r.origin::text)::bigint, 0) < r.counter from ${versions} v join pgquorum.request r
+        on r.collection = ${quoteText(table.collection)} and r.key = ${keyTextSql(inVersions(table), 'v.')}
+        where ${chosen}`,
+      ],
+      [
+        to,
+        `copy pgquorum.request (collection, key, request, origin, counter, hlc, clock, came_beaten)
+        from stdin (format binary)`,
+      ],
+    );
+  return rows;
+}
+
+/** Returns the number of rows. The source waits while the target is slow, so only a few blocks are in memory. */
+async function pipe(
+  [from, query]: readonly [pg.Client, string],
+  [to, copy]: readonly [pg.Client, string],
+): Promise<number> {
+  let messages = 0;
+  const stream: Readable = copyOut(from, `copy (${query}) to stdout (format binary)`, () => (messages += 1));
+  const ended = finished(stream).catch(() => undefined); // `copyIn` reports it
+  try {
+    await copyIn(to, copy, stream.iterator({ destroyOnReturn: false }));
+  } finally {
+    // If the target has refused, the rest is read and dropped. That keeps the connection.
+    stream.resume();
+    await ended;
+  }
+  // The last message is the trailer.
+  return messages - 1;
+}
+
+/** This comes last: both tables are locked then, and the horizons include every version that was purged before. */
+async function isAsExpected(
+  { client, replicaRole }: ApplySession,
+  table: TargetTable,
+  { from, source, shards, copied }: Load,
+): Promise<boolean> {
+  const relation = quoteText(quoteTable({ schema: source.schema, name: source.table }));
+  const [here, there] = await settled([
+    client.query<
+      [mark: string, hasTriggers: boolean, acts: boolean, losers: null, horizons: unknown, epoch: string]
+    >({
+      text: (replicaRole ? tableStateAsReplicaSql : tableStateAsOriginSql)(table),
+      values: [table.collection, [], shards],
+      rowMode: 'array',
+    }),
+    from.query<{ mark: string; epoch: string }>(
+      `select ${columnsMarkSql(`${relation}::regclass`)} as mark, ${epochSql('$1')}::text as epoch`,
+      [table.collection],
+    ),
+  ]);
+  const [mark, hasTriggers, , , horizons, epoch] = here.rows[0]!;
+  const isSame =
+    mark === table.columnsMark &&
+    there.rows[0]!.mark === source.columnsMark &&
+    epoch === there.rows[0]!.epoch;
+  // A version under the purge horizon may be that of a purged key, and a trigger may change what is written.
+  return isSame && !hasTriggers && (copied || horizons === null);
+}
+
+/** SQL for the texts of a key, in its types. `copy` takes no parameters. */
+export const keyValuesSql = (types: readonly string[], texts: readonly string[]): string =>
+  texts.map((text, at) => `${quoteText(text)}::text::${types[at]}`).join(', ');

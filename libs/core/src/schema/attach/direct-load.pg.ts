@@ -1,0 +1,95 @@
+/**
+ * Brings the rows of a backfill's batch directly to nodes that have no rows of their own (replication/copy/load.pg.ts).
+ * They then need not pass through the change log.
+ *
+ * Invariant: a version is kept out of the log only if all other nodes have committed it. So they commit first. If one
+ * refuses, the batch is rolled back here, and its keys get later dots, whose clocks cover what the other nodes have.
+ */
+import type pg from 'pg';
+import { OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
+import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
+import type { JobNode } from '../../jobs/job.ts';
+import { shardsFrom } from '../../model/placement/partitioning.ts';
+import { countRowByRow } from '../../platform/observability/row-by-row.ts';
+import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import { waitFlushed } from '../../postgres/flush.pg.ts';
+import { ApplySession } from '../../replication/apply/target/session.pg.ts';
+import type { TargetTable } from '../../replication/apply/target/target-table.ts';
+import { keyValuesSql, loadableTable, loadStates } from '../../replication/copy/load.pg.ts';
+
+interface Target {
+  readonly name: string;
+  readonly session: ApplySession;
+  readonly table: TargetTable;
+}
+
+export interface StampedBatch {
+  readonly after: readonly string[] | null;
+  readonly last: readonly string[];
+  readonly stamped: number;
+}
+
+/** Call it in the transaction that has written the versions. Returns false if that must be rolled back. */
+export type DirectLoad = (batch: StampedBatch) => Promise<boolean>;
+
+export interface DirectLoadOptions {
+  readonly collection: string;
+  readonly client: pg.Client;
+  readonly node: JobNode;
+  readonly others: readonly JobNode[];
+}
+
+/** Its connections end with the stack. Returns null if a node's table cannot be loaded. */
+export async function openDirectLoad(
+  stack: AsyncDisposableStack,
+  options: DirectLoadOptions,
+): Promise<DirectLoad | null> {
+  const { collection, client, node, others } = options;
+  const application = `pgquorum attach ${collection}`;
+  const catalog = new OriginCatalog(client);
+  await catalog.reload();
+  const source = catalog.find(collection);
+  if (source === undefined) return null;
+  const targets: Target[] = [];
+  for (const { name, address } of others) {
+    const opened = await ApplySession.open({ node: address, application, originName: null });
+    const session = stack.adopt(opened, (one) => one.close());
+    const table = await loadableTable(session, source);
+    if (table === null) return null;
+    targets.push({ name, session, table });
+  }
+  const flusher = stack.adopt(
+    await connect(node.address, { application, answerWithinMs: 60_000 }),
+    closeClient,
+  );
+  return async (batch) => {
+    // Otherwise a crash could set the sequence of dots back behind those that the other nodes have.
+    const beforeCommit = () => waitFlushed(flusher);
+    for (const { name, session, table } of targets) {
+      const load = {
+        from: client,
+        source,
+        chosen: ownSql(source, table, batch),
+        rows: batch.stamped,
+        shards: shardsFrom(table, 0),
+        withRequests: false,
+        copied: false,
+        beforeCommit,
+      };
+      if (!(await session.whileMarked(() => loadStates(session, table, load)))) return false;
+      countRowByRow(name, 'copy', batch.stamped);
+    }
+    return true;
+  };
+}
+
+/** SQL: the versions that the open transaction has written. Users who write their rows wait for it. */
+function ownSql(
+  { keyTypes }: PublishedCollection,
+  table: TargetTable,
+  { after, last }: StampedBatch,
+): string {
+  const keys = keyColumnsSql(inVersions(table), 'v.');
+  return `v.xmin = pg_current_xact_id()::xid and (${keys}) <= (${keyValuesSql(keyTypes, last)})
+    ${after === null ? '' : `and (${keys}) > (${keyValuesSql(keyTypes, after)})`}`;
+}

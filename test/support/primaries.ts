@@ -1,0 +1,20 @@
+/** The name of a collection chooses its primary. So a test that needs a certain primary chooses the name. */
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+
+/** For a collection that the nodes n1, n2 and so on all hold, with the default placement. */
+export function primaryOfName(name: string, count = 3): string {
+  const nodes = Array.from({ length: count }, (_, at) => ({
+    name: `n${at + 1}`,
+    number: (at + 1) as NodeNumber,
+    address: { zone: 'default', weight: 1 },
+  }));
+  const placement = new ShardPlacement(nodes, { placement: 'ketama', virtualNodes: 150 });
+  return placement.replicasOf({ name, definition: {} }, 0 as ShardNumber)[0]!;
+}
+
+/** A name that begins with `prefix`. */
+export function nameWithPrimary(prefix: string, primary: string, count = 3): string {
+  for (let turn = 0; ; turn++) if (primaryOfName(prefix + turn, count) === primary) return prefix + turn;
+}
