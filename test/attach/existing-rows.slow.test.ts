@@ -3,6 +3,7 @@
  * continue.
  */
 import { expect, test } from '@jest/globals';
+import { anchorSlot } from '#core/model/names.ts';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
@@ -358,6 +359,20 @@ test('a large table goes directly to nodes without rows, also if the job is stop
   );
   for (const user of users)
     for (const [key, n] of user.written) expect([key, found.get(key)]).toEqual([key, n]);
+});
+
+test('all rows go through the change log while a stream of changes reads it', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  cluster.replicate();
+  await cluster.query(
+    0,
+    'create table notes as select i as id from generate_series(1, 5000) i; alter table notes add primary key (id)',
+  );
+  const slot = anchorSlot(cluster.cluster, cluster.nodes[0]!.number);
+  await cluster.query(0, `select pg_create_logical_replication_slot($1, 'pgoutput')`, [slot]);
+  await attachAll(cluster, 'notes', { table: 'public.notes' });
+  await cluster.dropSlot(0, slot);
+  expect(await cluster.query(0, 'select from pgquorum.version_notes where applied')).toEqual([]);
 });
 
 /** Changes, deletes and adds its own rows on one node, one after the other. */

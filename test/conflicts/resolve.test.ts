@@ -52,11 +52,11 @@ test('a resolve writes what is named, leaves the rest, and closes every open con
       deleted: false,
       coordinator: written.coordinator,
       acks: [written.coordinator],
-      version: { clock: { 3: '1001' } },
     },
   });
   const { version, resolved } = answer.body as Written & { resolved: string[] };
   expect(Number(version.clock['2'])).toBeGreaterThanOrEqual(1000);
+  expect(Number(version.clock['3'])).toBeGreaterThanOrEqual(1001);
   expect(resolved.toSorted()).toEqual(ids.toSorted());
   expect(version.text).not.toBe(written.version.text);
   const after = await read('a');

@@ -105,6 +105,12 @@ test('steps are bounded in rows and bytes, and a copy that was cut off goes on b
     `insert into docs select 'k' || i, '[1,2,3]', jsonb_build_object('t', repeat('x', case
       when i % 10 = 0 then 30000 else 10 end)) from generate_series(1, 200) i`,
   );
+  // A purge horizon makes the target merge all states. load.test.ts has the other way.
+  await cluster.query(
+    1,
+    `insert into pgquorum.horizon (collection, shard, hlc, clock)
+    select 'docs', s, 1, '{"9": 1}' from generate_series(0, ${shards - 1}) s`,
+  );
   const few = between(cluster, 0, 1, { limit: { rows: 7, bytes: 50_000 } });
   const small = await copyAll(few);
   expect(Math.max(...small.map((step) => step.read))).toBe(7);

@@ -148,6 +148,21 @@ test('a version whose row was deleted without triggers is not copied', async () 
   await expectAsMerged('rowless');
 });
 
+test('a row without a version does not stay beside a tombstone', async () => {
+  await create('hidden');
+  const [last] = await cluster.query<{ id: string }>(
+    0,
+    'select id from pgquorum.version_hidden where deleted order by shard desc, id desc',
+  );
+  const user = await cluster.client(1);
+  await user.query('set pgquorum.apply = on');
+  await user.query('insert into hidden (id) values ($1)', [last!.id]);
+  expect((await copy('hidden')).loaded).toBeGreaterThan(0);
+  expect(
+    await cluster.query(1, 'select from hidden join pgquorum.version_hidden v using (id) where v.deleted'),
+  ).toEqual([]);
+});
+
 test.each([
   [
     'purged',

@@ -211,6 +211,24 @@ describe('on one node', () => {
     expect(await coordinator.commit(id, me)).toMatchObject({ nodes: ['n1'] });
   });
 
+  test('a change of the nodes that waits for a transaction does not stop its reads', async () => {
+    const { id } = coordinator.begin({ ...me, consistency: 'quorum' });
+    await coordinator.execute(id, lock('docs', newKey()), me);
+    const changer = new pg.Client(cluster.gateway.nodes[0]!.url);
+    await changer.connect();
+    const changing = changer.query('begin; lock table pgquorum.member_lock in exclusive mode; commit');
+    try {
+      const waits = `select from pg_locks where relation = 'pgquorum.member_lock'::regclass and not granted`;
+      await eventually('the change waits', async () => (await sql(0, waits)).length > 0);
+      const soon = { ...me, timeoutMs: 20_000 };
+      expect(await coordinator.execute(id, lock('docs', newKey()), soon)).toMatchObject({ count: 0 });
+    } finally {
+      await coordinator.rollback(id, me);
+      await changing;
+      await changer.end();
+    }
+  });
+
   test('a delete by filter that has waited also deletes the rows that were added meanwhile', async () => {
     const [doc, a, b] = [newKey(), newKey(), newKey()];
     await coordinator.run([upsert('docs', [a], { doc })], me);

@@ -159,17 +159,10 @@ test('a batch that a constraint refuses on one node is not written there, and sa
         metadata: at === 0 ? { bad: 'yes, and secret' } : {},
       })),
     );
-    const refused = body.results.filter((result) => result.error !== undefined);
-    const kept = body.results.filter((result) => result.error === undefined);
-    expect(refused.length).toBeGreaterThan(0);
-    expect(kept.length).toBeGreaterThan(0);
-    expect(new Set(refused.map((result) => result.error!.code))).toEqual(new Set(['constraint_violated']));
-    expect(JSON.stringify(refused)).not.toContain('secret');
-    const read = await gateway.send('POST', `${vectors}/get`, { body: { ids } });
-    const there = (read.body as { items: { id: string; error?: object }[] }).items
-      .filter((item) => item.error === undefined)
-      .map((item) => item.id);
-    expect(there).toEqual(kept.map((result) => result.id));
+    expect(body.results).toMatchObject(ids.map((id) => ({ id, error: { code: 'constraint_violated' } })));
+    expect(JSON.stringify(body)).not.toContain('secret');
+    for (const node of [0, 1, 2])
+      expect(await gateway.sql(node, 'select from docs where id = any($1)', [ids])).toEqual([]);
   } finally {
     for (const node of [0, 1, 2]) await gateway.sql(node, 'alter table docs drop constraint no_bad');
   }

@@ -2,12 +2,13 @@
  * The workload of transactions. Each has an idempotency key, and is repeated until it is acknowledged, and often after
  * that too.
  *
- * - A **transfer** locks two accounts, and adds its name to the list of each. An **audit** locks all, and reads them.
+ * - A **transfer** locks two accounts, and adds its name to the list of each. Some write another row first. An
+ *   **audit** locks all, and reads them.
  * - A **count** takes no lock, and adds one to two counters. It is sent as a whole, or step by step.
  */
 import { runRecovery } from '#core/cluster/transactions/recovery.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import type { Coordinator } from '#core/data/transactions/coordinator.ts';
+import { parseTransactionId, type Coordinator } from '#core/data/transactions/coordinator.ts';
 import type { OperationResult } from '#core/data/transactions/operations.ts';
 import type { CommitAnswer } from '#core/data/transactions/outcome.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
@@ -33,6 +34,8 @@ export class Bank implements Workload {
   /** The accounts of each transfer that has begun. */
   readonly #transfers = new Map<string, readonly string[]>();
   readonly #acknowledged = new Set<string>();
+  /** The uuids of the transactions whose commit was answered with `transaction_aborted`. */
+  readonly #aborted = new Set<string>();
   #counts = 0;
 
   constructor(history: History) {
@@ -113,6 +116,9 @@ export class Bank implements Workload {
       if (views !== this.#counts)
         history.violations.push(`once only: ${this.#counts} counts have made ${id} ${views}`);
     }
+    for (const uuid of this.#aborted)
+      if (cluster.control.nodes.some((node) => node.answersOf(uuid).length > 0))
+        history.violations.push(`atomic: ${uuid} has committed, but was reported as aborted`);
     for (const [what, times] of Object.entries(cluster.control.counts)) if (times > 0) history.note(what);
   }
 
@@ -121,6 +127,7 @@ export class Bank implements Workload {
     const ids = [first, this.#history.oneOf(accounts.filter((id) => id !== first))];
     this.#transfers.set(name, ids);
     const send = this.#stepByStep(async (execute) => {
+      if (this.#history.prng.chance(20)) await execute(upsert('bank', [[name, ids]]));
       const lists = await lock(execute, ids);
       await execute(
         upsert(
@@ -174,11 +181,16 @@ export class Bank implements Workload {
       const { id } = coordinator.begin({ ...call, timeoutMs: undefined });
       await work((operation) => coordinator.execute(id, operation, call));
       await sleep(history.prng.below(history.prng.chance(20) ? 2000 : 100));
-      return coordinator.commit(id, { ...call, idempotencyKey }).catch((cause: unknown) => {
+      const commit = (at: Coordinator) =>
+        at.commit(id, { ...call, idempotencyKey }).catch((cause: unknown) => {
+          if (hasCode(cause, 'transaction_aborted')) this.#aborted.add(parseTransactionId(id).uuid);
+          throw cause;
+        });
+      return commit(coordinator).catch((cause: unknown) => {
         if (!hasCode(cause, 'write_outcome_unknown', 'consistency_not_met') || history.prng.chance(50))
           throw cause;
         history.note('repeated commit');
-        return history.oneOf(history.gateways).coordinator.commit(id, { ...call, idempotencyKey });
+        return commit(history.oneOf(history.gateways).coordinator);
       });
     };
   }

@@ -103,9 +103,9 @@ export function stampNextSql(
      ${versions} as versions`;
 }
 
-/** Returns a row if the table has one without a version. */
+/** Returns a row if one of the first rows of the table has no version. */
 export const unversionedSql = (table: CollectionTable): string =>
-  `select from ${targetOf(table)} t
+  `select from (select ${keyColumnsSql(table)} from ${targetOf(table)} limit 10000) t
     where not exists (select from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 't')}) limit 1`;
 
 /** The next key after a place. Used to skip a row that stays locked. Parameters as in nextRowsSql. */

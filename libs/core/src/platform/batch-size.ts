@@ -26,7 +26,7 @@ export class BatchSize {
     return this.#keys;
   }
 
-  /** Runs a batch, and chooses the next size by its time. A batch may have fewer `keys` than it should. */
+  /** Runs a batch, and chooses the next size by its time. `keys` is its actual size, if that is smaller. */
   async run<T>(batch: (keys: number) => Promise<T>, keys = this.#keys): Promise<T> {
     const { first, max, aimMs } = this.#limits;
     const beganMs = monotonicMs();

@@ -85,10 +85,17 @@ export const random = (): number => simulated()?.random() ?? Math.random();
 export const jittered = (ms: number): number => ms * (0.5 + random());
 
 /** A UUID. It is cheaper than `randomHex`, because Node generates them in batches. */
-export const randomId = (): string => randomUUID();
+export const randomId = (): string =>
+  simulated() === undefined
+    ? randomUUID()
+    : randomHex(15).replace(/^(.{8})(.{4})(.{3})(.{3})/, '$1-$2-4$3-8$4-');
 
 /** This many random bytes, as twice as many hexadecimal digits. */
-export const randomHex = (bytes: number): string => randomBytes(bytes).toString('hex');
+export const randomHex = (bytes: number): string =>
+  (simulated() === undefined
+    ? randomBytes(bytes)
+    : Buffer.from(Array.from({ length: bytes }, () => random() * 256))
+  ).toString('hex');
 
 /**
  * For tests: from now on, timeouts and pauses take 1 / `factor` of their time. Timers that are pending keep theirs.

@@ -38,6 +38,7 @@ import type {
   AwaitedWrites,
   Winner,
   StoredRow,
+  VersionKeys,
 } from './port.ts';
 import { writesOf, type Token, type TokenPosition } from './token.ts';
 import {
@@ -245,7 +246,7 @@ export class MemoryReplica implements Replica {
     });
   }
 
-  async readVersions(keys: ExpectedKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests> {
+  async readVersions(keys: VersionKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests> {
     const digests = await this.#link.call(keys.deadline, () => {
       const rows = this.#readConfirmed(keys);
       if (beforeFlush !== undefined) this.#store.flush();
@@ -255,8 +256,8 @@ export class MemoryReplica implements Replica {
     return digests;
   }
 
-  #readConfirmed({ collection, items, expected }: ExpectedKeys): Map<string, StoredRow> {
-    assertTopology(this.#store, expected, collection);
+  #readConfirmed({ collection, items, expected }: VersionKeys): Map<string, StoredRow> {
+    if (expected !== null) assertTopology(this.#store, expected, collection);
     if (!this.#store.isConfirmed)
       throw new PgquorumError('node_unreachable', 'the node is not confirmed yet');
     return rowsOf(this.#store, collection, items);

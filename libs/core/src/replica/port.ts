@@ -66,7 +66,7 @@ export interface Replica {
    * Rejects like `readDurableRows`. With `beforeFlush`, it calls that as soon as the versions are read, and resolves
    * when they are on disk.
    */
-  readVersions(keys: ExpectedKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests>;
+  readVersions(keys: VersionKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests>;
   /** Returns what has become of earlier writes, in their order. */
   readFates(question: FateQuestion): Promise<readonly Fate[]>;
 
@@ -125,6 +125,9 @@ export interface AskedKeys {
 export interface ExpectedKeys extends AskedKeys {
   readonly expected: ExpectedTopology;
 }
+
+/** The check of a topology waits while that is being changed. Null: there is no check. */
+export type VersionKeys = AskedKeys & { readonly expected: ExpectedTopology | null };
 
 export interface RowOptions {
   readonly siblings: boolean;

@@ -5,7 +5,6 @@ import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/s
 import { collectionNamed, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
-import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
@@ -259,9 +258,6 @@ function planCollection(
   }
   if (live.length < factor)
     throw new PgquorumError('replicas_unavailable', `${name} needs ${factor} nodes that can be reached`);
-  const placed = new ShardPlacement(live, placement);
-  const replicas = Array.from({ length: definition.shards }, (_, shard) =>
-    placed.nodesOf(name, shard as ShardNumber).slice(0, factor),
-  );
+  const replicas = new ShardPlacement(live, placement).newReplicas({ name, definition });
   return { source: source.name, name, created: { definition, replicas } };
 }

@@ -64,8 +64,12 @@ export const changeJobRequest = (
     { change: JSON.stringify(change), fence, caller: caller?.tenant ?? caller?.principal ?? '' },
   );
 
-/** Users of a row wait for one batch at most. */
-const batchLimits = { first: batchRows, max: 10_000, aimMs: 1000 };
+/** Users of a row wait for one batch at most. Batches of patches stay small, because their rows may have to be sent. */
+const batchLimits = ({ metadata }: RowChange) => ({
+  first: batchRows,
+  max: metadata === null ? 10_000 : batchRows,
+  aimMs: 1000,
+});
 const batchTimeoutMs = 120_000;
 const countTimeoutMs = 3_600_000;
 
@@ -123,7 +127,7 @@ async function changeRows(
     const total = await scanner.count({ collection, deadline, filter: change.filter });
     at = { count: 0, total, ...(await changer.find(await context(), change, null)) };
   }
-  for (const size = new BatchSize(batchLimits); ;) {
+  for (const size = new BatchSize(batchLimits(change)); ;) {
     await job.report({ done: at.count, total: Math.max(at.count, at.total), unit: 'rows' }, at);
     const { ids } = at;
     const written: number = ids.length === 0 ? 0 : await size.run(() => write(ids), ids.length);

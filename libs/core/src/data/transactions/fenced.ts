@@ -13,9 +13,8 @@ import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { everyReplica } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { hasRetryCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { isKind } from '../../postgres/classify.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
-import { expectedKeys, replicaSets } from '../../replica/expected-topology.ts';
+import { replicaSets } from '../../replica/expected-topology.ts';
 import { earlierOutcomes, type EarlierOutcome, type EarlierWrite } from '../writes/lost-writes.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
 import type { CommittedRows } from './operations.ts';
@@ -91,12 +90,12 @@ async function outcomesOf(
   const asked = nodes.all.filter(({ isUp, name }) => isUp && heldBy(name).length > 0);
   const answers = await withEach(asked, Math.min(askMs, remainingMs(deadline)), async (node, within) => {
     const items = heldBy(node.name);
-    const keys = expectedKeys({ collection, deadline: within }, items, nodes);
+    const keys = { collection, items, deadline: within, expected: null };
     const digests = await replicas
       .of(node)
       .readVersions(keys)
       .catch((cause: unknown) => {
-        if (!isKind(cause, 'stale-map') && !hasRetryCode(cause)) throw cause;
+        if (!hasRetryCode(cause)) throw cause;
       });
     return items.every(({ id, dot }) => covers(digests?.get(id)?.seen ?? {}, dot));
   });

@@ -13,6 +13,7 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { expectHolders, expectedKeys, replicaSets } from '../../replica/expected-topology.ts';
+import type { VersionKeys } from '../../replica/port.ts';
 import { keyOf, type KeyItem, type Unchanged } from '../../replica/writes.ts';
 import { RowsNeeded } from '../../replication/apply/target/outcomes.ts';
 import { enough, type Router } from '../routing/router.ts';
@@ -66,8 +67,8 @@ export async function seenByOthers(
   router: Router,
   context: LevelContext,
   lagging: Lagging,
+  keys: VersionKeys = expectedKeys(context, lagging.items, router.nodes),
 ): Promise<ReadonlyMap<string, Clock> | null> {
-  const keys = expectedKeys(context, lagging.items, router.nodes);
   const seen = new Map<string, Clock>();
   const isKnown = await askMajority(router, lagging, async (other) => {
     for (const [id, digest] of await router.replicas.of(other).readVersions(keys))
@@ -150,7 +151,11 @@ function laggingOf(
   }));
 }
 
-/** The keys of which the node lacks a write, and those about which too few replicas have answered. */
+/**
+ * The keys of which the node lacks a write, and those about which too few replicas have answered. It is for open
+ * transactions, and does not check the topology: a change of that waits for them, and the check would wait for the
+ * change.
+ */
 export async function keysBehind(
   router: Router,
   context: LevelContext,
@@ -158,12 +163,13 @@ export async function keysBehind(
   all: readonly KeyItem[],
 ): Promise<KeyItem[]> {
   const behind = laggingOf(router, context, node, all).map(async (lagging) => {
+    const keys = { ...context, items: lagging.items, expected: null };
     const [others, own] = await Promise.all([
-      seenByOthers(router, context, lagging),
+      seenByOthers(router, context, lagging, keys),
       // Without its answer all keys count as behind, and their catching up reports the cause.
       router.replicas
         .of(node)
-        .readVersions(expectedKeys(context, lagging.items, router.nodes))
+        .readVersions(keys)
         .catch(() => null),
     ]);
     if (others === null || own === null) return lagging.items;

@@ -38,6 +38,7 @@ import type {
   AwaitedWrites,
   Patient,
   StoredRow,
+  VersionKeys,
 } from '../port.ts';
 import { writesOf, type TokenPosition } from '../token.ts';
 import {
@@ -196,7 +197,7 @@ export class PostgresReplica implements Replica {
     });
   }
 
-  readVersions(keys: ExpectedKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests> {
+  readVersions(keys: VersionKeys, beforeFlush?: (digests: Digests) => void): Promise<Digests> {
     const [{ collection, expected }, ids] = [keys, idsOf(keys)];
     return this.#read(keys, 'read versions', async (client) => {
       const reading = readExpecting(client, expected, () => [

@@ -7,7 +7,7 @@
  */
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
-import { applyInParts } from '../../replication/apply/parking/apply-in-parts.pg.ts';
+import { applyInParts, type Obstacle } from '../../replication/apply/parking/apply-in-parts.pg.ts';
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';
 import type { ApplyCounts } from '../../replication/apply/target/outcomes.ts';
 import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
@@ -21,10 +21,10 @@ import { countRowByRow } from '../../platform/observability/row-by-row.ts';
 import { jittered } from '../../platform/runtime.ts';
 import { isOver, timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { settled } from '../../postgres/settled.ts';
-import { hasCondition } from '../../postgres/sqlstate.ts';
+import { isCondition } from '../../postgres/sqlstate.ts';
 import { assertTopology } from './topology-check.pg.ts';
 import type { ExpectedTopology } from '../expected-topology.ts';
-import { GroupQueue, type Failure, type Grouped } from '../group-queue.ts';
+import { GroupQueue, type Grouped } from '../group-queue.ts';
 import { notUsed, type ApplySessions } from './apply-sessions.pg.ts';
 
 export interface Delivery {
@@ -59,11 +59,26 @@ const waitingMax = { bytes: 128 * 1024 * 1024, ms: 60_000 };
 const tooMany = (): PgquorumError =>
   new PgquorumError('overloaded', 'too many writes are waiting to be sent to the node');
 
+/** The node has refused the states, and the session is intact. */
+class Refusal extends Error {
+  readonly obstacle: Obstacle;
+  /** Other rows may still reference a row that must be deleted. Their changes will arrive by the change log. */
+  readonly mayPass: boolean;
+
+  constructor(obstacle: Obstacle, cause: unknown) {
+    super(obstacle.message, { cause });
+    this.obstacle = obstacle;
+    this.mayPass =
+      obstacle.kind === 'retry' || (obstacle.kind === 'wait-for-other' && obstacle.acts === true);
+  }
+}
+
 export class StateDelivery {
   readonly #options: DeliveryOptions;
   readonly #queue: GroupQueue<Waiting, void>;
   readonly #running = new Set<Promise<void>>();
   #bytes = 0;
+  #sent = 0;
 
   constructor(options: DeliveryOptions) {
     this.#options = options;
@@ -74,7 +89,7 @@ export class StateDelivery {
       mayShare: (one, other) => !one.hasFailed && !other.hasFailed,
       runGroup: (group) => this.#run(group),
       runAlone: (one) => this.#run([one]),
-      classify: classifyDelivery,
+      classify: (cause) => (cause instanceof Refusal ? 'own' : 'all'),
       node: { connectionWaitMs: waitingMax.ms, allBusy: tooMany },
     });
   }
@@ -89,18 +104,21 @@ export class StateDelivery {
     if (this.#bytes > waitingMax.bytes) throw tooMany();
     const { changes, deadline, onLock } = delivery;
     const bytes = changes.reduce((sum, change) => sum + changeBytes(change), 0);
-    // Merges commute, so the queue need not keep the order of any keys.
-    const work = { ...delivery, bytes, keys: [], inDoubt: () => undefined };
+    // Merges commute, so no delivery has to wait for another. These keys only count towards the size of a group.
+    const keys = changes.map(() => String(this.#sent++));
+    const work = { ...delivery, bytes, keys, inDoubt: () => undefined };
     this.#bytes += bytes;
     try {
       await retry((failures) => this.#queue.run({ ...work, hasFailed: failures > 0 }), {
-        on: (cause) => mayPass(cause) && !sessions.closed,
-        onRetry: (cause) => hasCondition(cause, 'lock_not_available') && onLock(),
+        on: (cause) => cause instanceof Refusal && cause.mayPass && !sessions.closed,
+        onRetry: (cause) =>
+          isCondition((cause as Refusal).obstacle.sqlstate, 'lock_not_available') && onLock(),
         everyMs: (pauses) => jittered(backoffMs(retryBackoff, pauses)),
         deadline,
       });
     } catch (cause) {
-      throw mayPass(cause) && isOver(deadline) ? timeOver(deadline) : cause;
+      if (!(cause instanceof Refusal)) throw cause;
+      throw cause.mayPass && isOver(deadline) ? timeOver(deadline) : cause.cause;
     } finally {
       this.#bytes -= bytes;
     }
@@ -116,15 +134,17 @@ export class StateDelivery {
         session: () => session,
         apply: async (all) => countRowByRow(target.name, 'delivery', (await apply(session, all)).written),
         partsOf: (all) => [all],
-        left: (_all, _obstacle, cause) => Promise.reject(cause),
+        left: (_all, obstacle, cause) => Promise.reject(new Refusal(obstacle, cause)),
       }),
     );
     this.#running.add(running);
     try {
       await running;
     } catch (cause) {
-      if (classifyFailure(cause).kind === 'connection' && !sessions.closed) onLost();
-      throw cause;
+      if (cause instanceof Refusal) throw cause;
+      const failure = classifyFailure(cause);
+      if (failure.kind === 'connection' && !sessions.closed) onLost();
+      throw failure.kind === 'retry' ? new Refusal(failure, cause) : cause;
     } finally {
       this.#running.delete(running);
     }
@@ -134,15 +154,6 @@ export class StateDelivery {
   async close(): Promise<void> {
     await Promise.allSettled(this.#running);
   }
-}
-
-const classifyDelivery = (cause: unknown): Failure =>
-  classifyFailure(cause).kind === 'connection' ? 'all' : 'own';
-
-/** Other rows may still reference a row that must be deleted. Their changes will arrive by the change log. */
-function mayPass(cause: unknown): boolean {
-  const failure = classifyFailure(cause);
-  return failure.kind === 'retry' || (failure.kind === 'wait-for-other' && failure.acts === true);
 }
 
 function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyCounts> {

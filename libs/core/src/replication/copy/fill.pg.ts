@@ -125,6 +125,7 @@ class Pages {
         source: this.#source,
         chosen,
         rows: found.rows - found.leftRows,
+        hasTombstones: found.rows < found.keys,
         shards,
         withRequests,
         copied,

@@ -10,6 +10,7 @@ import { finished } from 'node:stream/promises';
 import type pg from 'pg';
 import { binarySql, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
 import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { tableNameOf } from '../../collections/definition.ts';
 import { epochSql } from '../../collections/epoch.ts';
 import { inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
 import { keyTextSql, versionTable } from '../../collections/trigger.ts';
@@ -37,6 +38,7 @@ export interface Load {
   readonly chosen: string;
   /** How many of these versions have a row. */
   readonly rows: number;
+  readonly hasTombstones: boolean;
   readonly shards: readonly number[];
   readonly withRequests: boolean;
   /** As in ApplyRequest. */
@@ -85,6 +87,7 @@ export async function loadStates(session: ApplySession, table: TargetTable, load
     // A live version without its row, which only a write without triggers leaves, must not be copied.
     if ((await copyTables(client, table, load)) !== load.rows || !(await isAsExpected(session, table, load)))
       return false;
+    if (load.hasTombstones && (await hidesRow(client, table, load))) return false;
     await load.beforeCommit();
     await client.query('commit');
     return (isLoaded = true);
@@ -144,7 +147,7 @@ async function pipe(
 ): Promise<number> {
   let messages = 0;
   const stream: Readable = copyOut(from, `copy (${query}) to stdout (format binary)`, () => (messages += 1));
-  const ended = finished(stream).catch(() => undefined); // `copyIn` reports it
+  const ended = finished(stream).catch(() => undefined); // the copy into the target reports it
   try {
     await copyIn(to, copy, stream.iterator({ destroyOnReturn: false }));
   } finally {
@@ -156,7 +159,19 @@ async function pipe(
   return messages - 1;
 }
 
-/** This comes last: both tables are locked then, and the horizons include every version that was purged before. */
+/** No primary key refuses a tombstone beside a row without a version. A merge would give that row a version first. */
+async function hidesRow(client: pg.Client, table: TargetTable, { chosen }: Load): Promise<boolean> {
+  const { rows } = await client.query(
+    `select from ${versionTable(table)} v join ${quoteTable(tableNameOf(table))} t on ${isVersionOfSql(table, 'v', 't')}
+     where v.deleted and ${chosen} limit 1`,
+  );
+  return rows.length > 0;
+}
+
+/**
+ * This comes after the copies: both tables are locked then, and the horizons include every version that was purged
+ * before.
+ */
 async function isAsExpected(
   { client, replicaRole }: ApplySession,
   table: TargetTable,

@@ -68,8 +68,8 @@ const givesWay = { settings: { lock_timeout: 200 } };
 const roundPauseMs = 500;
 /** Users who write a row of a batch wait for it. */
 export const batchMs = 500;
-/** After so many refusals, all rows go through the change log. */
-const refusalsMax = 3;
+/** A refused batch goes through the change log. After so many in a row, all rows do. */
+const refusalsMax = 4;
 
 /** Repeats until a round skips no row. Rows that are written in the meantime get their versions from the triggers. */
 export async function backfill(options: BackfillOptions): Promise<void> {
@@ -87,27 +87,26 @@ async function round(options: BackfillOptions, from: Pick<Progress, 'after' | 'l
   const client = options.clients[node]!;
   let { after, left } = from;
   const size = new BatchSize({ ...options.batchRows, aimMs: batchMs });
-  await using stack = new AsyncDisposableStack();
-  let [load, refusals] = [undefined as DirectLoad | null | undefined, 0];
-  for (let isLarge = false; ;) {
+  await using loads = new DirectLoads(options);
+  for (;;) {
     job.signal.throwIfAborted();
-    if (isLarge && options.mayLoad && load === undefined) load = await openLoad(stack, options);
+    const load = await loads.next();
     try {
-      const direct = refusals < refusalsMax ? (load ?? null) : null;
       const { scanned, stamped, agreed, last } = await size.run((rows) =>
-        transactionWith(client, givesWay, () => batch(options, { after, rows, load: direct })),
+        transactionWith(client, givesWay, () => batch(options, { after, rows, load })),
       );
       if (stamped > 0) failpoint('backfill-committed');
       if (last === null) return left;
       after = last;
-      // Batches do not grow if nodes are far apart. There the change log is faster, because it does not wait for
-      // answers.
-      isLarge ||= stamped >= options.batchRows.first && size.keys > options.batchRows.first;
+      loads.committed(stamped);
       await progress.note({ node, after, left }, { done: scanned, stamped, agreed });
     } catch (cause) {
-      if (cause instanceof LoadRefused) refusals += 1;
-      else if (!isLockConflict(cause)) throw cause;
-      if (size.shrink() || cause instanceof LoadRefused) continue;
+      if (cause instanceof LoadRefused) {
+        loads.refused();
+        continue;
+      }
+      if (!isLockConflict(cause)) throw cause;
+      if (size.shrink()) continue;
       const next = await client.query<{ key: string[] }>(nextKeySql(options.table, after !== null), [
         ...(after ?? []),
         1,
@@ -121,13 +120,48 @@ async function round(options: BackfillOptions, from: Pick<Progress, 'after' | 'l
 
 class LoadRefused extends Error {}
 
-const openLoad = (stack: AsyncDisposableStack, { nodes, node, clients, table }: BackfillOptions) =>
-  openDirectLoad(stack, {
-    collection: table.collection,
-    client: clients[node]!,
-    node: nodes[node]!,
-    others: nodes.filter((_, at) => at !== node),
-  });
+/** Decides which batches are loaded directly. A small table is not worth the connections. */
+class DirectLoads implements AsyncDisposable {
+  readonly #options: BackfillOptions;
+  readonly #stack = new AsyncDisposableStack();
+  #load: DirectLoad | null | undefined;
+  #isLarge = false;
+  #isRefused = false;
+  #refusals = 0;
+
+  constructor(options: BackfillOptions) {
+    this.#options = options;
+  }
+
+  /** Null: the next batch goes through the change log. */
+  async next(): Promise<DirectLoad | null> {
+    const { mayLoad, nodes, node, clients, table } = this.#options;
+    if (!mayLoad || !this.#isLarge || this.#isRefused || this.#refusals >= refusalsMax) return null;
+    if (this.#load === undefined)
+      this.#load = await openDirectLoad(this.#stack, {
+        collection: table.collection,
+        client: clients[node]!,
+        node: nodes[node]!,
+        others: nodes.filter((_, at) => at !== node),
+      });
+    return this.#load;
+  }
+
+  committed(stamped: number): void {
+    if (!this.#isRefused && this.#refusals < refusalsMax) this.#refusals = 0;
+    this.#isRefused = false;
+    this.#isLarge ||= stamped >= this.#options.batchRows.first;
+  }
+
+  refused(): void {
+    this.#isRefused = true;
+    this.#refusals += 1;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#stack.disposeAsync();
+  }
+}
 
 async function batch(
   options: BackfillOptions,

@@ -2,15 +2,19 @@
  * Brings the rows of a backfill's batch directly to nodes that have no rows of their own (replication/copy/load.pg.ts).
  * They then need not pass through the change log.
  *
- * Invariant: a version is kept out of the log only if all other nodes have committed it. So they commit first. If one
- * refuses, the batch is rolled back here, and its keys get later dots, whose clocks cover what the other nodes have.
+ * Invariant: a version is kept out of the log only if all other nodes have committed it, and nobody else reads the log.
+ * So they commit first. If one refuses, the batch is rolled back here, and its keys get later dots. The nodes before
+ * that one keep the batch, and the later versions replace it.
  */
 import type pg from 'pg';
 import { OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
 import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { shardsFrom } from '../../model/placement/partitioning.ts';
+import { until } from '../../platform/loops.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
+import { isKind } from '../../postgres/classify.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
@@ -39,7 +43,23 @@ export interface DirectLoadOptions {
   readonly others: readonly JobNode[];
 }
 
-/** Its connections end with the stack. Returns null if a node's table cannot be loaded. */
+/** A batch takes several round trips to each node, and users wait for it. Beyond this, the change log is faster. */
+const roundTripMsMax = 20;
+
+/** The members stay the same until the batch is committed. A new stream of changes begins only after that. */
+const readersSql = `select pgquorum.check_members($1), exists (select from pg_replication_slots s
+  where s.database = current_database() and s.slot_name like '%\\_changes') as "hasStreams"`;
+
+async function isNear(client: pg.Client): Promise<boolean> {
+  const isFast = async (): Promise<boolean> => {
+    const beganMs = monotonicMs();
+    await client.query('select');
+    return monotonicMs() - beganMs < roundTripMsMax;
+  };
+  return until(isFast, { everyMs: 0, attempts: 5 });
+}
+
+/** Its connections end with the stack. Returns null if a node is far away, or if its table cannot be loaded. */
 export async function openDirectLoad(
   stack: AsyncDisposableStack,
   options: DirectLoadOptions,
@@ -49,20 +69,29 @@ export async function openDirectLoad(
   const catalog = new OriginCatalog(client);
   await catalog.reload();
   const source = catalog.find(collection);
-  if (source === undefined) return null;
+  if (source === undefined || !(await isNear(client))) return null;
   const targets: Target[] = [];
   for (const { name, address } of others) {
     const opened = await ApplySession.open({ node: address, application, originName: null });
     const session = stack.adopt(opened, (one) => one.close());
     const table = await loadableTable(session, source);
-    if (table === null) return null;
+    if (table === null || !(await isNear(session.client))) return null;
     targets.push({ name, session, table });
   }
   const flusher = stack.adopt(
     await connect(node.address, { application, answerWithinMs: 60_000 }),
     closeClient,
   );
+  const names = [node, ...others].map(({ name }) => name).toSorted();
   return async (batch) => {
+    const isOnlyForNodes = await client.query<{ hasStreams: boolean }>(readersSql, [names]).then(
+      ({ rows }) => !rows[0]!.hasStreams,
+      (cause: unknown) => {
+        if (!isKind(cause, 'stale-map')) throw cause;
+        return false;
+      },
+    );
+    if (!isOnlyForNodes) return false;
     // Otherwise a crash could set the sequence of dots back behind those that the other nodes have.
     const beforeCommit = () => waitFlushed(flusher);
     for (const { name, session, table } of targets) {
@@ -72,6 +101,7 @@ export async function openDirectLoad(
         chosen: ownSql(source, table, batch),
         rows: batch.stamped,
         shards: shardsFrom(table, 0),
+        hasTombstones: false,
         withRequests: false,
         copied: false,
         beforeCommit,

@@ -33,22 +33,28 @@ function versionsIn(table: CollectionTable, { after, last }: KeyRange): string {
     where ${from} and ${last === null ? 'true' : `(${keys}) <= (${keyValuesSql(types, last)})`} order by ${keys}`;
 }
 
-const withRowsSql = (table: CollectionTable, range: KeyRange): string =>
-  `(${versionsIn(table, range)}) v
+const withRowsSql = (table: CollectionTable, range: KeyRange, max: number | 'all' = 'all'): string =>
+  `(${versionsIn(table, range)} limit ${max}) v
     left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${isVersionOfSql(table, 'v', 't')}`;
 
 const endSql = (table: CollectionTable, after: KeyRange['after'], keys: number): string =>
   `select ${keyTextsSql(inVersions(table), 'v.')} as key
     from (${versionsIn(table, { after, last: null })} offset ${keys - 1} limit 1) v`;
 
-const sumSql = (table: CollectionTable, columns: readonly string[], range: KeyRange): string =>
+/** Another node may have far more keys in the range. */
+const sumSql = (
+  table: CollectionTable,
+  columns: readonly string[],
+  range: KeyRange,
+  keysMax: number,
+): string =>
   `select count(*)::int as keys,
     sum(hashtextextended(row(${keyColumnsSql(inVersions(table), 'v.')}, v.origin, v.counter,
     ${columns
       .toSorted()
       .map((name) => `t.${quoteName(name)}`)
       .join(', ')})::text collate "C", 0))::text as sum
-    from ${withRowsSql(table, range)}`;
+    from ${withRowsSql(table, range, keysMax)}`;
 
 const versionsSql = (table: CollectionTable, columns: readonly string[], range: KeyRange): string =>
   `select ${keyTextsSql(inVersions(table), 'v.')} as key, v.origin, v.counter::text as counter,
@@ -97,11 +103,11 @@ async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
     const range = { after, last: end.rows[0]?.key ?? null };
     const sums = await settled(
       clients.map((client) =>
-        client.query<{ keys: number; sum: string | null }>(sumSql(table, columns, range)),
+        client.query<{ keys: number; sum: string | null }>(sumSql(table, columns, range, keys + 1)),
       ),
     );
     const own = sums[node]!.rows[0]!;
-    const differing = others.filter((other) => sums[other]!.rows[0]!.sum !== own.sum);
+    const differing = others.filter((other) => own.keys > keys || sums[other]!.rows[0]!.sum !== own.sum);
     if (differing.length > 0) {
       isAllSame = false;
       const { rows } = await clients[node]!.query<VersionMark>(versionsSql(table, columns, range));
@@ -112,7 +118,7 @@ async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
   for (let counted = 0; ;) {
     job.signal.throwIfAborted();
     const { keys, last } = await size.run(verify);
-    // The other nodes need no pass of their own then, but the progress counts on them.
+    // The other nodes need no pass of their own then, but their passes are part of the total.
     const done = keys + (last === null && isAllSame ? (counted + keys) * (clients.length - 1 - node) : 0);
     counted += keys;
     await progress.note(last === null ? {} : { node, after: last }, { done });
