@@ -50,13 +50,14 @@ const roundTripMsMax = 20;
 const readersSql = `select pgquorum.check_members($1), exists (select from pg_replication_slots s
   where s.database = current_database() and s.slot_name like '%\\_changes') as "hasStreams"`;
 
+/** The fastest of many round trips decides, because a busy process makes most of them look long. */
 async function isNear(client: pg.Client): Promise<boolean> {
   const isFast = async (): Promise<boolean> => {
     const beganMs = monotonicMs();
     await client.query('select');
     return monotonicMs() - beganMs < roundTripMsMax;
   };
-  return until(isFast, { everyMs: 0, attempts: 5 });
+  return until(isFast, { everyMs: 0, attempts: 25 });
 }
 
 /** Its connections end with the stack. Returns null if a node is far away, or if its table cannot be loaded. */
