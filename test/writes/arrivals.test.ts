@@ -1,6 +1,7 @@
 /** Writes beyond ONE that the change log brings to the other replicas, while the gateway waits for them. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
+import { setImmediate } from 'node:timers/promises';
 import type { Node } from '#core/cluster/nodes/node.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
@@ -12,6 +13,7 @@ import { monotonicMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { LogPace } from '#core/replica/log-pace.ts';
 import type { AwaitedWrites } from '#core/replica/port.ts';
+import { ApplySessions } from '#core/replica/postgres/apply-sessions.pg.ts';
 import { ArrivalWatcher } from '#core/replica/postgres/arrivals.pg.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
@@ -175,3 +177,20 @@ test('a collection that a node lacks does not hold up the writes of others', () 
       await edge.stop();
     }
   }));
+
+test('a session that is still opening when the gateway closes begins no work', async () => {
+  const sessions = new ApplySessions({
+    target: cluster.nodes[0]!.address,
+    sessionsMax: 1,
+    application: 'test',
+    whenLost: () => () => undefined,
+  });
+  const used = sessions.use(() => Promise.resolve('done'));
+  await setImmediate();
+  await sessions.close();
+  try {
+    await expect(used).rejects.toMatchObject({ code: 'node_unreachable' });
+  } finally {
+    await sessions.close();
+  }
+});

@@ -62,6 +62,8 @@ export class ApplySessions {
     let unregister: (() => void) | undefined;
     try {
       session ??= await this.#open();
+      // `close` has not ended a session that was still opening, and must not wait for its work.
+      if (this.#closed) throw notUsed();
       const { client } = session;
       // Otherwise the session would wait for a node that no longer answers.
       unregister = this.#options.whenLost(() => destroySocket(client));
