@@ -23,6 +23,12 @@ export async function createSharded(
   definition?: Partial<CollectionDefinition>,
 ): Promise<ShardMap> {
   await cluster.create(name, { replicationFactor: 2, ...definition });
+  // A node that is slow to answer is passed over, and catches up. The gateway does not know of that at once.
+  await eventually(`every node has ${name}`, async () =>
+    (await cluster.everywhere(`select from pgquorum.collection where name = '${name}'`)).every(
+      (rows) => rows.length > 0,
+    ),
+  );
   return cluster.map(name);
 }
 
