@@ -37,7 +37,10 @@ const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|chang
 const chaos = 'test/guarantees/chaos\\.slow\\.test\\.ts$';
 /** Containers run by themselves. Each one changes the network interfaces, and Chromium then aborts its requests. */
 const containers = 'test/containers/.*\\.slow\\.test\\.ts$';
-const rest = `(?!${delayed}|${chaos}|${containers}|test/soak/)${slow}`;
+/** These files measure short times. They run one by one, because a wait for the processor would count too. */
+const timed =
+  'test/(regions/(control|local|quorum-writes|reads-and-patches)|gateway/(breaker|large-requests))\\.slow\\.test\\.ts$';
+const rest = `(?!${delayed}|${chaos}|${containers}|${timed}|test/soak/)${slow}`;
 const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|soak|tidy)';
 
 const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
@@ -99,8 +102,8 @@ function runsOf() {
     isDelayed: true,
   };
   if (options.includes('--delayed')) return [again];
-  const of = (name) => ({ name, patterns: [{ daily, rest, containers, chaos }[name]] });
-  const slowRuns = [{ ...of('rest'), part }, { ...of('containers'), part }, of('chaos')];
+  const of = (name) => ({ name, patterns: [{ daily, rest, timed, containers, chaos }[name]] });
+  const slowRuns = [...['rest', 'timed', 'containers'].map((name) => ({ ...of(name), part })), of('chaos')];
   if (options.includes('--rest')) return slowRuns;
   return options.includes('--all') || isLong ? [of('daily'), ...slowRuns, again] : [of('daily')];
 }
@@ -172,7 +175,8 @@ function runFiles(run) {
     ? ['--coverage', `--coverageDirectory=coverage/${run.name}`]
     : [];
   const shard = run.part === undefined ? [] : [`--shard=${run.part}`];
-  return runJest(run, [`--maxWorkers=${workers}`, ...coverage, ...shard, '--testPathPatterns', ...paths]);
+  const atOnce = run.name === 'timed' ? 1 : workers;
+  return runJest(run, [`--maxWorkers=${atOnce}`, ...coverage, ...shard, '--testPathPatterns', ...paths]);
 }
 
 async function runJest({ name, patterns, isDelayed }, selection) {
@@ -200,9 +204,9 @@ async function runJest({ name, patterns, isDelayed }, selection) {
   const broken = { path: name, passed: 0, failed: [ended], skipped: [] };
   if (!existsSync(output)) return [broken];
   const { testResults } = JSON.parse(readFileSync(output, 'utf8'));
-  // A part of the rotation may have no containers.
+  // These runs have so few files that a part of the rotation may get none.
   if (testResults.length === 0)
-    return name === 'containers'
+    return name === 'containers' || name === 'timed'
       ? []
       : [{ ...broken, failed: [`no test file matches ${patterns.join(', ')}`] }];
   printTimes(name, testResults);
