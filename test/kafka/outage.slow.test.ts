@@ -38,10 +38,11 @@ describeWithKafka('while the broker is killed and comes back', () => {
     const rounds = 300;
     const keys = Array.from({ length: 10 }, (_, at) => `k${at}`);
     const counters = new Map<string, number[]>();
+    const giveUp = new AbortController();
     const reading = (async () => {
       for await (const { changes } of openReader(log, { observer }).read({
         from: beginning,
-        signal: AbortSignal.timeout(110_000),
+        signal: giveUp.signal,
       })) {
         for (const change of changes) {
           if (change.kind !== 'write') continue;
@@ -65,9 +66,11 @@ describeWithKafka('while the broker is killed and comes back', () => {
       }
     }
     await Promise.all(appends);
-    await reading;
+    // The reader's time begins now, because it can do nothing while the broker starts.
+    const timer = setTimeout(() => giveUp.abort(), 110_000);
+    await reading.finally(() => clearTimeout(timer));
     for (const key of keys) {
-      const found = counters.get(key)!;
+      const found = counters.get(key) ?? [];
       const first = found.filter((counter, at) => found.indexOf(counter) === at);
       expect(first).toEqual(first.toSorted((a, b) => a - b));
       expect(first.length).toBe(rounds);
