@@ -21,6 +21,7 @@ import { freshGateway, settingsFor, startGateway, type TestGateway } from '../su
 import { GrpcClient } from '../support/grpc-client.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem, type Advice } from './health-fixture.ts';
 import { metricIn } from '../support/metric-lines.ts';
+import { nameWithPrimary } from '../support/primaries.ts';
 
 const cluster = 'causes';
 const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200', PGQUORUM_LAG_READY_MAX_MS: '2000' };
@@ -468,19 +469,19 @@ const fullDevice = existsSync('/dev/full') ? 'available' : 'missing';
 (fullDevice === 'available' ? test : test.skip)(
   'a full disk is named, for changes and for requests',
   async () => {
-    expect(await put('blobs')).toMatchObject({ status: 201 });
+    const blobs = nameWithPrimary('blobs', 'n2', 2);
+    expect(await put(blobs)).toMatchObject({ status: 201 });
     // A new file, which no session of the server has opened yet.
-    await asSuper('vacuum full blobs');
-    const [file] = await asSuper<{ path: string }>(`select pg_relation_filepath('blobs') as path`);
+    await asSuper(`vacuum full ${blobs}`);
+    const [file] = await asSuper<{ path: string }>(`select pg_relation_filepath('${blobs}') as path`);
     const path = join(servers.nodes[1]!.dataDir, file!.path);
     rmSync(path);
     symlinkSync('/dev/full', path);
-    await gateway.sql(0, `insert into blobs (id) values ('a')`);
-    const paused = await untilProblem(gateway, { code: 'collection_paused', collection: 'blobs' });
+    await gateway.sql(0, `insert into ${blobs} (id) values ('a')`);
+    const paused = await untilProblem(gateway, { code: 'collection_paused', collection: blobs });
     expect(paused).toMatchObject({ cause: 'disk_full', why: 'the disk of node n2 is full' });
-    // Some of these keys are written on n2 first.
-    const vectors = Array.from({ length: 40 }, (_, at) => ({ id: `k${at}`, embedding: [1] }));
-    await gateway.send('POST', '/v1/collections/blobs/vectors', { body: { vectors } });
+    const vectors = [{ id: 'b', embedding: [1] }];
+    await gateway.send('POST', `/v1/collections/${blobs}/vectors`, { body: { vectors } });
     await untilProblem(gateway, { code: 'node_disk_full', node: 'n2', cause: 'disk_full' });
   },
 );
