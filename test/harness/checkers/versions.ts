@@ -15,6 +15,9 @@ export interface Shown {
   readonly clock: Readonly<Record<string, string>>;
 }
 
+/** A repeated request gets only the dot of its write, if that has been replaced since. */
+export type Answered = Shown | { readonly text: string; readonly hlc: null; readonly clock: null };
+
 export type Level = 'one' | 'quorum' | 'all';
 
 export interface WriteEvent {
@@ -25,7 +28,7 @@ export interface WriteEvent {
   readonly ended: number;
   /** `fail`: the write did not happen. `unknown`: it may have happened, or may be on too few nodes. */
   readonly outcome: 'ok' | 'unknown' | 'fail';
-  readonly version: Shown | null;
+  readonly version: Answered | null;
 }
 
 export interface ReadEvent {
@@ -100,8 +103,16 @@ const mayBeGone = (read: ReadEvent, event: Event, writes: readonly WriteEvent[])
 
 function showsNoLess(read: ReadEvent, write: WriteEvent, writes: readonly WriteEvent[]): boolean {
   if (read.version === null) return write.kind === 'delete' || mayBeGone(read, write, writes);
-  return write.version === null || reaches(read.version, write.version);
+  if (write.version === null) return true;
+  if (write.version.clock !== null) return reaches(read.version, write.version);
+  return hasSeen(read.version, write.version.text) || !isBefore(read.version, write, writes);
 }
+
+/** For a write of which only the dot is known: it wins against earlier writes of its node, and by its level. */
+const isBefore = (shown: Shown, write: WriteEvent, writes: readonly WriteEvent[]): boolean =>
+  dotOf(shown.text)[0] === dotOf(write.version!.text)[0] ||
+  (isStrong(write) &&
+    writes.some((one) => one.version?.text === shown.text && isStrong(one) && one.ended < write.began));
 
 function goesOn(read: ReadEvent, earlier: ReadEvent, writes: readonly WriteEvent[]): boolean {
   if (earlier.version === null) return true;

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { PgquorumClient } from '../../../libs/client/index.ts';
 import { anomaliesOf, type Step, type Write } from '../checkers/order.ts';
-import { problemsOf, type Event, type Shown, type WriteEvent } from '../checkers/versions.ts';
+import { problemsOf, type Answered, type Event, type Shown, type WriteEvent } from '../checkers/versions.ts';
 import { hasCode, patient, type Client, type Workload } from '../run.ts';
 import { upsert } from './keys.ts';
 
@@ -149,7 +149,7 @@ export const versionedWrites: Workload = async (run) => {
     const answer = await (kind === 'delete'
       ? api.vectors.delete(rows, key, patient).catch(unlessMissing)
       : upsert(api, rows, { id: key, embedding: null }, options));
-    const told = answer && ({ outcome: 'ok', version: answer.version as Shown } as const);
+    const told = answer && ({ outcome: 'ok', version: answer.version as Answered } as const);
     const event = (history[at] = { ...unknown, ended: performance.now(), ...told });
     if (answer?.token != null) tokens.push({ write: event, token: answer.token });
     return true;
