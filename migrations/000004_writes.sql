@@ -165,36 +165,6 @@ comment on sequence pgquorum.request_horizon is
   'An hlc: this node has everything that requests of that time have written, also those that were repeated on another'
   ' node. Without an idempotency key, nobody asks for them any more.';
 
-create function pgquorum.keep_request() returns trigger
-  language plpgsql set search_path = pg_catalog, pg_temp set bytea_output = hex as $$
-begin
-  -- The usual key needs neither JSON nor the catalog. Postgres plans this for each table.
-  if tg_argv[1:] = '{id}' then
-    if pg_typeof(old.id) = any('{text, varchar, int4, int8, uuid}'::regtype[]) then
-      insert into pgquorum.request (collection, key, request, origin, counter, hlc)
-        values (tg_argv[0], old.id::text, old.request, old.origin, old.counter, old.hlc) on conflict do nothing;
-      return null;
-    end if;
-  end if;
-  insert into pgquorum.request (collection, key, request, origin, counter, hlc)
-    select tg_argv[0], pgquorum.key_text(variadic array_agg(
-      case (select a.atttypid::regtype from pg_attribute a where a.attrelid = tg_relid and a.attname = k.name::name)
-        when 'numeric'::regtype then trim_scale(j.text::numeric)::text when 'bpchar'::regtype then rtrim(j.text)
-        when 'real'::regtype then (j.text::real + 0::real)::text
-        when 'float8'::regtype then (j.text::float8 + 0::real)::text
-        when 'timestamp'::regtype then j.text::timestamp::text
-        when 'timestamptz'::regtype then j.text::timestamptz::text else j.text
-      end order by k.place)), old.request, old.origin, old.counter, old.hlc
-    from unnest(tg_argv[1:]) with ordinality k(name, place), lateral (select to_jsonb(old) ->> k.name) j(text)
-    on conflict do nothing;
-  return null;
-end
-$$;
-comment on function pgquorum.keep_request() is
-  'Remembers the request of a version that was replaced soon after it was written: it may have been repeated on another'
-  ' node, and that write may still be on its way.';
-revoke execute on function pgquorum.keep_request() from public;
-
 create table pgquorum.lost_write (
   collection text collate "C" not null,
   key text collate "C" not null,

@@ -376,11 +376,8 @@ begin
   end loop;
   if at is not null then
     execute format('alter table %s rename %I to %I', version, in_versions, in_versions_now);
-    select regexp_replace(pg_get_triggerdef(g.oid), '^CREATE(.*keep_request).*', 'CREATE OR REPLACE\1') into strict body
-      from pg_trigger g where g.tgrelid = version and g.tgname = 'pgquorum_replaced';
-    execute format('%s(%s); alter table %s enable always trigger pgquorum_replaced', body,
-      (select format('%L, ', here.name) || string_agg(quote_literal(pgquorum.version_key_name(n)), ', ')
-        from unnest(key_now) n), version);
+    execute replace(pg_get_functiondef(format('pgquorum.%I', 'keep_request_' || here.name)::regproc),
+      format('old."%s"', in_versions), format('old."%s"', in_versions_now));
   end if;
   update pgquorum.collection c set table_name = name_now, key_columns = key_now where c.name = here.name;
 end

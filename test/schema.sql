@@ -2267,11 +2267,8 @@ begin
   end loop;
   if at is not null then
     execute format('alter table %s rename %I to %I', version, in_versions, in_versions_now);
-    select regexp_replace(pg_get_triggerdef(g.oid), '^CREATE(.*keep_request).*', 'CREATE OR REPLACE\1') into strict body
-      from pg_trigger g where g.tgrelid = version and g.tgname = 'pgquorum_replaced';
-    execute format('%s(%s); alter table %s enable always trigger pgquorum_replaced', body,
-      (select format('%L, ', here.name) || string_agg(quote_literal(pgquorum.version_key_name(n)), ', ')
-        from unnest(key_now) n), version);
+    execute replace(pg_get_functiondef(format('pgquorum.%I', 'keep_request_' || here.name)::regproc),
+      format('old."%s"', in_versions), format('old."%s"', in_versions_now));
   end if;
   update pgquorum.collection c set table_name = name_now, key_columns = key_now where c.name = here.name;
 end
@@ -2758,45 +2755,6 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.keep_floor() IS 'Copies the purge horizons to where writes read them: pgquorum.floor and pgquorum.node.floors.';
-
---
--- Name: keep_request(); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.keep_request() RETURNS trigger
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET bytea_output TO 'hex'
-    AS $$
-begin
-  -- The usual key needs neither JSON nor the catalog. Postgres plans this for each table.
-  if tg_argv[1:] = '{id}' then
-    if pg_typeof(old.id) = any('{text, varchar, int4, int8, uuid}'::regtype[]) then
-      insert into pgquorum.request (collection, key, request, origin, counter, hlc)
-        values (tg_argv[0], old.id::text, old.request, old.origin, old.counter, old.hlc) on conflict do nothing;
-      return null;
-    end if;
-  end if;
-  insert into pgquorum.request (collection, key, request, origin, counter, hlc)
-    select tg_argv[0], pgquorum.key_text(variadic array_agg(
-      case (select a.atttypid::regtype from pg_attribute a where a.attrelid = tg_relid and a.attname = k.name::name)
-        when 'numeric'::regtype then trim_scale(j.text::numeric)::text when 'bpchar'::regtype then rtrim(j.text)
-        when 'real'::regtype then (j.text::real + 0::real)::text
-        when 'float8'::regtype then (j.text::float8 + 0::real)::text
-        when 'timestamp'::regtype then j.text::timestamp::text
-        when 'timestamptz'::regtype then j.text::timestamptz::text else j.text
-      end order by k.place)), old.request, old.origin, old.counter, old.hlc
-    from unnest(tg_argv[1:]) with ordinality k(name, place), lateral (select to_jsonb(old) ->> k.name) j(text)
-    on conflict do nothing;
-  return null;
-end
-$$;
-
---
--- Name: FUNCTION keep_request(); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.keep_request() IS 'Remembers the request of a version that was replaced soon after it was written: it may have been repeated on another node, and that write may still be on its way.';
 
 --
 -- Name: key_hash(text); Type: FUNCTION; Schema: pgquorum; Owner: -

@@ -12,7 +12,7 @@ import {
 import { versionEpoch } from './epoch.ts';
 import { guardFunctionName } from './guard-trigger.ts';
 import { inVersions, keyColumnsSql } from './key-sql.ts';
-import { widestType } from './key-types.ts';
+import { keyFormats, widestType } from './key-types.ts';
 import {
   keyTextSql,
   triggerEvents,
@@ -264,15 +264,32 @@ begin
 end`)}`;
 }
 
-/** Creates the trigger of the version table. */
+const keepRequestFunctionName = (table: Pick<CollectionTable, 'collection'>): string =>
+  `pgquorum.${quoteName(`keep_request_${table.collection}`)}`;
+
+/**
+ * Creates the trigger of the version table. It remembers the request of a version that is replaced soon after it was
+ * written: the request may have been repeated on another node, and that write may still be on its way.
+ */
 function versionTriggerStatements(table: CollectionTable): string[] {
-  const version = versionTable(table);
-  const columns = [table.collection, ...inVersions(table).key.map(({ name }) => name)];
+  const [version, name] = [versionTable(table), keepRequestFunctionName(table)];
   return [
+    `create or replace function ${name}() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp${keyFormats(table.key.map(({ type }) => type))} as $body$
+begin
+  insert into pgquorum.request (collection, key, request, origin, counter, hlc)
+    values (${quoteText(table.collection)}, ${keyTextSql(inVersions(table), 'old.')},
+      old.request, old.origin, old.counter, old.hlc)
+    on conflict do nothing;
+  return null;
+end
+$body$`,
+    `comment on function ${name}() is 'Remembers the request of a replaced version of collection ${table.collection}.'`,
+    `revoke execute on function ${name}() from public`,
     `create trigger pgquorum_replaced after update on ${version} for each row when (
         old.request is distinct from new.request and not ${isKeyedSql('old.request')}
         and old.hlc > coalesce(pg_sequence_last_value('pgquorum.request_horizon'), 0))
-      execute function pgquorum.keep_request(${columns.map(quoteText).join(', ')})`,
+      execute function ${name}()`,
     `alter table ${version} enable always trigger pgquorum_replaced`,
   ];
 }
@@ -281,4 +298,5 @@ function versionTriggerStatements(table: CollectionTable): string[] {
 const triggerFunctionNames = (table: Pick<CollectionTable, 'collection'>): string[] => [
   ...triggerEvents.map((event) => triggerFunctionName(table, event)),
   guardFunctionName(table),
+  keepRequestFunctionName(table),
 ];

@@ -44,7 +44,7 @@ export function requestsOf(
 
 /**
  * Whether the node must remember a request of a key beside its current version. That version names its own request, and
- * when it is replaced, a trigger remembers it (pgquorum.keep_request).
+ * when it is replaced, a trigger remembers it (collections/install.ts).
  */
 export const isKeptApart = ({ request, dot, clock }: RememberedRequest, current: Dot | undefined): boolean =>
   isKeyedRequest(request) || clock !== undefined || current === undefined || !sameDot(dot, current);
