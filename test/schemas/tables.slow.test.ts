@@ -89,7 +89,9 @@ test('the API reads and writes a row by that text, and refuses other texts', asy
 
 test('the request of a replaced version is remembered by that text, also after a key column is renamed', async () => {
   const request = '0190b2a4-0000-7000-8000-00000000beef';
-  await asApp(cluster, 0, 'alter table rate rename code to origin');
+  const rename = (columns: string) =>
+    quietly(cluster, () => asApp(cluster, 0, `alter table rate rename ${columns}`));
+  await rename('code to origin');
   const update = `update rate set note = 'd' where price = 1.5;`;
   await cluster.query(
     0,
@@ -99,8 +101,7 @@ test('the request of a replaced version is remembered by that text, also after a
   expect(await cluster.query(0, `select key from pgquorum.request where request = '${request}'`)).toEqual([
     { key: rateId },
   ]);
-  await asApp(cluster, 0, 'alter table rate rename origin to code');
-  await schemasConverged(cluster);
+  await rename('origin to code');
 });
 
 test('a float has the text that Postgres gives it', async () => {
