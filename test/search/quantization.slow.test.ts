@@ -49,7 +49,11 @@ const base64Of = (vector: readonly number[]): object => ({
 async function create(name: string, definition: object, embeddings: readonly number[][]): Promise<object> {
   const made = await send<{ definition: object }>('PUT', `collections/${name}`, { dimension, ...definition });
   const vectors = embeddings.map((one, n) => ({ id: `k${n}`, embedding: base64Of(one), metadata: { n } }));
-  await send('POST', `collections/${name}/vectors?consistency=all`, { vectors });
+  // Each row enters the index twice before the answer: on the primary, and then on its replicas.
+  for (let from = 0; from < vectors.length; from += 100)
+    await send('POST', `collections/${name}/vectors?consistency=all`, {
+      vectors: vectors.slice(from, from + 100),
+    });
   return made.definition;
 }
 
