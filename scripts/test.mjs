@@ -102,10 +102,16 @@ function runsOf() {
     isDelayed: true,
   };
   if (options.includes('--delayed')) return [again];
-  const of = (name) => ({ name, patterns: [{ daily, rest, timed, containers, chaos }[name]] });
-  const slowRuns = [...['rest', 'timed', 'containers'].map((name) => ({ ...of(name), part })), of('chaos')];
+  const dailyRun = { name: 'daily', patterns: [daily] };
+  // A part of the rotation may get no file of a run that has only a few.
+  const slowRuns = [
+    { name: 'rest', patterns: [rest], part },
+    { name: 'timed', patterns: [timed], part, mayBeEmpty: true, atOnce: 1 },
+    { name: 'containers', patterns: [containers], part, mayBeEmpty: true },
+    { name: 'chaos', patterns: [chaos] },
+  ];
   if (options.includes('--rest')) return slowRuns;
-  return options.includes('--all') || isLong ? [of('daily'), ...slowRuns, again] : [of('daily')];
+  return options.includes('--all') || isLong ? [dailyRun, ...slowRuns, again] : [dailyRun];
 }
 
 /**
@@ -175,11 +181,11 @@ function runFiles(run) {
     ? ['--coverage', `--coverageDirectory=coverage/${run.name}`]
     : [];
   const shard = run.part === undefined ? [] : [`--shard=${run.part}`];
-  const atOnce = run.name === 'timed' ? 1 : workers;
+  const atOnce = run.atOnce ?? workers;
   return runJest(run, [`--maxWorkers=${atOnce}`, ...coverage, ...shard, '--testPathPatterns', ...paths]);
 }
 
-async function runJest({ name, patterns, isDelayed }, selection) {
+async function runJest({ name, patterns, isDelayed, mayBeEmpty }, selection) {
   process.stderr.write(`\n=== ${name}\n`);
   const output = join(results, 'results.json');
   rmSync(output, { force: true });
@@ -204,11 +210,8 @@ async function runJest({ name, patterns, isDelayed }, selection) {
   const broken = { path: name, passed: 0, failed: [ended], skipped: [] };
   if (!existsSync(output)) return [broken];
   const { testResults } = JSON.parse(readFileSync(output, 'utf8'));
-  // These runs have so few files that a part of the rotation may get none.
   if (testResults.length === 0)
-    return name === 'containers' || name === 'timed'
-      ? []
-      : [{ ...broken, failed: [`no test file matches ${patterns.join(', ')}`] }];
+    return mayBeEmpty ? [] : [{ ...broken, failed: [`no test file matches ${patterns.join(', ')}`] }];
   printTimes(name, testResults);
   const found = testResults.map(resultOf);
   return code === 0 || found.some(({ failed }) => failed.length > 0) ? found : [...found, broken];
