@@ -10,6 +10,7 @@ import { plainOperation, throwPlain } from '#core/data/tenants/plain.ts';
 import type { Capability, Rights } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
+import { mapInTurns } from '#core/platform/event-loop/turns.ts';
 import { valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import { isObject, valuesIn } from '#core/platform/requests/fields.ts';
 import { ownerOf } from '#core/platform/requests/shares.ts';
@@ -41,7 +42,7 @@ export class TransactionsController {
     const { transaction, timeoutMs, ...given } = input;
     await this.#discover([given], call);
     const operation = this.#allowed(given, call.rights);
-    this.#checkSize([operation]);
+    await this.#checkSize([operation]);
     const result = await this.transactions
       .execute(transaction, operation, callOf({ timeoutMs }, call))
       .catch(throwPlain(call.tenant));
@@ -79,7 +80,7 @@ export class TransactionsController {
     });
     // A repeat after a switch of an alias is the same request.
     const isRenamed = operations.some((operation, at) => operation !== given[at]);
-    this.#checkSize(operations);
+    await this.#checkSize(operations);
     await call.slot?.moveAside({ bytes: body?.length ?? 0, rows: operations.length }, call.signal);
     const { results, ...answer } = await this.transactions
       .run(operations, {
@@ -126,7 +127,7 @@ export class TransactionsController {
     });
   }
 
-  #checkSize(operations: readonly Fields[]): void {
+  async #checkSize(operations: readonly Fields[]): Promise<void> {
     const max = this.settings.batchItemsMax;
     const lists = operations.map(({ vectors, ids }) => vectors ?? ids);
     const count = lists.reduce((sum: number, list) => sum + (Array.isArray(list) ? list.length : 0), 0);
@@ -138,7 +139,10 @@ export class TransactionsController {
     // The rows are counted exactly later. But before that, the request may be hashed or passed on as JSON.
     // A number of an embedding has 4 bytes, and 8 characters of base64 have more.
     const valuesMax = this.settings.wholeTransactionBytesMax / 4 + valuesMaxOf(this.settings);
-    if (valuesIn(operations, valuesMax, 8) > valuesMax)
+    const pieces = operations.flatMap(({ vectors, ...rest }) => [rest, vectors].flat());
+    let left = valuesMax;
+    await mapInTurns(pieces, (piece) => (left -= valuesIn(piece, left, 8)));
+    if (left < 0)
       throw new PgquorumError(
         'transaction_too_large',
         `the rows of a transaction may have ${this.settings.wholeTransactionBytesMax} bytes; nothing was written`,

@@ -2,13 +2,14 @@
  * Keeps the cost of a request message within bounds. Its fields are counted before the library decodes them: an empty
  * message has two bytes, and becomes an object. The texts of JSON in it are parsed like a body of HTTP.
  */
-import type { MethodDefinition } from '@grpc/grpc-js';
 import protobuf, { type Field, type Reader, type Type } from 'protobufjs';
 import { ParsedJson, snakeCase } from '#api/wire.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { readJsonBytes, sparseWeight, type ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
 import { Turn } from '#core/platform/event-loop/turns.ts';
-import { requestTypeAt } from './message-types.ts';
+
+/** How the fields of a decoded message look. */
+const conversion = { longs: String, enums: String };
 
 const delimited = 2;
 const startOfGroup = 3;
@@ -19,13 +20,10 @@ const large = new WeakSet<object>();
 const largeBytes = 1024 * 1024;
 
 /** Throws if the message has too many values, or is malformed. May change `bytes`: see `floatsAsBytes`. */
-export function decodeRequest(
-  method: MethodDefinition<object, unknown>,
-  bytes: Buffer,
-  budget: ValueBudget,
-): object {
-  countIn(requestTypeAt(method.path.slice(1)), protobuf.Reader.create(bytes), bytes.length, budget);
-  const message = method.requestDeserialize(bytes);
+export function decodeRequest(type: Type, bytes: Buffer, budget: ValueBudget): object {
+  countIn(type, protobuf.Reader.create(bytes), bytes.length, budget);
+  // The loader of gRPC has an older decoder, which needs twice the time for lists of numbers.
+  const message = type.toObject(type.decode(bytes), conversion);
   if (bytes.length > largeBytes) large.add(message);
   return message;
 }

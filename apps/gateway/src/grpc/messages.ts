@@ -1,5 +1,5 @@
 /**
- * Converts the messages about vectors, which are written by hand. In a message as the loader returns it, names
+ * Converts the messages about vectors, which are written by hand. In a decoded message, names
  * are camelCase, 64-bit integers are texts, and absent fields are missing.
  */
 import { showEmbedding, showVersion, type FenceMessage } from '#api/own-messages.ts';

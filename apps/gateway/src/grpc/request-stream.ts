@@ -10,6 +10,7 @@ import {
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
 import { decodeRequest } from './decoding.ts';
+import { requestTypeAt } from './message-types.ts';
 
 /** Replaces a message that could not be decoded. Otherwise the library would answer with an internal error. */
 class Unreadable {
@@ -25,7 +26,7 @@ export const readable = (methods: ServiceDefinition, valuesMax: number): Service
     Object.entries(methods).map(([name, method]) => {
       const read = (bytes: Buffer): unknown => {
         try {
-          return decodeRequest(method, bytes, new ValueBudget(valuesMax));
+          return decodeRequest(requestTypeAt(method.path.slice(1)), bytes, new ValueBudget(valuesMax));
         } catch (cause) {
           return new Unreadable(cause);
         }

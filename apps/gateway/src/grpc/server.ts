@@ -97,11 +97,7 @@ export class GrpcServer extends ServerGrpc {
 let loaded: loader.PackageDefinition | undefined;
 
 function loadDefinition(valuesMax: number): loader.PackageDefinition {
-  loaded ??= loader.loadSync(services.map(protoFileOf), {
-    includeDirs: [protoFolder],
-    longs: String,
-    enums: String,
-  });
+  loaded ??= loader.loadSync(services.map(protoFileOf), { includeDirs: [protoFolder] });
   const definition = { ...loaded };
   for (const name of healthNames.slice(1))
     definition[name] = readable(

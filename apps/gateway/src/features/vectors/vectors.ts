@@ -206,7 +206,7 @@ export class VectorOperations {
   async searchAll(name: string, body: unknown, call: ReadCall): Promise<SearchOutcome[]> {
     const { collection, deadline } = await this.#searchContext(name, call);
     const { tenant } = call.caller;
-    const requests = parseSearches(body, collection.definition).map((request) =>
+    const requests = (await parseSearches(body, collection.definition)).map((request) =>
       isPgquorumError(request) ? request : attempt(() => storedSearch(collection, request, tenant)),
     );
     const nowMs = monotonicMs();

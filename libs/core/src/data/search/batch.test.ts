@@ -13,33 +13,30 @@ const definition: CollectionDefinition = {
 };
 
 const parse = (searches: unknown) => parseSearches({ searches }, definition);
-const code = (searches: unknown): string | null => {
-  try {
-    parse(searches);
-    return null;
-  } catch (cause) {
-    return (cause as { code: string }).code;
-  }
-};
+const code = (searches: unknown): Promise<string | null> =>
+  parse(searches).then(
+    () => null,
+    (cause: { code: string }) => cause.code,
+  );
 
-test('a search that is not valid has its own error; one with a field that nobody knows refuses all', () => {
-  expect(parse([{ embedding: [1, 2] }, { embedding: [1] }, {}, { id: '' }])).toMatchObject([
+test('a search that is not valid has its own error; one with a field that nobody knows refuses all', async () => {
+  expect(await parse([{ embedding: [1, 2] }, { embedding: [1] }, {}, { id: '' }])).toMatchObject([
     { k: 10 },
     { code: 'dimension_mismatch' },
     { code: 'invalid_request' },
     { code: 'invalid_key' },
   ]);
-  expect(code([{ id: 'a' }, { id: 'b', near: 1 }])).toBe('unknown_field');
-  expect(code([{ id: 'a' }, { embedding: { base64: '', more: 1 } }])).toBe('unknown_field');
-  expect(code([{ id: 'a' }, 'b'])).toBe('invalid_request');
-  expect(code({ id: 'a' })).toBe('invalid_request');
+  expect(await code([{ id: 'a' }, { id: 'b', near: 1 }])).toBe('unknown_field');
+  expect(await code([{ id: 'a' }, { embedding: { base64: '', more: 1 } }])).toBe('unknown_field');
+  expect(await code([{ id: 'a' }, 'b'])).toBe('invalid_request');
+  expect(await code({ id: 'a' })).toBe('invalid_request');
 });
 
-test('neither the searches nor their matches are more than there may be', () => {
+test('neither the searches nor their matches are more than there may be', async () => {
   const many = (length: number, k: number) => Array.from({ length }, () => ({ id: 'a', k }));
-  expect(code(many(searchesMax, 100))).toBeNull();
-  expect(code(many(searchesMax + 1, 1))).toBe('batch_too_large');
-  expect(code(many(searchesMax, 101))).toBe('batch_too_large');
+  expect(await code(many(searchesMax, 100))).toBeNull();
+  expect(await code(many(searchesMax + 1, 1))).toBe('batch_too_large');
+  expect(await code(many(searchesMax, 101))).toBe('batch_too_large');
 });
 
 test('searches go together when they ask for the same of the nodes, and no connection idles', () => {

@@ -3,6 +3,7 @@
  */
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { mapInTurns } from '../../platform/event-loop/turns.ts';
 import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
 import { checkEmbeddingFields } from '../writes/item.ts';
 import { kMax, parseSearch, rowsOf, searchFields, type SearchRequest } from './request.ts';
@@ -20,10 +21,10 @@ export const connectionsMax = 4;
  * An unknown field, or an entry that is not an object, makes the whole request fail. Any other mistake is the result of
  * that search only.
  */
-export function parseSearches(
+export async function parseSearches(
   body: unknown,
   definition: CollectionDefinition,
-): (SearchRequest | PgquorumError)[] {
+): Promise<(SearchRequest | PgquorumError)[]> {
   if (!isObject(body)) throw invalid('the body must be an object');
   checkFields(body, '', ['searches']);
   const { searches } = body;
@@ -38,7 +39,7 @@ export function parseSearches(
     checkFields(search, `searches.${at}`, searchFields);
     checkEmbeddingFields(search['embedding'], `searches.${at}.embedding`);
   });
-  const parsed = searches.map((search) => attempt(() => parseSearch(search, definition)));
+  const parsed = await mapInTurns(searches, (search) => attempt(() => parseSearch(search, definition)));
   // The answer may be as large as that of one search, but not larger.
   const wanted = parsed.reduce((sum, one) => sum + (one instanceof PgquorumError ? 0 : rowsOf(one)), 0);
   if (wanted > kMax)

@@ -3,6 +3,7 @@
  * is no longer needed is cut off, which also ends its statement on the server.
  */
 import type pg from 'pg';
+import { mapInTurns } from '../../platform/event-loop/turns.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import { Hedging } from '../../cluster/nodes/hedging.ts';
@@ -290,7 +291,9 @@ async function findWith(
   const run = async (some: readonly Planned[]): Promise<Row[][]> => {
     const found = await runSearches(
       client,
-      some.map(({ search, way }) => searchStatement(collection, search, { shards, way, index })),
+      await mapInTurns(some, ({ search, way }) =>
+        searchStatement(collection, search, { shards, way, index }),
+      ),
       finding,
     );
     ofNode = found.findLast((one) => (one.index ?? expected) !== expected)?.index ?? ofNode;

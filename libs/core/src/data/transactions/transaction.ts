@@ -16,6 +16,7 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError, unreachable } from '../../platform/errors/error.ts';
+import { mapInTurns } from '../../platform/event-loop/turns.ts';
 import { clearTimer, jittered, setTimer } from '../../platform/runtime.ts';
 import { isConnectionError, isKind } from '../../postgres/classify.ts';
 import { timeOver, deadlineIn, isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
@@ -509,7 +510,11 @@ export class Transaction {
     };
   }
 
-  #found({ node }: Participant, collection: CollectionRow, rows: readonly StoredRow[]): OperationResult {
+  async #found(
+    { node }: Participant,
+    collection: CollectionRow,
+    rows: readonly StoredRow[],
+  ): Promise<OperationResult> {
     const read = rows.flatMap((row) => {
       const found = resultOf(row, { node: node.name, collection, nameOf: this.#nameOf });
       return 'error' in found ? [] : [found];
@@ -521,7 +526,7 @@ export class Transaction {
         'answer_too_large',
         `one request of a transaction may read ${readBytesMax} bytes`,
       );
-    const vectors = read.map((found): TransactionVector => ({
+    const vectors = await mapInTurns(read, (found): TransactionVector => ({
       ...found,
       embedding: found.embedding?.parse() ?? null,
       metadata: found.metadata?.parse() ?? null,
