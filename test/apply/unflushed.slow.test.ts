@@ -140,7 +140,6 @@ test.each([
             collection,
             level: 'quorum',
             deadline: deadlineIn(5000),
-            committedHere: false,
           });
           expect([...key.holders]).toContain('n2');
         }

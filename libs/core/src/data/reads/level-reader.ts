@@ -277,12 +277,7 @@ export class LevelReader {
       holders: new Set<string>(),
       sets,
     }));
-    await this.#replicator.replicateFrom(home, spreading, {
-      collection,
-      level,
-      deadline,
-      committedHere: false,
-    });
+    await this.#replicator.replicateFrom(home, spreading, { collection, level, deadline });
     for (const { id, holders, sets: newest, locks } of spreading) {
       const isThere = rows.get(id)?.seen != null;
       // If the key was never written, there is nothing to send.

@@ -138,6 +138,8 @@ export interface PendingKey extends AwaitedKey {
   readonly winners?: Map<string, Winner> | undefined;
   /** A node that has the state, or should get it, was unreachable. */
   isLost?: boolean;
+  /** Such a node has a newer map of the shards than the gateway. */
+  isRefused?: boolean;
   /** Node name -> the lock that kept the node from sending or receiving the state. */
   locks?: Map<string, PgquorumError>;
 }

@@ -17,7 +17,7 @@ import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/c
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
-import { retry, until } from '../../platform/loops.ts';
+import { until } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
@@ -40,7 +40,19 @@ import { awaitLog } from './await-log.ts';
 import type { Fencing } from './fencing.ts';
 
 /** Sends the states of keys to a node, in one transaction. */
-type Send = (node: RoutedNode, collection: CollectionRow, keys: readonly PendingKey[]) => Promise<Arrived>;
+type Send = (node: RoutedNode, keys: readonly PendingKey[]) => Promise<Arrived>;
+
+type Sending = Omit<LevelContext, 'onTimeout'>;
+
+/** A node to read the states from. */
+interface Source {
+  readonly node: RoutedNode;
+  /** It committed the writes of this request, and checked the topology when it did. */
+  readonly hasCommitted?: boolean;
+  /** States that were read from it after it committed the writes. */
+  readonly known?: ReadonlyMap<string, WriteChange> | undefined;
+  readonly unchanged?: Unchanged | undefined;
+}
 
 /** Records that a node has the write, and its winner if that is another write. */
 function addHolder(key: PendingKey, { name }: RoutedNode, winner: Winner | null | undefined): void {
@@ -54,9 +66,13 @@ const namesRequest = ({ version, losers, requests }: WriteChange, request: strin
   request === undefined ||
   [version, ...losers.map(({ loser }) => loser), ...requests].some((one) => one.request === request);
 
+const lacking = (level: Consistency, keys: readonly PendingKey[]): PendingKey[] =>
+  keys.filter(({ sets, holders }) => !isMet(level, sets, holders));
+
 /** Records a failure that is worth a retry. */
 function recordFailure(key: PendingKey, node: RoutedNode, cause: unknown): void {
   key.isLost ||= isNodeFailure(cause) || hasCode(cause, 'table_busy');
+  key.isRefused ||= isKind(cause, 'stale-map');
   if (hasCode(cause, 'table_busy')) (key.locks ??= new Map()).set(node.name, cause);
 }
 
@@ -224,7 +240,7 @@ export class QuorumReplicator {
     const newer = (): Promise<CollectionRow> => this.#newerThan(collection, context.deadline);
     const isOn = async (name: string, { id }: CommittedWrite): Promise<boolean> => {
       const [node, key] = [this.#router.nodes.byName(name), spreading.get(id)!];
-      if (node?.isUp === true) await this.replicateFrom(node, [key], { ...context, committedHere: false });
+      if (node?.isUp === true) await this.replicateFrom(node, [key], context);
       return key.holders.has(name);
     };
     return confirmLeases({ ...context, fencing: this.#fencing, newer, isOn }, writes, acknowledged);
@@ -237,51 +253,29 @@ export class QuorumReplicator {
     spreading: readonly PendingKey[],
   ): Promise<void> {
     const { level, deadline } = context;
-    const { coordinator, fresh, unchanged } = writes[0]!;
-    const source = this.#router.nodes.byName(coordinator);
-    const states = writes.flatMap(({ state }) => state ?? []);
-    let known = states.length === 0 ? undefined : new Map(states.map((state) => [keyText(state.key), state]));
-    const isConfirmed = writes.every((write) => write.isConfirmed === true);
-    if (source !== undefined && fresh && known === undefined)
-      await this.#waitForLog(source, spreading, { ...context, isConfirmed });
-    const isDone = async (): Promise<boolean> => {
-      const left = spreading.filter(({ sets, holders }) => !isMet(level, sets, holders));
-      if (left.length === 0 || isOver(deadline)) return true;
-      for (const key of left) key.isLost = false;
-      await this.#fromAnySource(context, left, { coordinator, fresh, known, unchanged });
-      known = undefined;
-      return !left.some(({ isLost, sets, holders }) => isLost === true && !isMet(level, sets, holders));
-    };
-    await until(isDone, { everyMs: lostPauseMs, deadline });
-  }
-
-  /** Reads the states from the coordinator. If that node is gone, reads them from another replica that has them. */
-  async #fromAnySource(
-    context: LevelContext,
-    spreading: readonly PendingKey[],
-    {
-      coordinator,
-      fresh,
-      known,
-      unchanged,
-    }: Pick<CommittedWrite, 'coordinator' | 'fresh' | 'unchanged'> & {
-      readonly known: ReadonlyMap<string, WriteChange> | undefined;
-    },
-  ): Promise<void> {
     const { nodes } = this.#router;
+    const { coordinator, fresh, unchanged } = writes[0]!;
     const first = nodes.byName(coordinator);
-    const others = everyReplica(spreading[0]!.sets).filter((name) => name !== coordinator);
-    let left = spreading;
-    for (const source of [...(first ? [first] : []), ...nodes.inOrder(others).filter((node) => node.isUp)]) {
-      const committedHere = fresh && source === first;
-      await this.replicateFrom(source, left, {
-        ...context,
-        committedHere,
-        ...(committedHere ? { known, unchanged } : {}),
-      });
-      left = left.filter(({ sets, holders }) => !isMet(context.level, sets, holders));
-      if (left.length === 0 || isOver(context.deadline)) return;
-    }
+    const states = writes.flatMap(({ state }) => state ?? []);
+    const known =
+      states.length === 0 ? undefined : new Map(states.map((state) => [keyText(state.key), state]));
+    const isConfirmed = writes.every((write) => write.isConfirmed === true);
+    if (first !== undefined && fresh && known === undefined)
+      await this.#waitForLog(first, spreading, { ...context, isConfirmed });
+    const left = lacking(level, spreading);
+    if (left.length === 0 || isOver(deadline)) return;
+    // If the coordinator is gone, another replica may have the states.
+    const sourcesOf = ([key]: readonly PendingKey[], round: number): Source[] => {
+      const committed = fresh
+        ? { hasCommitted: true, known: round === 0 ? known : undefined, unchanged }
+        : {};
+      const others = nodes.inOrder(everyReplica(key!.sets).filter((name) => name !== coordinator));
+      return [
+        ...(first === undefined ? [] : [{ node: first, ...committed }]),
+        ...others.filter(({ isUp }) => isUp).map((node) => ({ node })),
+      ];
+    };
+    await this.#sendInRounds(left, context, { sourcesOf, waitsForLost: true });
   }
 
   /**
@@ -289,26 +283,56 @@ export class QuorumReplicator {
    * more replicas can be reached, or at the deadline. `holders` of each key then names the nodes that have it. Never
    * rejects.
    */
-  async replicateFrom(
-    source: RoutedNode,
+  replicateFrom(node: RoutedNode, keys: readonly PendingKey[], sending: Sending): Promise<void> {
+    return this.#sendInRounds(keys, sending, { sourcesOf: () => [{ node }], waitsForLost: false });
+  }
+
+  /**
+   * A round tries one source after the other. The next round begins at once if a node has a newer map, and after a
+   * pause if a node could not be reached.
+   */
+  async #sendInRounds(
     keys: readonly PendingKey[],
-    options: Omit<LevelContext, 'onTimeout'> & {
-      /** The source committed the writes of this request, and checked the topology when it did. */
-      readonly committedHere: boolean;
-      /** States that were read from the source after it committed the writes. */
-      readonly known?: ReadonlyMap<string, WriteChange> | undefined;
-      readonly unchanged?: Unchanged | undefined;
+    sending: Sending,
+    {
+      sourcesOf,
+      waitsForLost,
+    }: {
+      readonly sourcesOf: (left: readonly PendingKey[], round: number) => readonly Source[];
+      readonly waitsForLost: boolean;
     },
   ): Promise<void> {
-    const { deadline } = options;
-    const states = await this.#statesOf(source, keys, options);
+    const { level, deadline } = sending;
+    let [left, collection, refusals] = [keys, sending.collection, 0];
+    const isDone = async (round: number): Promise<boolean> => {
+      for (const key of left) key.isLost = key.isRefused = false;
+      for (const source of sourcesOf(left, round)) {
+        await this.#sendFrom(source, left, { ...sending, collection });
+        left = lacking(level, left);
+        if (left.length === 0 || isOver(deadline)) return true;
+        if (refusals < staleMapTries && left.some(({ isRefused }) => isRefused)) {
+          refusals += 1;
+          collection = await this.#newerThan(collection, deadline);
+          return false;
+        }
+      }
+      refusals = 0;
+      return !waitsForLost || !left.some(({ isLost }) => isLost);
+    };
+    await until(isDone, { everyMs: () => (refusals > 0 ? 0 : lostPauseMs), deadline });
+  }
+
+  /** Reads the states from the source, and sends them once. */
+  async #sendFrom(source: Source, keys: readonly PendingKey[], sending: Sending): Promise<void> {
+    const { collection, deadline } = sending;
+    const states = await this.#statesOf(source, keys, sending);
     for (const [key, { version, seen }] of states) {
       const isOther = key.winners !== undefined && !sameDot(version.dot, key.dots[0]!);
-      addHolder(key, source, isOther ? { version, seen: seen ?? version.clock } : null);
+      addHolder(key, source.node, isOther ? { version, seen: seen ?? version.clock } : null);
     }
     let whole: Promise<typeof states> | undefined;
     // Each replica falls back by itself, so one that does not answer delays no other.
-    const send: Send = async (node, collection, some) => {
+    const send: Send = async (node, some) => {
       const sendFrom = (from: typeof states): Promise<Arrived> =>
         this.#router.replicas.of(node).mergeStates(
           collection,
@@ -320,33 +344,34 @@ export class QuorumReplicator {
         return await sendFrom(states);
       } catch (cause) {
         if (!(cause instanceof RowsNeeded)) throw cause;
-        const found = await (whole ??= this.#statesOf(source, keys, { ...options, unchanged: undefined }));
+        const found = await (whole ??= this.#statesOf({ ...source, unchanged: undefined }, keys, sending));
         if (!some.every((key) => found.has(key))) throw cause;
         return sendFrom(found);
       }
     };
     // The holders show what was reached.
-    await within(deadline, this.#send([...states.keys()], send, options)).catch(() => undefined);
+    await within(deadline, this.#send([...states.keys()], send, sending)).catch(() => undefined);
   }
 
   /** Returns the states of those keys whose writes the source has. */
   async #statesOf(
-    source: RoutedNode,
+    source: Source,
     keys: readonly PendingKey[],
-    options: Parameters<QuorumReplicator['replicateFrom']>[2],
+    sending: Sending,
   ): Promise<ReadonlyMap<PendingKey, WriteChange>> {
-    const { known, collection } = options;
+    const { known, node } = source;
+    const { collection } = sending;
     const textOf = ({ id }: PendingKey): string => keyText(keyOf(collection, id));
     const isKnown = (key: PendingKey): boolean =>
       known?.has(textOf(key)) === true && namesRequest(known.get(textOf(key))!, key.request);
-    const states = keys.every(isKnown) ? known! : await this.#read(source, keys, options);
+    const states = keys.every(isKnown) ? known! : await this.#read(source, keys, sending);
     const found = new Map<PendingKey, WriteChange>();
     for (const key of keys) {
       const state = states.get(textOf(key));
       const seen = state?.seen ?? state?.version.clock;
       if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) continue;
       // If the coordinator does not remember the request, no node does: a trigger has skipped the write.
-      const isCoordinator = key.dots.some(({ origin }) => this.#router.nodes.nameOf(origin) === source.name);
+      const isCoordinator = key.dots.some(({ origin }) => this.#router.nodes.nameOf(origin) === node.name);
       if (isCoordinator || namesRequest(state!, key.request)) found.set(key, state!);
     }
     return found;
@@ -354,80 +379,58 @@ export class QuorumReplicator {
 
   /** Returns an empty map if the states cannot be read. */
   async #read(
-    source: RoutedNode,
+    { node, hasCommitted = false, unchanged }: Source,
     keys: readonly PendingKey[],
-    { collection, deadline, committedHere, unchanged }: Parameters<QuorumReplicator['replicateFrom']>[2],
+    { collection, deadline }: Sending,
   ): Promise<ReadonlyMap<string, WriteChange>> {
-    let current = collection;
-    const read = () =>
-      this.#router.replicas.of(source).readStates({
-        table: current.table,
-        keys: keys.map(({ id }) => keyOf(current, id)),
+    try {
+      return await this.#router.replicas.of(node).readStates({
+        table: collection.table,
+        keys: keys.map(({ id }) => keyOf(collection, id)),
         // Only the node that committed the writes is known to have them on disk. Another node may have applied them
         // without having flushed yet.
-        durable: new Set(committedHere ? keys.flatMap(({ dots }) => dots.map(dotText)) : []),
+        durable: new Set(hasCommitted ? keys.flatMap(({ dots }) => dots.map(dotText)) : []),
         deadline,
-        expected: committedHere ? null : expectHolders(current, keys, this.#router.nodes),
+        expected: hasCommitted ? null : expectHolders(collection, keys, this.#router.nodes),
         unchanged,
         request: keys[0]?.request,
       });
-    try {
-      return await retry(read, {
-        on: (cause) => isKind(cause, 'stale-map'),
-        onRetry: async () => (current = await this.#newerThan(current, deadline)),
-        attempts: sourceRefusalsMax + 1,
-        deadline,
-      });
     } catch (cause) {
-      for (const key of keys) recordFailure(key, source, cause);
-      this.#logger.debug({ err: cause, node: source.name }, 'a write could not be read for its replication');
+      for (const key of keys) recordFailure(key, node, cause);
+      this.#logger.debug({ err: cause, node: node.name }, 'a write could not be read for its replication');
       return new Map();
     }
   }
 
   /** Sends states to the replicas that lack them. Each node gets its states in one transaction. */
-  async #send(
-    keys: readonly PendingKey[],
-    send: Send,
-    { collection, level, deadline }: Omit<LevelContext, 'onTimeout'>,
-  ): Promise<void> {
+  async #send(keys: readonly PendingKey[], send: Send, { collection, level }: Sending): Promise<void> {
     const { nodes } = this.#router;
-    const isReached = (key: PendingKey): boolean => isMet(level, key.sets, key.holders);
-    const isDone = (): boolean => keys.every(isReached);
-    let current = collection;
-    for (let refusals = 0; ; refusals += 1) {
-      const lacking = keys.flatMap((key) => {
-        key.sets = replicaSets(current, key.shard, nodes);
-        const names = everyReplica(key.sets).filter((name) => !key.holders.has(name));
-        const up = names.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
-        key.isLost ||= up.length < names.length;
-        return up.map((node) => ({ node, key }));
-      });
-      if (isDone()) return;
-      let isRefused = false;
-      const deliver = async (node: RoutedNode, some: readonly PendingKey[]): Promise<unknown> => {
-        try {
-          const arrived = await send(node, current, some);
-          for (const key of some) addHolder(key, node, arrived.get(key));
-        } catch (cause) {
-          // A row that the node can never accept must not keep the others out. The change log does the same.
-          if (some.length > 1 && classifyFailure(cause).kind === 'poison')
-            return Promise.all(some.map((key) => deliver(node, [key])));
-          isRefused ||= isKind(cause, 'stale-map');
-          for (const key of some) recordFailure(key, node, cause);
-          const about = { err: cause, node: node.name, collection: current.name };
-          this.#logger.debug(about, 'a replica did not accept a write');
-        }
-        return undefined;
-      };
-      const sent = [...Map.groupBy(lacking, ({ node }) => node)]
-        .map(([node, ofNode]) => ({ node, some: ofNode.map(({ key }) => key) }))
-        .filter(({ some }) => !some.every(isReached))
-        .map(({ node, some }) => deliver(node, some));
-      await enough(sent, isDone);
-      if (isDone() || !isRefused || refusals >= staleMapTries || isOver(deadline)) return;
-      current = await this.#newerThan(current, deadline);
-    }
+    const due = keys.flatMap((key) => {
+      key.sets = replicaSets(collection, key.shard, nodes);
+      const names = everyReplica(key.sets).filter((name) => !key.holders.has(name));
+      const up = names.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
+      key.isLost ||= up.length < names.length;
+      return up.map((node) => ({ node, key }));
+    });
+    const deliver = async (node: RoutedNode, some: readonly PendingKey[]): Promise<unknown> => {
+      try {
+        const arrived = await send(node, some);
+        for (const key of some) addHolder(key, node, arrived.get(key));
+      } catch (cause) {
+        // A row that the node can never accept must not keep the others out. The change log does the same.
+        if (some.length > 1 && classifyFailure(cause).kind === 'poison')
+          return Promise.all(some.map((key) => deliver(node, [key])));
+        for (const key of some) recordFailure(key, node, cause);
+        const about = { err: cause, node: node.name, collection: collection.name };
+        this.#logger.debug(about, 'a replica did not accept a write');
+      }
+      return undefined;
+    };
+    const sent = [...Map.groupBy(due, ({ node }) => node)]
+      .map(([node, ofNode]) => ({ node, some: ofNode.map(({ key }) => key) }))
+      .filter(({ some }) => lacking(level, some).length > 0)
+      .map(({ node, some }) => deliver(node, some));
+    await enough(sent, () => lacking(level, keys).length === 0);
   }
 
   /** If no node can be asked, returns the same row, and the caller tries again with it. */
@@ -448,7 +451,6 @@ const acknowledgements = (
     }),
   );
 
-const sourceRefusalsMax = 5;
 /** The pause before a write is sent again to a replica that could not be reached. */
 const lostPauseMs = 100;
 const doubtPollMs = 10;
