@@ -210,7 +210,9 @@ export class Rows implements Workload {
 
   async #count(): Promise<void> {
     const began = monotonicMs();
-    const { views } = (await this.#get(this.#counted, 'counter', 'quorum'))!.crdt as { views: number };
+    const row = await this.#get(this.#counted, 'counter', 'quorum');
+    if (row == null) return void this.#history.violations.push('durable: the counter is gone');
+    const { views } = row.crdt as { views: number };
     this.#steps.push({ kind: 'count', key: 'counter', began, ended: monotonicMs(), value: views });
   }
 
