@@ -76,6 +76,15 @@ export const mistakes = [
   },
   {
     guarantee: 'Ordered',
+    name: 'patch-overtakes-on-another-node',
+    file: `${core}/data/writes/patched-rows.ts`,
+    text: 'isFree(node) && enter(node)',
+    replacement: 'enter(node)',
+    testFile: 'test/simulation/patches.test.ts',
+    test: 'a gateway loses none of its patches when it goes back to the primary',
+  },
+  {
+    guarantee: 'Ordered',
     name: 'read-answers-before-repair',
     file: `${core}/data/reads/level-reader.ts`,
     text: '[...others.values()].every((digests) => same(',

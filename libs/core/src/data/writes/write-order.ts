@@ -25,9 +25,11 @@ export function writeOrder(
   return [...first, ...others].toSorted((a, b) => rank(a) - rank(b));
 }
 
+export const isFitToWrite = (node: RoutedNode): boolean =>
+  node.isUp && node.takesWrites && !node.commits.isStalled;
+
 /** Nodes that are up come first, then nodes that cannot write or commit, then nodes that are down. */
-const rank = (node: RoutedNode): number =>
-  node.isUp ? Number(!node.takesWrites || node.commits.isStalled) : 2;
+const rank = (node: RoutedNode): number => (node.isUp ? Number(!isFitToWrite(node)) : 2);
 
 /**
  * The nodes that may store the plan of a request, its home first. All gateways choose the same home.

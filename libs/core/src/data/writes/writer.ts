@@ -6,11 +6,18 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { encodeToken, joinTokens, type Token } from '../../replica/token.ts';
-import type { PatchItem, KeyItem, WriteItem, UnchangedKey } from '../../replica/writes.ts';
+import {
+  patchesRow,
+  type PatchItem,
+  type KeyItem,
+  type WriteItem,
+  type UnchangedKey,
+} from '../../replica/writes.ts';
 import { Coordination, writeError } from './coordination.ts';
 import { replicasOf } from './earlier-tries.ts';
 import { GroupCommit } from './group-commit.ts';
 import type { ParsedItem } from './item.ts';
+import { PatchedRows } from './patched-rows.ts';
 import { patching } from './patches.ts';
 import { recordTooLate, replicateRecord, storeRecord } from './records.ts';
 import { identify, isNotFound, hashOf, type WriteContext, type ItemResult, type Written } from './request.ts';
@@ -36,6 +43,7 @@ type Results = WriteResults & { readonly records: ReadonlyMap<string, UnchangedK
 export class Writer {
   readonly #parts: WriterParts;
   readonly #groups = new GroupCommit();
+  readonly #patched = new PatchedRows();
 
   constructor(parts: WriterParts) {
     this.#parts = parts;
@@ -45,8 +53,19 @@ export class Writer {
     return this.write(context, parsed, upserting);
   }
 
-  patch(context: WriteContext, item: PatchItem): Promise<Written & { readonly token: string }> {
-    return this.writeOne(context, item, patching);
+  async patch(context: WriteContext, item: PatchItem): Promise<Written & { readonly token: string }> {
+    const { collection, level, coordinator } = context;
+    // Waiting would not help at ONE. A leased collection has one writer anyway, and CRDT fields never conflict.
+    if (level === 'one' || coordinator !== 'primary' || collection.writers !== undefined || !patchesRow(item))
+      return this.writeOne(context, item, patching);
+    using place = this.#patched.placeIn(collection.name, item.id);
+    return await this.writeOne(context, item, {
+      ...patching,
+      async commit(attempt, items) {
+        await place.take(attempt.node, attempt.deadline);
+        return patching.commit(attempt, items);
+      },
+    });
   }
 
   /** Beyond ONE, a row may exist although its coordinator lacks it. Then a node that has it deletes it. */

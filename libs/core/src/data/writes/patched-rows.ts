@@ -1,0 +1,51 @@
+/**
+ * Keeps the patches of one row that a gateway has under way on one node.
+ *
+ * A patch builds on what a majority has of its row, and on what its own node has. If the gateway turns to another node,
+ * for example because the primary is back, its last patches on the first node may be on no majority yet. A patch on the
+ * new node would then be in conflict with them, and one side would lose. So it waits until they are answered.
+ */
+import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import { until } from '../../platform/loops.ts';
+import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
+import { isFitToWrite } from './write-order.ts';
+
+const pollMs = 5;
+
+/** One patch, until it is answered. */
+export interface Place extends Disposable {
+  /** Call this before the patch is sent to a node. */
+  take(node: RoutedNode, deadline: Deadline): Promise<void>;
+}
+
+export class PatchedRows {
+  /** By row: its patches, and their nodes. */
+  readonly #rows = new Map<string, Map<Place, RoutedNode>>();
+
+  placeIn(collection: string, id: string): Place {
+    const row = JSON.stringify([collection, id]);
+    const leave = (): void => {
+      const places = this.#rows.get(row);
+      if (places?.delete(place) === true && places.size === 0) this.#rows.delete(row);
+    };
+    const enter = (node: RoutedNode): true => {
+      this.#rows.set(row, (this.#rows.get(row) ?? new Map<Place, RoutedNode>()).set(place, node));
+      return true;
+    };
+    // Nobody waits for a node that has failed. Its patches go to another node, or are answered when it is back.
+    const isFree = ({ name }: RoutedNode): boolean =>
+      [...(this.#rows.get(row)?.values() ?? [])].every(
+        (other) => other.name === name || !isFitToWrite(other),
+      );
+    const place: Place = {
+      async take(node, deadline) {
+        // A patch that waits has no place, so two never wait for each other.
+        leave();
+        const patience = { everyMs: pollMs, withinMs: remainingMs(deadline) / 2, deadline };
+        if (!(await until(() => isFree(node) && enter(node), patience))) enter(node);
+      },
+      [Symbol.dispose]: leave,
+    };
+    return place;
+  }
+}
