@@ -178,6 +178,16 @@ test('a collection that a node lacks does not hold up the writes of others', () 
     }
   }));
 
+test('requests that find the cached collection too old get one new row, so that they can share a transaction', async () => {
+  const get = () => directory.get('docs', deadlineIn(5000));
+  const old = await get();
+  const rows = await eventually('the row is read again', async () => {
+    const found = await Promise.all([get(), get(), get()]);
+    return found.some((row) => row !== old) && found.filter((row) => row !== old);
+  });
+  expect(new Set(rows).size).toBe(1);
+});
+
 test('a session that is still opening when the gateway closes begins no work', async () => {
   const sessions = new ApplySessions({
     target: cluster.nodes[0]!.address,

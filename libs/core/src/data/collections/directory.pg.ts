@@ -49,6 +49,13 @@ const rereadWithinMs = 10_000;
 const allGoneMs = 2000;
 const allGonePauseMs = 50;
 
+interface Entry {
+  readonly row: CollectionRow;
+  readonly untilMs: number;
+  /** The read that replaces it after that time. */
+  renewal?: Promise<CollectionRow> | undefined;
+}
+
 export interface MeasuredCollection extends CollectionRow {
   readonly rows: number;
   readonly bytes: string;
@@ -57,7 +64,7 @@ export interface MeasuredCollection extends CollectionRow {
 export class CollectionDirectory {
   readonly #nodes: Nodes;
   readonly #check: DefinitionCheck | undefined;
-  readonly #entries = new Map<string, { readonly row: CollectionRow; readonly untilMs: number }>();
+  readonly #entries = new Map<string, Entry>();
   /** Maps a catalog row that a node refused as stale to the row that replaced it. */
   readonly #newer = new WeakMap<CollectionRow, Promise<CollectionRow>>();
 
@@ -70,8 +77,15 @@ export class CollectionDirectory {
   async get(name: string, deadline: Deadline): Promise<CollectionRow> {
     checkCollectionName(name);
     const kept = this.#entries.get(name);
-    if (kept !== undefined && monotonicMs() < kept.untilMs) return kept.row;
-    return this.#keep(name, [await this.#readInTime(name, deadline)]);
+    const read = async (until: Deadline) => this.#keep(name, [await this.#readInTime(name, until)]);
+    if (kept === undefined) return read(deadline);
+    if (monotonicMs() < kept.untilMs) return kept.row;
+    // Requests share this read. Only those that have the same row can share a transaction.
+    if (kept.renewal === undefined) {
+      kept.renewal = read(deadlineIn(rereadWithinMs));
+      kept.renewal.catch(() => (kept.renewal = undefined)); // each caller gets the error
+    }
+    return within(deadline, kept.renewal);
   }
 
   /** As `get`, for a write. Fails while the collection's table is missing or replaced on some node. */
