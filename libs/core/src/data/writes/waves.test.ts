@@ -34,7 +34,7 @@ test('a few writes never wait for each other', async () => {
   expect(await within(0)).toBe('aaaaaaab');
   expect(onIdle).not.toHaveBeenCalled();
   answer();
-  await within(2);
+  await within(50);
   expect(onIdle).toHaveBeenCalledTimes(1);
 });
 
@@ -49,6 +49,18 @@ test('behind many writes, new ones wait until those are answered and their calle
   expect(await within(1)).toBe('');
   send('d', 1);
   expect(await within(0)).toBe('bbcccccccd');
+});
+
+test('the callers of a wave stay together, also if the first of them is slow to come back', async () => {
+  const { send, within } = scene();
+  const answer = send('a', 8);
+  await within(45);
+  answer();
+  await within(20);
+  send('b', 7);
+  expect(await within(1)).toBe('');
+  send('c', 1);
+  expect(await within(0)).toBe('bbbbbbbc');
 });
 
 test('a wave does not wait for callers who do not come back', async () => {

@@ -14,7 +14,7 @@ const crowd = 8;
 const waveMax = 32;
 /** The longest that a wave holds up the next, for example if it waits for a lock or for a node. */
 const holdMsMax = 50;
-/** After its answers, the callers of a wave usually send more. The next wave waits this long for each of them. */
+/** After its answers, the callers of a wave usually send more. Once one has, the wave waits this long for each next. */
 const quietMs = 2;
 
 interface Write {
@@ -70,7 +70,12 @@ export class Waves {
 
   #end(write: Write): void {
     if (!this.#underWay.delete(write) || this.#underWay.size > 0) return;
-    this.#size += this.#next?.length ?? 0;
+    if (this.#next !== null) {
+      this.#size += this.#next.length;
+      // The callers get their time to come back, however long the wave has taken.
+      this.#cancelHold!();
+      this.#cancelHold = this.#after(holdMsMax, () => this.#release());
+    }
     this.#check();
   }
 
@@ -78,7 +83,8 @@ export class Waves {
     const isAnswered = this.#underWay.size === 0;
     if (this.#next === null) return isAnswered ? this.#onIdle() : undefined;
     if (this.#next.length >= (isAnswered ? Math.min(waveMax, this.#size) : waveMax)) return this.#release();
-    if (!isAnswered) return;
+    // The first caller may need longer than the others, and nobody waits meanwhile.
+    if (!isAnswered || this.#next.length === 0) return;
     this.#cancelQuiet?.();
     this.#cancelQuiet = this.#after(quietMs, () => this.#release());
   }
