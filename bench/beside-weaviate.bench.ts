@@ -189,7 +189,7 @@ const figures = {
   cpu: { name: 'processor time until the graphs are complete', unit: 'ms a row', most: 1.5 },
   usual: { name: 'searches, 8 clients, by default', unit: 'a second', least: 1 },
   searches: { name: `the same at a recall of ${recallLeast}`, unit: 'a second', least: 1.3 },
-  upserts: { name: 'single upserts, 16 clients', unit: 'a second', least: 1.5 },
+  upserts: { name: 'single upserts, 16 clients', unit: 'a second', least: 2 },
   upsert: { name: 'one upsert, one client, median', unit: 'ms', most: 1.5 },
 } as const;
 type Key = keyof typeof figures;

@@ -213,7 +213,8 @@ async function write(way: Way, client: number, id: string): Promise<void> {
   const body = pick(bodies).replace('"id":""', `"id":"${id}"`);
   if (way === 'bound') return bare.writeBound(body);
   const level = way === 'keyed' ? 'quorum' : way;
-  const headers = way === 'keyed' ? { 'idempotency-key': randomUUID() } : undefined;
+  const headers =
+    way === 'keyed' ? { 'idempotency-key': randomUUID(), 'idempotency-retry': 'false' } : undefined;
   const status = await gateway.send(
     'POST',
     `/v1/collections/docs/vectors?consistency=${level}`,
