@@ -45,9 +45,9 @@ export class Coordination<T extends KeyItem> {
     const { replicator, router } = this.#attempt;
     // 1. Nothing is written if the lease is over, or if too few replicas are up.
     await replicator.checkFence(this.#attempt);
-    for (const { id, shard } of items) {
+    for (const [shard, ofShard] of Map.groupBy(items, (item) => item.shard)) {
       const error = await replicator.unreachable(this.#attempt, shard);
-      if (error !== null) this.results.set(id, { id, error });
+      if (error !== null) for (const { id } of ofShard) this.results.set(id, { id, error });
     }
     // 2. A retry looks for its earlier tries.
     const isDelicate = items.some((item) => this.#kind.isDelicate?.(item));
