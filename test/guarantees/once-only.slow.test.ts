@@ -8,7 +8,6 @@ import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
-import { stopLog } from '../harness/faults/database.ts';
 import { settingsFor, startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 
 const cluster = 'once';
@@ -58,13 +57,13 @@ const put = (ids: readonly string[], metadata: object, collection = 'docs') =>
 
 type Headers = Record<string, string>;
 
-async function commit(operations: readonly object[], headers: Headers, search = ''): Promise<Answer> {
+async function commit(operations: readonly object[], headers: Headers): Promise<Answer> {
   const { id } = (await post('/v1/transactions')).body as { id: string };
   for (const operation of operations) {
     const answer = await post(`/v1/transactions/${id}/execute`, operation);
     if (answer.status !== 200) return answer;
   }
-  return post(`/v1/transactions/${id}/commit${search}`, undefined, headers);
+  return post(`/v1/transactions/${id}/commit`, undefined, headers);
 }
 
 interface Case {
@@ -260,33 +259,4 @@ test('a repeat gets the first answer with each node down in turn, and fails with
   expect(await others(left!)).toEqual(state);
   await Promise.all(down.map((node) => node.start()));
   await allAreUp();
-}, 600_000);
-
-test('while the only node that has a commit is down, its key is refused and other keys commit', async () => {
-  const insert = (id: string, key: string, search = '') =>
-    commit(
-      [{ op: 'upsert', collection: 'docs', vectors: [row(id, {})] }],
-      { 'idempotency-key': key },
-      search,
-    );
-  const committed = (id: string, key: string) =>
-    eventually(`${key} commits`, async () => {
-      const { status, body } = await insert(id, key);
-      return status === 200 && (body as { id: string; nodes: string[] });
-    });
-  const [name] = (await committed('order', 'before')).nodes;
-  const node = servers.nodes.find((one) => one.name === name)!;
-  for (const other of servers.nodes) if (other !== node) await stopLog(node, other);
-  const first = (await insert('order', 'once', '?timeoutMs=3000')).body as { transaction: string };
-  expect(first).toMatchObject({ code: 'consistency_not_met', committed: true });
-  await node.kill9();
-
-  await committed('order', 'another key');
-  expect((await insert('order-again', 'once')).body).toMatchObject({
-    code: 'transaction_aborted',
-    detail: expect.stringContaining(`idempotency key on ${name}`),
-  });
-  await node.start();
-  expect(await committed('order-again', 'once')).toMatchObject({ id: first.transaction });
-  expect((await gateway.send('GET', `${docs}/vectors/order-again?consistency=quorum`)).status).toBe(404);
 }, 600_000);

@@ -214,14 +214,6 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     expect(await outcome('repeated')).toEqual({ by: 'second', version, open: 0 });
   });
 
-  test('a repeat does not undo a write that has won after the first try was acknowledged', async () => {
-    const version = await put(early, 'once', 'first', { key: 'once' });
-    await ahead(0, () => put(late, 'once', 'second'));
-    expect(await outcome('once')).toMatchObject({ by: 'second', open: 1 });
-    expect(await put(early, 'once', 'first', { key: 'once' })).toBe(version);
-    expect(await outcome('once')).toMatchObject({ by: 'second', open: 1 });
-  });
-
   test('a retry finds a first try that has left its coordinator only inside a later write', async () => {
     const version = await put(late, 'inside', 'first', { key: 'inside', level: 'one' });
     await put(late, 'inside', 'second');

@@ -178,7 +178,7 @@ test('a collection that a node lacks does not hold up the writes of others', () 
     }
   }));
 
-test('requests that find the cached collection too old get one new row, so that they can share a transaction', async () => {
+test('requests that find the cached collection too old all get the same new row', async () => {
   const get = () => directory.get('docs', deadlineIn(5000));
   const old = await get();
   const rows = await eventually('the row is read again', async () => {
