@@ -12,7 +12,7 @@ import { parseTransactionId, type Coordinator } from '#core/data/transactions/co
 import type { OperationResult } from '#core/data/transactions/operations.ts';
 import type { CommitAnswer } from '#core/data/transactions/outcome.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
-import { until } from '#core/platform/loops.ts';
+import { retry, until } from '#core/platform/loops.ts';
 import { sleep } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { decodeToken } from '#core/replica/token.ts';
@@ -106,12 +106,12 @@ export class Bank implements Workload {
     await until(() => cluster.replicate(), { everyMs: 100 });
     for (const id of accounts) history.checkConverged(this.#bank, id);
     for (const id of counters) {
-      const options = { level: 'one', token: null, siblings: false, deadline: deadlineIn(4000) } as const;
-      const { crdt } = await history.gateways[0]!.reader.get(
-        this.#counted,
-        itemOf(this.#counted, id),
-        options,
-      );
+      const read = () => {
+        const options = { level: 'one', token: null, siblings: false, deadline: deadlineIn(4000) } as const;
+        return history.gateways[0]!.reader.get(this.#counted, itemOf(this.#counted, id), options);
+      };
+      // The gateway may not have noticed yet that the nodes are back.
+      const { crdt } = await retry(read, { on: hasRetryCode, everyMs: 500, withinMs: 10_000 });
       const { views } = crdt as { views: number };
       if (views !== this.#counts)
         history.violations.push(`once only: ${this.#counts} counts have made ${id} ${views}`);
