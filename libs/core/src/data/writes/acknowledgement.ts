@@ -35,6 +35,8 @@ export interface Acknowledgement {
   readonly locks: readonly string[];
   /** As in PendingKey. */
   readonly winners?: ReadonlyMap<string, Winner> | undefined;
+  /** As in PendingKey. */
+  readonly wasStranded?: boolean | undefined;
 }
 
 export function acknowledgedBy(
@@ -140,6 +142,8 @@ export interface PendingKey extends AwaitedKey {
   isLost?: boolean;
   /** Such a node has a newer map of the shards than the gateway. */
   isRefused?: boolean;
+  /** Its coordinator failed after the commit, so for a while no other node may have had it. */
+  wasStranded?: boolean;
   /** Node name -> the lock that kept the node from sending or receiving the state. */
   locks?: Map<string, PgquorumError>;
 }

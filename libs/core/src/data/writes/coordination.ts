@@ -5,7 +5,8 @@
  * have the same request id and merge as one. With an idempotency key, the nodes are first asked whether they have it.
  *
  * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
- * against the next writer (lost-writes.ts). Then it was never done, and is done now.
+ * against the next writer (lost-writes.ts). Then it was never done, and is done now. The same holds for a patch that
+ * has lost while only a failed node had it.
  */
 import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
@@ -166,11 +167,19 @@ export class Coordination<T extends KeyItem> {
         request: done.every(({ isOperation }) => isOperation) ? undefined : requestToRemember(request),
       },
     );
-    // Otherwise concurrent writes are all acknowledged, and leave a conflict.
-    const triesOf = ({ write: { id, shard }, tries = [], ifLost }: Committed): EarlierWrite[] =>
-      collection.writers === undefined && ifLost === undefined
+    // One of these must have won. Otherwise concurrent writes are all acknowledged, and leave a conflict.
+    const triesOf = ({
+      write: { id, shard, dots },
+      tries = [],
+      ifLost,
+      mayBeRedone,
+    }: Committed): EarlierWrite[] => {
+      const { met, wasStranded } = acknowledged.get(id)!;
+      if (mayBeRedone && wasStranded && met) return dots.map((dot) => ({ id, shard, dot }));
+      return collection.writers === undefined && ifLost === undefined
         ? []
         : tries.map((dot) => ({ id, shard, dot }));
+    };
     const tries = done.flatMap(triesOf);
     const asked = { request: done.some(({ ifLost }) => ifLost) ? request.id : undefined };
     const fates = tries.length === 0 ? [] : await earlierOutcomes(router.replicas, attempt, tries, asked);
@@ -180,7 +189,7 @@ export class Coordination<T extends KeyItem> {
 
   /** `fates` are those of the item's earlier tries. */
   #answer(one: Committed, acknowledged: Acknowledgement, fates: readonly EarlierOutcome[]): void {
-    const { write, tries = [], ifLost } = one;
+    const { write, tries = write.dots, ifLost } = one;
     const { id } = write;
     if (fates.length > 0 && fates.every((fate) => fate === 'lost')) {
       for (const dot of tries) this.#lost.add(writeName(id, dot));

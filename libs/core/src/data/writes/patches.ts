@@ -136,6 +136,7 @@ function written(attempt: NodeAttempt, item: PatchItem, outcome: WrittenPatch): 
     },
     isOperation: !patchesRow(item),
     countsTwice: item.operations !== null,
+    mayBeRedone: item.operations === null && !mustHaveWon(attempt, item),
   };
 }
 

@@ -396,7 +396,10 @@ export class QuorumReplicator {
         request: keys[0]?.request,
       });
     } catch (cause) {
-      for (const key of keys) recordFailure(key, node, cause);
+      for (const key of keys) {
+        recordFailure(key, node, cause);
+        key.wasStranded ||= hasCommitted;
+      }
       this.#logger.debug({ err: cause, node: node.name }, 'a write could not be read for its replication');
       return new Map();
     }
@@ -446,8 +449,8 @@ const acknowledgements = (
 ): Map<string, Acknowledgement> =>
   new Map(
     writes.map(({ id, coordinator }) => {
-      const { holders, sets, locks, winners } = spreading.get(id)!;
-      return [id, { ...acknowledgedBy(holders, { level, sets, coordinator, locks }), winners }];
+      const { holders, sets, locks, winners, wasStranded } = spreading.get(id)!;
+      return [id, { ...acknowledgedBy(holders, { level, sets, coordinator, locks }), winners, wasStranded }];
     }),
   );
 

@@ -57,6 +57,8 @@ export interface Committed {
    * all have lost, the item is written again.
    */
   readonly tries?: readonly Dot[];
+  /** If this write loses while only its failed coordinator has it, the item is written again. */
+  readonly mayBeRedone?: boolean;
   /** The answer if only those tries have won whose places are true. */
   readonly resultOf?: (won: readonly boolean[]) => Written;
   /** Set if the item must not be written again. */
