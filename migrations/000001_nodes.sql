@@ -48,6 +48,7 @@ create table pgquorum.node (
   joining_since timestamptz,
   floors jsonb not null default '{}',
   members_index bigint not null default 0,
+  edges_index bigint not null default -1,
   founded_at timestamptz not null default clock_timestamp(),
   constraint node_pkey primary key (only_row),
   constraint node_only_row check (only_row),
@@ -73,6 +74,7 @@ comment on column pgquorum.node.identity_problem is
 comment on column pgquorum.node.joining_since is
   'Set while the node copies the rows of the other nodes: it has no vector indexes yet, and gateways do not ask it.';
 comment on column pgquorum.node.members_index is 'The last decision about nodes that pgquorum.member follows.';
+comment on column pgquorum.node.edges_index is 'The last decision about edges that pgquorum.source follows.';
 comment on column pgquorum.node.floors is
   'Collection name to the highest purge horizon of its shards, an hlc. New writes get a later time.';
 
@@ -124,21 +126,6 @@ create table pgquorum.member_lock (
 );
 comment on table pgquorum.member_lock is
   'Always empty. Transactions that rely on the list of members lock it for share, and changes of the list exclusively.';
-
-create function pgquorum.check_members(names text[]) returns void
-  language plpgsql set search_path = pg_catalog, pg_temp as $$
-begin
-  perform from pgquorum.member_lock for share;
-  if names is distinct from (
-    select array_agg(distinct m.name collate "C" order by m.name collate "C") from pgquorum.member m where not m.retired
-  ) then
-    raise exception 'the members of the cluster differ from those in the request' using errcode = 'PQ020';
-  end if;
-end
-$$;
-comment on function pgquorum.check_members(text[]) is
-  'Raises an error unless these are the members that this node knows, in byte order. They stay the same until the end'
-  ' of the transaction.';
 
 create function pgquorum.lock_members() returns trigger
   language plpgsql set search_path = pg_catalog, pg_temp as $$

@@ -150,6 +150,21 @@ comment on function pgquorum.check_holders(text, integer[], bigint[]) is
   'For writes and reads at QUORUM and ALL, on each node that is counted: raises an error unless it holds all these'
   ' shards, or is copying them, in exactly these epochs. This stays so until the end of the transaction.';
 
+create function pgquorum.check_members(of_collection text, names text[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  perform from pgquorum.member_lock for share;
+  if exists (select from pgquorum.shard_map m where m.collection = of_collection) or names <> (
+    select array_agg(distinct m.name collate "C" order by m.name collate "C") from pgquorum.member m where not m.retired
+  ) then
+    raise exception 'the nodes that hold the collection differ from those in the request' using errcode = 'PQ020';
+  end if;
+end
+$$;
+comment on function pgquorum.check_members(text, text[]) is
+  'Raises an error unless every member holds the collection, and these are the members in byte order (null = any).'
+  ' This stays so until the end of the transaction.';
+
 -- A node that is still copying a shard refuses too: it may not know yet what was written to a key. The replicas that
 -- hold the shard take the write.
 create function pgquorum.refuse_elsewhere(of_collection text, wanted integer[]) returns void
@@ -171,5 +186,29 @@ begin
 end
 $$;
 comment on function pgquorum.refuse_elsewhere(text, integer[]) is
-  'Called by the triggers of collections with nonHostWrites = refuse. Raises an error when this node does not hold one'
-  ' of these shards.';
+  'Called by the triggers of sharded collections, unless they have nonHostWrites = accept. Raises an error if this'
+  ' node does not hold one of these shards.';
+
+-- pgquorum's own sessions send each statement to all nodes that it concerns. The check protects from mistakes only, so
+-- it does no harm that a session can choose its application_name.
+create function pgquorum.refuse_part(of_collection text, what text) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  held bigint;
+  total bigint;
+begin
+  if current_setting('pgquorum.scope', true) = 'node' or current_setting('application_name') ^@ 'pgquorum ' then
+    return;
+  end if;
+  select count(*) filter (where r.role = 'replica'), count(*) into held, total
+    from pgquorum.shard_role r where r.collection = of_collection;
+  if held < total then
+    raise exception '% would reach only a part of collection %', what, of_collection using errcode = 'PQ023',
+      detail = format('This node holds %s of its %s shards.', held, total),
+      hint = 'Use the gateway, which reaches all shards. If you mean the rows of this node, run'
+        ' "set pgquorum.scope = node" first.';
+  end if;
+end
+$$;
+comment on function pgquorum.refuse_part(text, text) is
+  'Raises an error if this node holds only some shards of the collection, unless the session means just these.';

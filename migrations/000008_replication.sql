@@ -18,11 +18,14 @@ create table pgquorum.source (
   problem_since timestamptz,
   seen_at timestamptz,
   awaited bigint,
+  since bigint not null default 0,
+  kind text collate "C" not null default 'full',
+  read_kind text collate "C" not null default 'full',
   constraint source_pkey primary key (origin, log),
   constraint source_state check (state in ('creating', 'ready', 'resync'))
 );
 comment on table pgquorum.source is
-  'The change logs that this node reads, one for each other node. With Kafka also its own WAL (log = capture), which'
+  'The change logs that this node reads, one for each of its peers. With Kafka also its own WAL (log = capture), which'
   ' it sends to its topic.';
 comment on column pgquorum.source.generation is
   'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
@@ -35,6 +38,10 @@ comment on column pgquorum.source.gap is
 comment on column pgquorum.source.awaited is
   'After a failover without a resync: a position in the WAL of the origin. The standby may lack changes before it that'
   ' this node had acknowledged. Reads at QUORUM and ALL do not count the node until it has applied them again.';
+comment on column pgquorum.source.since is 'The decision that has opened the edge.';
+comment on column pgquorum.source.kind is
+  'As decided. full: the edge brings all changes. thin: it leaves out those of sharded collections.';
+comment on column pgquorum.source.read_kind is 'As the log is read now. The edge makes it follow the decided kind.';
 comment on column pgquorum.source.problem is 'Why nothing is applied from this log now. Null when there is no problem.';
 
 create table pgquorum.progress (
@@ -256,6 +263,11 @@ comment on table pgquorum.gap is
 
 -- The collections' tables, and their tables of versions, are added when they are made.
 create publication pgquorum for table pgquorum.heartbeat, pgquorum.conflict, pgquorum.gap,
+  pgquorum.request_record where (not applied)
+  with (publish = 'insert, update', publish_via_partition_root);
+
+-- The same without the sharded collections, for nodes that share no shard with this one.
+create publication pgquorum_thin for table pgquorum.heartbeat, pgquorum.conflict, pgquorum.gap,
   pgquorum.request_record where (not applied)
   with (publish = 'insert, update', publish_via_partition_root);
 

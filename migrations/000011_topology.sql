@@ -10,6 +10,7 @@ create table pgquorum.topology (
   name text collate "C" not null,
   member integer not null,
   index bigint not null default 0,
+  placed bigint not null default 0,
   reconciled bigint not null default 0,
   lease_index bigint not null default 0,
   lease_lines bigint not null default 0,
@@ -27,6 +28,7 @@ create table pgquorum.topology (
 comment on table pgquorum.topology is 'The part of this database in the decisions of the cluster, in one row.';
 comment on column pgquorum.topology.member is 'Its number in the Raft group.';
 comment on column pgquorum.topology.index is 'The place in the log of the last command in pgquorum.topology_part.';
+comment on column pgquorum.topology.placed is 'The members, edges and shard maps here follow this index.';
 comment on column pgquorum.topology.reconciled is 'A replicator has found everything up to this index done here.';
 comment on column pgquorum.topology.lease_index is 'The place in the log of the last command in pgquorum.lease.';
 comment on column pgquorum.topology.lease_lines is 'Counts the takeovers of shards in leased collections.';

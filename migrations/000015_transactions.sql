@@ -230,6 +230,7 @@ comment on table pgquorum.transaction_writers is
   'Always empty. Each part of a transaction inserts and deletes a row, which the archive of a backup reads in the WAL.';
 comment on column pgquorum.transaction_writers.nodes is 'The nodes of all parts, with a space between them.';
 alter publication pgquorum add table pgquorum.transaction_writers;
+alter publication pgquorum_thin add table pgquorum.transaction_writers;
 
 create function pgquorum.mark_transaction(id uuid, answer text, kept_ms float8, confirmed_as smallint, writers text[])
   returns bigint language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$

@@ -1,6 +1,7 @@
 -- What a node needs to send its schema changes, and to repeat those of the schema node.
 
 alter publication pgquorum add table pgquorum.schema_change;
+alter publication pgquorum_thin add table pgquorum.schema_change;
 
 create table pgquorum.former_table (
   relation oid not null,

@@ -229,6 +229,9 @@ begin
     raise exception 'there is no collection %', left(search_near.collection, 80) using errcode = 'PQ001';
   end if;
   perform pgquorum.require_rights(c, false);
+  if c.definition ? 'replicationFactor' then
+    perform pgquorum.refuse_part(c.name, 'a search');
+  end if;
   vectors := pgquorum.indexed_vectors(c.definition);
   if vectors -> 'dimension' = '0' then
     raise exception 'collection % has no vector column of a fixed dimension', c.name using errcode = '0A000';

@@ -436,28 +436,28 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_leases(resources text[], epochs bigint[]) IS 'Raises an error unless this node has these leases with these epochs. Returns the index of its leases, or null if the transaction cannot see newer ones.';
 
 --
--- Name: check_members(text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: check_members(text, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.check_members(names text[]) RETURNS void
+CREATE FUNCTION pgquorum.check_members(of_collection text, names text[]) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
   perform from pgquorum.member_lock for share;
-  if names is distinct from (
+  if exists (select from pgquorum.shard_map m where m.collection = of_collection) or names <> (
     select array_agg(distinct m.name collate "C" order by m.name collate "C") from pgquorum.member m where not m.retired
   ) then
-    raise exception 'the members of the cluster differ from those in the request' using errcode = 'PQ020';
+    raise exception 'the nodes that hold the collection differ from those in the request' using errcode = 'PQ020';
   end if;
 end
 $$;
 
 --
--- Name: FUNCTION check_members(names text[]); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION check_members(of_collection text, names text[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_members(names text[]) IS 'Raises an error unless these are the members that this node knows, in byte order. They stay the same until the end of the transaction.';
+COMMENT ON FUNCTION pgquorum.check_members(of_collection text, names text[]) IS 'Raises an error unless every member holds the collection, and these are the members in byte order (null = any). This stays so until the end of the transaction.';
 
 --
 -- Name: check_settled(text, integer[], boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3350,6 +3350,7 @@ CREATE TABLE pgquorum.topology (
     name text NOT NULL COLLATE pg_catalog."C",
     member integer NOT NULL,
     index bigint DEFAULT 0 NOT NULL,
+    placed bigint DEFAULT 0 NOT NULL,
     reconciled bigint DEFAULT 0 NOT NULL,
     lease_index bigint DEFAULT 0 NOT NULL,
     lease_lines bigint DEFAULT 0 NOT NULL,
@@ -3382,6 +3383,12 @@ COMMENT ON COLUMN pgquorum.topology.member IS 'Its number in the Raft group.';
 --
 
 COMMENT ON COLUMN pgquorum.topology.index IS 'The place in the log of the last command in pgquorum.topology_part.';
+
+--
+-- Name: COLUMN topology.placed; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.placed IS 'The members, edges and shard maps here follow this index.';
 
 --
 -- Name: COLUMN topology.reconciled; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -3984,7 +3991,7 @@ $$;
 -- Name: FUNCTION refuse_elsewhere(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.refuse_elsewhere(of_collection text, wanted integer[]) IS 'Called by the triggers of collections with nonHostWrites = refuse. Raises an error when this node does not hold one of these shards.';
+COMMENT ON FUNCTION pgquorum.refuse_elsewhere(of_collection text, wanted integer[]) IS 'Called by the triggers of sharded collections, unless they have nonHostWrites = accept. Raises an error if this node does not hold one of these shards.';
 
 --
 -- Name: refuse_foreign_triggers(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4112,6 +4119,38 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.refuse_other_writer(of_collection text, of_shard integer) IS 'Raises the error that names the writer of a shard.';
+
+--
+-- Name: refuse_part(text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.refuse_part(of_collection text, what text) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  held bigint;
+  total bigint;
+begin
+  if current_setting('pgquorum.scope', true) = 'node' or current_setting('application_name') ^@ 'pgquorum ' then
+    return;
+  end if;
+  select count(*) filter (where r.role = 'replica'), count(*) into held, total
+    from pgquorum.shard_role r where r.collection = of_collection;
+  if held < total then
+    raise exception '% would reach only a part of collection %', what, of_collection using errcode = 'PQ023',
+      detail = format('This node holds %s of its %s shards.', held, total),
+      hint = 'Use the gateway, which reaches all shards. If you mean the rows of this node, run'
+        ' "set pgquorum.scope = node" first.';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION refuse_part(of_collection text, what text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.refuse_part(of_collection text, what text) IS 'Raises an error if this node holds only some shards of the collection, unless the session means just these.';
 
 --
 -- Name: refuse_read_only(text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4712,6 +4751,9 @@ begin
     raise exception 'there is no collection %', left(search_near.collection, 80) using errcode = 'PQ001';
   end if;
   perform pgquorum.require_rights(c, false);
+  if c.definition ? 'replicationFactor' then
+    perform pgquorum.refuse_part(c.name, 'a search');
+  end if;
   vectors := pgquorum.indexed_vectors(c.definition);
   if vectors -> 'dimension' = '0' then
     raise exception 'collection % has no vector column of a fixed dimension', c.name using errcode = '0A000';
@@ -6913,6 +6955,7 @@ CREATE TABLE pgquorum.node (
     joining_since timestamp with time zone,
     floors jsonb DEFAULT '{}'::jsonb NOT NULL,
     members_index bigint DEFAULT 0 NOT NULL,
+    edges_index bigint DEFAULT '-1'::integer NOT NULL,
     founded_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     CONSTRAINT node_log CHECK ((log = ANY (ARRAY['wal'::text, 'kafka'::text]))),
     CONSTRAINT node_number CHECK (((number > 0) AND ((spare IS NULL) OR ((spare > 0) AND (number <> spare))))),
@@ -6990,6 +7033,12 @@ COMMENT ON COLUMN pgquorum.node.floors IS 'Collection name to the highest purge 
 --
 
 COMMENT ON COLUMN pgquorum.node.members_index IS 'The last decision about nodes that pgquorum.member follows.';
+
+--
+-- Name: COLUMN node.edges_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.edges_index IS 'The last decision about edges that pgquorum.source follows.';
 
 --
 -- Name: number_cache; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -8268,6 +8317,9 @@ CREATE TABLE pgquorum.source (
     problem_since timestamp with time zone,
     seen_at timestamp with time zone,
     awaited bigint,
+    since bigint DEFAULT 0 NOT NULL,
+    kind text DEFAULT 'full'::text NOT NULL COLLATE pg_catalog."C",
+    read_kind text DEFAULT 'full'::text NOT NULL COLLATE pg_catalog."C",
     CONSTRAINT source_state CHECK ((state = ANY (ARRAY['creating'::text, 'ready'::text, 'resync'::text])))
 );
 
@@ -8275,7 +8327,7 @@ CREATE TABLE pgquorum.source (
 -- Name: TABLE source; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.source IS 'The change logs that this node reads, one for each other node. With Kafka also its own WAL (log = capture), which it sends to its topic.';
+COMMENT ON TABLE pgquorum.source IS 'The change logs that this node reads, one for each of its peers. With Kafka also its own WAL (log = capture), which it sends to its topic.';
 
 --
 -- Name: COLUMN source.generation; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8306,6 +8358,24 @@ COMMENT ON COLUMN pgquorum.source.problem IS 'Why nothing is applied from this l
 --
 
 COMMENT ON COLUMN pgquorum.source.awaited IS 'After a failover without a resync: a position in the WAL of the origin. The standby may lack changes before it that this node had acknowledged. Reads at QUORUM and ALL do not count the node until it has applied them again.';
+
+--
+-- Name: COLUMN source.since; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.since IS 'The decision that has opened the edge.';
+
+--
+-- Name: COLUMN source.kind; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.kind IS 'As decided. full: the edge brings all changes. thin: it leaves out those of sharded collections.';
+
+--
+-- Name: COLUMN source.read_kind; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.source.read_kind IS 'As the log is read now. The edge makes it follow the decided kind.';
 
 --
 -- Name: token; Type: TABLE; Schema: pgquorum; Owner: -

@@ -24,7 +24,7 @@ export interface CollectionDefinition {
   readonly shards: number;
   readonly partitioning?: { readonly type: 'range'; readonly splitPoints: readonly string[] };
   readonly replicationFactor?: number;
-  readonly nonHostWrites?: 'refuse';
+  readonly nonHostWrites?: 'accept';
   readonly consistency?: Consistency;
   readonly coordinator?: 'primary';
   readonly readOnly?: true;

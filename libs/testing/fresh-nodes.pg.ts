@@ -86,7 +86,8 @@ export async function freshNodes(options: FreshNodesOptions = {}): Promise<Fresh
 /** Each shared server has these copies of the runtime database, so that no test has to prepare its databases. */
 const templates = {
   with_origins: (client: pg.Client) => grantOrigins(client, runtimeRole),
-  bare: (client: pg.Client) => client.query('drop publication pgquorum; drop schema pgquorum cascade'),
+  bare: (client: pg.Client) =>
+    client.query('drop publication pgquorum, pgquorum_thin; drop schema pgquorum cascade'),
 };
 
 function templateOf({ bare, originPrivileges }: FreshNodesOptions): string {

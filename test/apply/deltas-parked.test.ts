@@ -4,7 +4,8 @@ import { listCollections } from '#core/collections/catalog.pg.ts';
 import { isReached } from '#core/replica/postgres/token-reached.pg.ts';
 import { findWrites } from '#core/replica/postgres/arrivals.pg.ts';
 import type { Token } from '#core/replica/token.ts';
-import { markNow, waitForCatchUp } from '#core/replication/verify/catch-up.pg.ts';
+import { awaitBarriers, barriersOf } from '#core/replication/drain/drain.ts';
+import { logsOf } from '#core/replication/drain/log-replica.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { expectAlike, parked, unpaused } from './set-aside.ts';
 
@@ -20,7 +21,7 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
   await cluster.query(1, `update docs set embedding = array_fill(2, array[${dimension}])`);
   await cluster.query(0, `update docs set metadata = '{"n": 1}'`);
   const [origin, target] = [await cluster.client(0), await cluster.client(1)];
-  const marks = await markNow([{ node: cluster.nodes[0]!, client: origin }]);
+  const barriers = await barriersOf(logsOf([{ node: cluster.nodes[0]!, client: origin }]));
   const [dot] = await cluster.query<{ origin: number; counter: number }>(
     0,
     'select origin, counter::int from pgquorum.version_docs',
@@ -33,15 +34,15 @@ test('a delta that waits for a fetch does not count for tokens, quorums, purging
     tokenOfPosition: await isReached(
       target,
       collection!,
-      token([{ origin: dot!.origin, position: marks[0]!.position }]),
+      token([{ origin: dot!.origin, position: barriers[0]!.position, index: 0 }]),
       [],
     ),
     quorum: (await findWrites(target, collection!.table, [awaited])).has(awaited),
     // Purging, verification and all hand-overs wait for this.
     caughtUp:
       (
-        await waitForCatchUp(marks, [{ node: cluster.nodes[1]!, client: target }], {
-          collection: 'docs',
+        await awaitBarriers(barriers, logsOf([{ node: cluster.nodes[1]!, client: target }]), {
+          collections: ['docs'],
           withinMs: 0,
           signal: new AbortController().signal,
         })

@@ -1,25 +1,25 @@
 /** An idle edge writes its progress rarely. Whoever waits for that progress can ask for it. */
 import { expect, test } from '@jest/globals';
-import { expediteProgress } from '#core/replication/apply/lanes/edge.pg.ts';
-import { waitForCatchUp, markNow } from '#core/replication/verify/catch-up.pg.ts';
+import { barriersOf, drain } from '#core/replication/drain/drain.ts';
+import { logsOf, PostgresLog } from '#core/replication/drain/log-replica.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { sleep } from '#core/platform/runtime.ts';
 
 test('an edge writes its progress at once when it is asked to', async () => {
   await using cluster = await foundTestCluster({ collections: ['docs'] });
   cluster.edge(0, 1, { idleProgressMs: 3_600_000 });
   const from = { node: cluster.nodes[0]!, client: await cluster.client(0) };
   const to = { node: cluster.nodes[1]!, client: await cluster.client(1) };
-  const options = { collection: 'docs', withinMs: 500, signal: new AbortController().signal };
+  const [origins, targets] = [logsOf([from]), logsOf([to])];
   // An edge writes its first progress without a pause. So only the second round needs the request.
-  for (const _ of ['first', 'second']) {
-    const marks = await markNow([from]);
-    await eventually('the progress has passed the mark', async () => {
-      await expediteProgress(to.client, from.node);
-      return (await waitForCatchUp(marks, [to], options)).length === 0;
-    });
-  }
-  const unasked = async () => (await waitForCatchUp(await markNow([from]), [to], options)).length > 0;
+  for (const _ of ['first', 'second'])
+    expect(await drain(origins, targets, { withinMs: 30_000 })).toEqual([]);
+  const unasked = async () => {
+    const barriers = await barriersOf(origins);
+    await sleep(500);
+    return (await targets[0]!.lacking(barriers)).length > 0;
+  };
   expect(await eventually('the edge is slow again', unasked)).toBe(true);
 });
 
@@ -37,7 +37,7 @@ test('idle edges into a node share one session, and one whose origin is being re
     return true;
   });
   await to.query('delete from pgquorum.lock where resource = $1', [`edge wal ${cluster.nodes[0]!.number}`]);
-  await markNow([{ node: cluster.nodes[0]!, client: from }]);
+  await new PostgresLog({ node: cluster.nodes[0]!, client: from }).barrier();
   await eventually('the edge ends', () => removed.failures.length > 0);
   expect(removed.failures[0]).toMatchObject({ code: 'lock_lost' });
   expect(other.failures).toEqual([]);

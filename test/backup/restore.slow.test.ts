@@ -150,7 +150,7 @@ test('parts are joined, with writes that were on their way, and spread over the 
     ['n2', 'n3'],
     ['n3', 'n1'],
   ];
-  await createCollection({ nodes: addresses(cluster), name: 'parts', definition, replicas });
+  await createCollection({ nodes: addresses(cluster), name: 'parts', definition, place: () => replicas });
   cluster.replicate();
   await cluster.query(0, `insert into parts select 'k' || i, '[1,1,1]' from generate_series(1, 60) i`);
   await cluster.applied();

@@ -175,7 +175,7 @@ test('no backup is made while all replicas of a shard are away', async () => {
   await using cluster = await foundTestCluster({ count: 2 });
   const parts = { ...definition, shards: 2, replicationFactor: 1 };
   const nodes = cluster.nodes.map(({ address }) => address);
-  await createCollection({ nodes, name: 'parts', definition: parts, replicas: [['n1'], ['n2']] });
+  await createCollection({ nodes, name: 'parts', definition: parts, place: () => [['n1'], ['n2']] });
   using taking = new Taking({ cluster: cluster.cluster, nodes: cluster.nodes.slice(0, 1) });
   const id = await taking.start();
   // Attempts must not count as progress, or the job would never give up.

@@ -1,5 +1,6 @@
 /** Decisions whose proposer died before any node had committed, and which each node carries out by itself. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { newestEntry } from '#core/shards/moves/shards.pg.ts';
 import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { CollectionChange } from '#core/cluster/topology/collection-commands.ts';
@@ -10,7 +11,6 @@ import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
 import { attachRequest, parseAttach } from '#core/schema/attach/attach-request.ts';
 import { ownTable } from '#core/collections/definition.ts';
 import { attachCollection, previewAttach } from '#core/schema/attach/attach.pg.ts';
-import { newestEntry } from '#core/shards/moves/change.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 import { recordMissed } from '#core/replication/apply/parking/parking.pg.ts';

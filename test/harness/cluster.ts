@@ -383,7 +383,7 @@ export class Cluster implements AsyncDisposable {
     );
     // On a busy machine, connecting may take longer than a change of the collections allows.
     const outcome = await eventually(`collection ${name} is created`, () =>
-      createCollection({ nodes, name, definition, replicas }).catch((cause: Error) => {
+      createCollection({ nodes, name, definition, place: () => replicas }).catch((cause: Error) => {
         if (isPgquorumError(cause) && cause.code === 'replicas_unavailable') throw cause;
         return cause;
       }),

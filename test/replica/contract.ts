@@ -141,7 +141,7 @@ export function replicaContract(subject: () => Subject): void {
   });
 
   test('a node that has another topology refuses, and the commit is not in doubt', async () => {
-    const expected = { kind: 'members', names: ['n1', 'n2', 'n3'] } as const;
+    const expected = { kind: 'members', collection: 'docs', names: ['n1', 'n2', 'n3'] } as const;
     const group = groupOf(rowOf('stale', {}), plain(), { expected: [expected] });
     expect(await on(0).upsert(group).catch(classify)).toBe('stale-map');
     expect(group.progress.commitSent).toBe(false);

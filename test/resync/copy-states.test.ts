@@ -32,12 +32,14 @@ const copyShard = (
   options: NodeCopyOptions,
   shard: number,
   after: KeyTexts | null = null,
-): AsyncIterable<CopyStep> => copying(options, (copy) => copy.from('docs', { shard, after }, shard));
+): AsyncIterable<CopyStep> =>
+  copying(options, (copy) => copy.from('docs', { shard, after }, { lastShard: shard }));
 
 async function copyAll(options: NodeCopyOptions): Promise<CopyStep[]> {
   const steps: CopyStep[] = [];
   const all = copying(options, async function* (copy) {
-    for (let shard = 0; shard < shards; shard += 1) yield* copy.from('docs', { shard, after: null }, shard);
+    for (let shard = 0; shard < shards; shard += 1)
+      yield* copy.from('docs', { shard, after: null }, { lastShard: shard });
   });
   for await (const step of all) steps.push(step);
   return steps;
@@ -304,7 +306,9 @@ test('a copy of what the target lacks leaves out equal states and shards that it
   const copied = async (): Promise<number[]> => {
     const steps: CopyStep[] = [];
     const from = { shard: 0, after: null };
-    for await (const step of copying(between(cluster, 0, 2), (copy) => copy.lacking('docs', from, target)))
+    for await (const step of copying(between(cluster, 0, 2), (copy) =>
+      copy.from('docs', from, { lackedBy: target }),
+    ))
       steps.push(step);
     return [sum(steps, 'read'), sum(steps, 'skipped')];
   };

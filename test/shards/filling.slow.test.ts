@@ -5,8 +5,9 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { readCommittedCounter, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
-import { changeEntry, newestEntry } from '#core/shards/moves/change.pg.ts';
-import type { MovePhase } from '#core/shards/moves/move.pg.ts';
+import { changeEntry } from '#core/shards/moves/change.ts';
+import type { MovePhase } from '#core/shards/moves/move.ts';
+import { newestEntry, shardsOn } from '#core/shards/moves/shards.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
@@ -60,7 +61,7 @@ test('a repeated request is acknowledged by the replicas, even if the gateway ha
   const from = await newestEntry(nodes, place);
   await send();
   const to = { replicas: from.replicas, next: null };
-  await changeEntry({ nodes, from, to });
+  await changeEntry(shardsOn(nodes), { from, to });
   expect(await send()).toMatchObject(acknowledged);
 });
 
@@ -86,9 +87,11 @@ test('a row that is not copied yet is read at quorum in a cluster that has purge
   let phase: MovePhase | null = null;
   const stop = new AbortController();
   const moving = moveShard({
-    ...movingOptions(cluster, { ...first('purged'), from: 'n1', to: 'n3' }),
-    signal: stop.signal,
-    keysPerSecond: 200,
+    ...movingOptions(
+      cluster,
+      { ...first('purged'), from: 'n1', to: 'n3' },
+      { signal: stop.signal, keysPerSecond: 200 },
+    ),
     onPhase: async (now) => void (phase = now),
   });
   moving.catch(() => undefined);
@@ -121,7 +124,7 @@ test('a replica that the map names and that has nothing stops nobody, and the sh
   const now = await newestEntry(nodes, place);
   expect(now.replicas).toEqual(['n1', 'n2']);
   // As if n3 had copied the shard and was then restored from a backup.
-  const entry = await changeEntry({ nodes, from: now, to: { replicas: ['n3', 'n2'], next: null } });
+  const entry = await changeEntry(shardsOn(nodes), { from: now, to: { replicas: ['n3', 'n2'], next: null } });
   const isKnown = async () => (await readMap(clients[2]!, 'docs'))[0]!.epoch >= entry.epoch;
   await eventually('n3 has the entry', isKnown, { everyMs: 20 });
   const read = async (id: string) => (await gateway.send('GET', `/v1/collections/docs/vectors/${id}`)).status;
@@ -169,7 +172,7 @@ test('a replica that is no member any more makes room for one that is', async ()
   const place = first('orphaned');
   const from = await newestEntry(nodes, place);
   const to = { replicas: [from.replicas[0]!, 'n9'], next: null };
-  await changeEntry({ nodes, from, to });
+  await changeEntry(shardsOn(nodes), { from, to });
   await eventually('another one has its place', async () => {
     const { replicas, next } = await newestEntry(nodes, place);
     return next === null && replicas.length === 2 && !replicas.includes('n9');
@@ -183,8 +186,7 @@ test('a shard of which one replica is being filled can be moved from the other o
   const { numbered: nodes } = cluster;
   const from = await newestEntry(nodes, first('moved'));
   const to = { replicas: ['n3', 'n2'], next: null };
-  await changeEntry({
-    nodes,
+  await changeEntry(shardsOn(nodes), {
     from,
     to,
   });
@@ -226,7 +228,7 @@ test('a replica that missed a change of the map learns of it even while it copie
   await fill('big', 30_000);
   const big = await newestEntry(nodes, first('big'));
   const less = { replicas: big.replicas.slice(0, 1), next: null };
-  await changeEntry({ nodes, from: big, to: less });
+  await changeEntry(shardsOn(nodes), { from: big, to: less });
   const busy = await eventually('another node is being filled with it', async () => {
     const joining = await Promise.all(nodes.map((_, at) => isJoining(at, big)));
     return nodes.find((_, at) => joining[at]) ?? null;
@@ -244,7 +246,7 @@ test('a replica that missed a change of the map learns of it even while it copie
   );
   const to = { replicas: from.replicas, next: null };
 
-  const { epoch } = await changeEntry({ nodes: cut, from, to });
+  const { epoch } = await changeEntry(shardsOn(cut), { from, to });
   await eventually(
     'it has the new entry',
     async () => (await readMap(cluster.clients[at]!, 'small'))[at]!.epoch === epoch,
@@ -259,7 +261,7 @@ test('a requested move interrupts the copy of a missing replica, which then cont
   await gateway.send('DELETE', '/v1/collections/big');
   await createSharded(cluster, 'urgent', { shards: 1 });
   const from = await newestEntry(nodes, first('interrupted'));
-  await changeEntry({ nodes, from, to: { replicas: ['n1'], next: null } });
+  await changeEntry(shardsOn(nodes), { from, to: { replicas: ['n1'], next: null } });
   const begun = await eventually('the copy has begun', async () => {
     const entry = await newestEntry(nodes, from);
     return entry.next === null ? null : entry;

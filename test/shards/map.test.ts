@@ -5,8 +5,9 @@ import pg from 'pg';
 import { goldenRangeShards, goldenSplitPoints } from '#core/model/placement/golden-split-points.testing.ts';
 import { requestError } from '#core/postgres/request-error.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { changeEntry } from '#core/shards/moves/change.pg.ts';
+import { changeEntry } from '#core/shards/moves/change.ts';
 import { adoptEntries } from '#core/collections/shard-map.pg.ts';
+import { shardsOn } from '#core/shards/moves/shards.pg.ts';
 import { listeningLogger, testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { CollectionPass } from '#core/replication/verify/collection-pass.pg.ts';
@@ -265,7 +266,7 @@ test('a gateway whose map is old is refused by the node, takes the new map and g
   await write('stale', [{ id: 'a', embedding: [1, 2, 3] }]);
   const entry = map[shardOf('a', testDefinition)]!;
   const at = cluster.nodes.findIndex(({ name }) => name === entry.replicas[0]);
-  await changeEntry({ nodes: cluster.numbered, from: entry, to: entry });
+  await changeEntry(shardsOn(cluster.numbered), { from: entry, to: entry });
   const refused = cluster.clients[at]!.query('select pgquorum.check_shards($1, $2, $3)', [
     'stale',
     [entry.shard],
@@ -278,8 +279,8 @@ test('a gateway whose map is old is refused by the node, takes the new map and g
   expect(await adoptEntries(cluster.clients[at]!, entry.replicas[0]!, [entry])).toEqual([]);
 });
 
-test('a collection may refuse writes by SQL where the shard is not held', async () => {
-  const map = await createSharded(cluster, 'strict', { nonHostWrites: 'refuse' });
+test('a collection refuses writes by SQL where the shard is not held', async () => {
+  const map = await createSharded(cluster, 'strict', {}, 'refuse');
   const { replicas } = map[shardOf('a', testDefinition)]!;
   for (const [place, node] of cluster.nodes.entries()) {
     const written = cluster.clients[place]!.query(
@@ -298,7 +299,7 @@ test('a collection may refuse writes by SQL where the shard is not held', async 
 });
 
 test('an entry is changed while there is always somebody who writes the shard', async () => {
-  const map = await createSharded(cluster, 'busy', { nonHostWrites: 'refuse' });
+  const map = await createSharded(cluster, 'busy', {}, 'refuse');
   const from = map[0]!;
   const keys = vectors(1000).flatMap(({ id }) => (shardOf(id, testDefinition) === from.shard ? [id] : []));
   const { url } = cluster.nodes.find(({ name }) => name === from.replicas[0])!;
@@ -324,8 +325,7 @@ test('an entry is changed while there is always somebody who writes the shard', 
   const writing = Promise.all([writer(0), writer(1)]);
   await eventually('both write', () => writes.every((count) => count > 0));
   const { replicas, next } = from;
-  const changed = await changeEntry({
-    nodes: cluster.numbered,
+  const changed = await changeEntry(shardsOn(cluster.numbered), {
     from,
     to: { replicas, next },
   }).finally(() => (isOver = true));

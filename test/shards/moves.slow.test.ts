@@ -5,10 +5,11 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { changeEntry, newestEntry } from '#core/shards/moves/change.pg.ts';
+import { changeEntry } from '#core/shards/moves/change.ts';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
 import type { MoveArguments } from '#core/shards/moves/jobs.pg.ts';
-import { cancelMove, type MovePhase } from '#core/shards/moves/move.pg.ts';
+import { cancelMove, type MovePhase } from '#core/shards/moves/move.ts';
+import { newestEntry, shardsOn } from '#core/shards/moves/shards.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
@@ -204,7 +205,7 @@ test('a move that is cancelled leaves the map as it was, and nothing on the node
     },
   });
   await expect(ending).rejects.toBe(killed);
-  await cancelMove({ nodes: cluster.numbered, move: args });
+  await cancelMove({ shards: shardsOn(cluster.numbered), move: args });
   await untilPlaced(cluster, 'cancelled');
   const [after] = await cluster.map('cancelled');
   expect(after).toMatchObject({ replicas: entry!.replicas, next: null });
@@ -216,8 +217,7 @@ test('of two changes of one entry one is done, and a node that was left out take
   const place = { collection: 'raced', shard: 0 as ShardNumber };
   const from = await newestEntry(cluster.numbered, place);
   const change = () =>
-    changeEntry({
-      nodes: cluster.numbered,
+    changeEntry(shardsOn(cluster.numbered), {
       from,
       to: { replicas: from.replicas, next: null },
     });

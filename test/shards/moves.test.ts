@@ -3,6 +3,7 @@
  * test/shards/moves.slow.test.ts.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { Paces } from '#core/platform/bandwidth/pace.ts';
@@ -10,7 +11,6 @@ import { Mover, type MoverOptions } from '#core/shards/moves/mover.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { shardedCluster, createSharded, holdersOf, untilPlaced, type ShardedCluster } from './sharded.ts';
-import { movingOptions } from './moving.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
@@ -34,7 +34,7 @@ test('a write by SQL where the shard is not held reaches the replicas, and then 
 
 test('a gateway makes such collections and moves their shards, and refuses what makes no sense', async () => {
   const { gateway, clients } = cluster;
-  const body = { dimension: 3, shards: 2, replicationFactor: 2, index: { type: 'none' } };
+  const body = { dimension: 3, shards: 2, nonHostWrites: 'accept', replicationFactor: 2, index: { type: 'none' } };
   expect(await gateway.send('PUT', '/v1/collections/asked', { body })).toMatchObject({
     status: 201,
     body: { definition: { replicationFactor: 2 } },
@@ -101,7 +101,10 @@ test('a move waits for a more urgent task, and takes the lease away from a less 
   const move = { collection: 'ranked', shard: 0, from: 'n1', to: 'n3' };
   const moverFor = (task: MoverOptions['task']) =>
     new Mover({
-      ...movingOptions(cluster, move),
+      cluster: cluster.name,
+      nodes: cluster.numbered,
+      logger: createLogger({ app: 'test', level: 'silent' }),
+      signal: new AbortController().signal,
       task,
       owner: 'test',
       placement: { placement: 'rendezvous', virtualNodes: 150 },

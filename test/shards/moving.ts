@@ -1,21 +1,24 @@
 /** Moves shards in a test cluster without a job. */
 import { createLogger } from '#core/platform/observability/logger.ts';
+import { shardCopier, shardsOn, type CopierSettings } from '#core/shards/moves/shards.pg.ts';
 import type { ShardChange } from '#core/shards/plan/planner.ts';
-import { awaitCleaning, switchShard, type MoveOptions } from '#core/shards/moves/move.pg.ts';
+import { awaitCleaning, switchShard, type MoveOptions } from '#core/shards/moves/move.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 const silent = createLogger({ app: 'test', level: 'warn', write: () => undefined });
 
 /** Options for a new move that the first node proposes. */
+const { signal } = new AbortController();
+
 export const movingOptions = (
   { name: cluster, numbered: nodes }: Cluster,
   move: ShardChange,
+  copying: Partial<CopierSettings> = {},
 ): MoveOptions => ({
-  cluster,
-  nodes,
+  shards: shardsOn(nodes),
+  copier: shardCopier({ cluster, nodes, logger: silent, signal, ...copying }),
   move,
-  logger: silent,
-  signal: new AbortController().signal,
+  signal: copying.signal ?? signal,
   copied: null,
   onPhase: () => Promise.resolve(),
 });

@@ -89,7 +89,7 @@ test('a rebalance and a move survive kills under load, and searches miss nothing
   const nodes = cluster.servers.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
   const replicas = Array.from({ length: definition.shards }, () => ['n1', 'n2', 'n3']);
   await eventually('the collection exists', () =>
-    createCollection({ nodes, name: 'docs', definition, replicas }).then(() => true),
+    createCollection({ nodes, name: 'docs', definition, place: () => replicas }).then(() => true),
   );
   await cluster.query(
     0,

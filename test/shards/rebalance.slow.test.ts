@@ -4,10 +4,11 @@
  */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { createCollection } from '#core/schema/create/change.pg.ts';
+import { shardsOn } from '#core/shards/moves/shards.pg.ts';
 import type { RebalancePlan } from '#core/shards/plan/plan.ts';
 import { decideOn, newestTopology } from '#core/cluster/control/store.pg.ts';
 import { storing } from '#core/shards/plan/state.ts';
-import { changeEntry } from '#core/shards/moves/change.pg.ts';
+import { changeEntry } from '#core/shards/moves/change.ts';
 import { RebalanceSurvey } from '#core/shards/rebalance/survey.pg.ts';
 import { startJob } from '#core/jobs/job-store.pg.ts';
 import { isFinished, type JobView } from '#core/jobs/job.ts';
@@ -35,7 +36,7 @@ async function uneven(name: string, shards: number, rows: number): Promise<void>
     nodes: cluster.addresses(),
     name,
     definition: { ...testDefinition, shards, replicationFactor: 2 },
-    replicas: Array.from({ length: shards }, () => ['n1', 'n2']),
+    place: () => Array.from({ length: shards }, () => ['n1', 'n2']),
   });
   made.push(name);
   await cluster.clients[0]!.query(
@@ -100,7 +101,7 @@ test('a rebalance takes the place of one whose job is gone, and undoes the move 
   made.push('left');
   await decideOn(nodes, storing(await newestTopology(nodes), 'rebalance-job', { job: 'gone', ended: false }));
   const [from] = await cluster.map('left');
-  await changeEntry({ nodes, from: from!, to: { replicas: ['n1', 'n2'], next: ['n3', 'n2'] } });
+  await changeEntry(shardsOn(nodes), { from: from!, to: { replicas: ['n1', 'n2'], next: ['n3', 'n2'] } });
   expect(await ended(await started())).toMatchObject({ state: 'done', result: { moved: 0 } });
   expect((await cluster.map('left'))[0]).toMatchObject({ replicas: ['n1', 'n2'], next: null });
 });

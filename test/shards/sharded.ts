@@ -11,18 +11,23 @@ export type ShardedCluster = Cluster & { readonly clients: readonly pg.Client[] 
 /** Four nodes, and a session of a user on each. */
 export async function shardedCluster(options: ClusterOptions = {}): Promise<ShardedCluster> {
   const cluster = await startCluster({ count: 4, ...options });
-  return Object.assign(cluster, {
-    clients: await Promise.all(cluster.places.map((at) => cluster.session(at))),
-  });
+  const clients = await Promise.all(cluster.places.map((at) => cluster.session(at)));
+  for (const client of clients) await client.query('set pgquorum.scope = node');
+  return Object.assign(cluster, { clients });
 }
 
-/** By default, each shard is on two nodes. */
+/** By default, each shard is on two nodes, and SQL may write it on every node. */
 export async function createSharded(
   cluster: Cluster,
   name: string,
   definition?: Partial<CollectionDefinition>,
+  nonHostWrites: 'accept' | 'refuse' = 'accept',
 ): Promise<ShardMap> {
-  await cluster.create(name, { replicationFactor: 2, ...definition });
+  await cluster.create(name, {
+    replicationFactor: 2,
+    ...(nonHostWrites === 'accept' && { nonHostWrites }),
+    ...definition,
+  });
   // A node that is slow to answer is passed over, and catches up. The gateway does not know of that at once.
   await eventually(`every node has ${name}`, async () =>
     (await cluster.everywhere(`select from pgquorum.collection where name = '${name}'`)).every(

@@ -164,7 +164,7 @@ const banned: readonly Banned[] = [
     pattern: /\bswitchShard\(/,
     instead: 'a goal for the Mover of shards/moves/mover.pg.ts, which holds the lease',
     where: product,
-    except: /shards\/moves\/(move|mover)\.pg\.ts$/,
+    except: /shards\/moves\/(move|mover\.pg)\.ts$/,
     broken: inProduct('await switchShard(options);'),
   },
   {

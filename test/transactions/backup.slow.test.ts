@@ -186,7 +186,7 @@ const available = !('missing' in found);
       nodes: cluster.nodes.map(({ address }) => address),
       name: 'bank',
       definition: { ...testDefinition, replicationFactor: 2 },
-      replicas: Array.from({ length: testDefinition.shards }, (_, shard) => pairs[shard % 3]!),
+      place: () => Array.from({ length: testDefinition.shards }, (_, shard) => pairs[shard % 3]!),
     });
     const gateway = held.use(await startGateway({ nodes: servers.nodes, cluster: 'bank', env }));
     operations = held.adopt(await openOperations(settings, logger), (one) => one.close());

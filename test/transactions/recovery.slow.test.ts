@@ -85,7 +85,7 @@ beforeAll(async () => {
     ['pairs', shards.map(() => ['n2', 'n3'])],
   ] as [string, string[][]][]) {
     const definition = { ...testDefinition, replicationFactor: replicas[0]!.length };
-    await createCollection({ nodes: addresses(), name, definition, replicas });
+    await createCollection({ nodes: addresses(), name, definition, place: () => replicas });
   }
   replicator = app('replicator');
   replicator.process.start();

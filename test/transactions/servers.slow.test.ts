@@ -96,7 +96,7 @@ describe('without prepared transactions', () => {
       nodes: settings().nodes!,
       name: 'parts',
       definition: { ...testDefinition, replicationFactor: 1 },
-      replicas: Array.from({ length: testDefinition.shards }, (_, shard) => [`n${(shard % 3) + 1}`]),
+      place: () => Array.from({ length: testDefinition.shards }, (_, shard) => [`n${(shard % 3) + 1}`]),
     });
     expect(await severities()).toEqual(['warning', 'warning', 'warning']);
   });

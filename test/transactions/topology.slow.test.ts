@@ -4,7 +4,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/gl
 import { uninstall } from '#core/membership/uninstall/uninstall.pg.ts';
 import { hasRetryCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { readCommittedCounter } from '#core/replication/purging/horizon.pg.ts';
-import { cancelMove, switchShard, type MoveOptions } from '#core/shards/moves/move.pg.ts';
+import { cancelMove, switchShard, type MoveOptions } from '#core/shards/moves/move.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';

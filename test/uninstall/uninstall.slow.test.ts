@@ -177,7 +177,7 @@ test('it refuses a collection in parts, and with force it changes only the liste
   await using cluster = await foundTestCluster({ count: 2 });
   const nodes = addressesOf(cluster);
   const definition = { ...testDefinition, shards: 2, replicationFactor: 1 };
-  await createCollection({ nodes, name: 'docs', definition, replicas: [['n1'], ['n2']] });
+  await createCollection({ nodes, name: 'docs', definition, place: () => [['n1'], ['n2']] });
   await expect(uninstall({ nodes, cluster: cluster.cluster })).rejects.toMatchObject({
     extra: { reason: 'partial' },
     detail: expect.stringMatching(/holds only 1 of the 2 shards.*remove nodes until the cluster has 1/),

@@ -166,7 +166,7 @@ const failures: Readonly<
     isCancelled: true,
   },
   'expects other nodes': {
-    options: { expected: [{ kind: 'members', names: ['n1', 'unknown'] }] },
+    options: { expected: [{ kind: 'members', collection: 'docs', names: ['n1', 'unknown'] }] },
     reason: { code: 'PQ020' },
   },
   'has an outdated model': {

@@ -129,6 +129,8 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     metrics,
     paces,
     nodesChanged,
+    sources: new Map(),
+    edgesChanged: () => supervisor.edgesChanged(),
     tooOld,
     view,
   };

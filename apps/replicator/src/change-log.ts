@@ -49,6 +49,7 @@ export function openWal(
     sole: true, // the lock of an edge or a feed ensures this
     confirmed: true,
     publication: start.source.publication,
+    kind: start.source.kind,
     transactionBytesMax: settings.transactionBytesMax,
     pace,
     ...(feeds ? { keepsBefore: true, fallback: elsewhereOf({ nodes, logger }, origin) } : { deltas: true }),

@@ -4,6 +4,7 @@
  */
 import type pg from 'pg';
 import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
+import { dropClosedSlots } from '#core/cluster/control/sources.pg.ts';
 import { followPartitions, repartitioned } from '#core/collections/partitions.pg.ts';
 import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
 import { pruneMarkers } from '#core/cluster/transactions/markers.pg.ts';
@@ -39,6 +40,7 @@ export const runHousekeeping =
           forgotAt = monotonicMs();
         }
         await publish(client, logger);
+        await dropClosedSlots(client);
         for (const collection of await repartitioned(client)) await follow(address, collection, logger);
         await correct(client, logger);
         await reconcileDumpRights(client);

@@ -1,4 +1,5 @@
 /** The work of each kind of job. */
+import { resizeWork } from '#core/membership/resize/resize-work.pg.ts';
 import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { attachWork } from '#core/schema/attach/attach-job.pg.ts';
 import { attachSchemaWork } from '#core/schema/whole/job.pg.ts';
@@ -14,9 +15,11 @@ import { indexJob, indexWork } from '#core/schema/ddl/index-job.pg.ts';
 import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
 import { ddlWork } from '#core/schema/ddl/ddl-job.pg.ts';
 import { addReplicaWork } from '#core/membership/joining/add-work.pg.ts';
-import { addReplicaJob, removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
-import { removeReplicaWork } from '#core/membership/leaving/remove-work.pg.ts';
+import { addReplicaJob, removeReplicaJob, resizeJob } from '#core/cluster/topology/replica-request.ts';
+import { removeReplicaWork, type RemoveWorkOptions } from '#core/membership/leaving/remove-work.pg.ts';
 import {
+  changeFactorJob,
+  changeFactorWork,
   moveJob,
   moveWork,
   rebalanceJob,
@@ -49,8 +52,17 @@ export function jobWorks(r: Replication): JobWorks {
     logger,
     onChanged: (job, count) => r.metrics.rowsChanged.inc(job, count),
   });
+  const ofKafka: Partial<RemoveWorkOptions> = {
+    readToEnd: (...what) => readTopicToEnd({ settings }, ...what),
+    deleteTopics: (node) => deleteTopicsOf({ settings }, node),
+  };
+  const works = {
+    add: addReplicaWork(needs, settings.pgBin),
+    takeShards: takeShardsWork(shards),
+    remove: removeReplicaWork({ ...shards, ...(log === 'kafka' && ofKafka) }),
+  };
   return {
-    ...addReplicaJob.runBy(addReplicaWork(needs, settings.pgBin)),
+    ...addReplicaJob.runBy(works.add),
     ...attachJob.runBy(attachWork({ cluster, logger, paces })),
     ...attachSchemaJob.runBy(attachSchemaWork({ cluster, logger, paces, pgBin: settings.pgBin })),
     ...backupJob.runBy(backupWork({ settings, logger })),
@@ -61,19 +73,11 @@ export function jobWorks(r: Replication): JobWorks {
     ...indexJob.runBy(indexWork),
     ...moveJob.runBy(moveWork(shards)),
     ...preflightJob.runBy(preflightWork(needs)),
-    ...removeReplicaJob.runBy(
-      removeReplicaWork({
-        ...shards,
-        ...(log === 'kafka'
-          ? {
-              readToEnd: (...what) => readTopicToEnd({ settings }, ...what),
-              deleteTopics: (node) => deleteTopicsOf({ settings }, node),
-            }
-          : {}),
-      }),
-    ),
+    ...removeReplicaJob.runBy(works.remove),
+    ...resizeJob.runBy(resizeWork(works)),
+    ...changeFactorJob.runBy(changeFactorWork(shards)),
     ...rebalanceJob.runBy(rebalanceWork(shards)),
-    ...takeShardsJob.runBy(takeShardsWork(shards)),
+    ...takeShardsJob.runBy(works.takeShards),
     ...bulkDecisionJob.runBy(bulkDecisionWork(settings)),
     ...restoreJob.runBy(restoreWork({ settings, logger })),
     ...syncJob.runBy(syncWork()),

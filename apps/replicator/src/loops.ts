@@ -2,6 +2,7 @@
  * The list of everything that a replicator does continuously. `everyMs` is the pause between two rounds of an idle
  * loop; 0 means that the loop waits for changes instead. After an error a loop is restarted (supervisor.ts).
  */
+import { watchSources } from '#core/cluster/control/sources.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { until, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -111,6 +112,16 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     run: reconcileTopology,
   },
   {
+    name: 'sources',
+    alone: true,
+    everyMs: 500,
+    does: 'starts and stops the edges into the node when its peers change',
+    run:
+      ({ sources, edgesChanged }) =>
+      (schedule, { name, address }) =>
+        watchSources(address, (found) => (sources.set(name, found), edgesChanged()), schedule),
+  },
+  {
     name: 'leases',
     everyMs: 500,
     does: 'while the node leads: ends the leases of processes that are gone',
@@ -218,7 +229,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   {
     name: 'rebalance',
     everyMs: 2000,
-    does: 'while the node leads: adds missing replicas, and plans a rebalance when the nodes have changed',
+    does: 'while the node leads: closes unneeded edges, adds missing replicas, and plans a rebalance when the nodes have changed',
     run: rebalanceShards,
   },
   {
@@ -301,7 +312,7 @@ const ofWitness: readonly Kind<[TopologyNode]>[] = [
   },
 ];
 
-/** One loop per origin and served node. */
+/** One loop per served node and peer. */
 const ofEdge: readonly Kind<[origin: ClusterNode, target: ClusterNode]>[] = [
   { name: 'edge', alone: true, everyMs: 0, does: "applies the origin's change log", run: applyChanges },
   { name: 'resync', alone: true, everyMs: 1000, does: 'copies what the edge has missed', run: copyMissed },
@@ -319,9 +330,14 @@ export const servedOf = <T extends { readonly name: string }>(
 export function wantedLoops(r: Replication): Map<string, LoopOptions> {
   const { nodes, served } = r;
   const edges = served.flatMap((target) =>
-    nodes.flatMap((origin): [ClusterNode, ClusterNode][] =>
-      origin.number === target.number ? [] : [[origin, target]],
-    ),
+    (r.sources.get(target.name) ?? []).flatMap((source) => {
+      const origin = nodes.find(({ name }) => name === source.origin);
+      const loops = origin === undefined ? [] : loopsOf(r, ofEdge, [[origin, target]]);
+      return loops.map(([key, loop]): [string, LoopOptions] => [
+        `${key} ${source.since} ${source.kind}`,
+        loop,
+      ]);
+    }),
   );
   const ownNodes = served.map((node): [ClusterNode] => [node]);
   const witnesses = servedOf(witnessesOf(r.topology), r.settings).map((one): [TopologyNode] => [one]);
@@ -329,7 +345,7 @@ export function wantedLoops(r: Replication): Map<string, LoopOptions> {
     ...loopsOf(r, ofProcess, [[]]),
     ...loopsOf(r, ofNode, ownNodes),
     ...loopsOf(r, ofWitness, witnesses),
-    ...loopsOf(r, ofEdge, edges),
+    ...edges,
   ]);
 }
 

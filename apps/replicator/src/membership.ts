@@ -1,6 +1,6 @@
 /** The loops that keep a node in its cluster, configured by the settings. */
 import { runFinishJoin } from '#core/membership/joining/finish-join.pg.ts';
-import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
+import { removeReplicaJob, resizeJob } from '#core/cluster/topology/replica-request.ts';
 import { watchReturned } from '#core/membership/identity/returned.pg.ts';
 import { runAutomaticRebalance } from '#core/shards/rebalance/automatic.pg.ts';
 import { runShardUpkeep } from '#core/shards/moves/upkeep.pg.ts';
@@ -129,7 +129,7 @@ export const rebalanceShards: NodeLoop = (r) => (schedule, node) =>
 /** The number of jobs that one process runs at once for one node. */
 const atOnceMax = 2;
 /** These jobs may wait for an unreachable node: they continue when it is back, or removed. */
-const awaited = [removeReplicaJob.kind];
+const awaited = [removeReplicaJob.kind, resizeJob.kind];
 const ofApplications = [deleteRowsJob.kind, patchRowsJob.kind];
 
 export const runNodeJobs: NodeLoop = (r) => {

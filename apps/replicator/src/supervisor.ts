@@ -22,6 +22,7 @@ export class Supervisor {
   readonly #stopping = new AbortController();
   #isStale = false;
   #reconciling: Promise<void> | null = null;
+  #following = Promise.resolve();
   #reporter: ProcessReporter | undefined;
   #stopped: Promise<void> | undefined;
 
@@ -43,8 +44,8 @@ export class Supervisor {
       .catch((err: unknown) => r.logger.error({ err }, 'the loops did not stop cleanly'));
   }
 
-  #startLoops(): void {
-    for (const [key, options] of wantedLoops(this.#replication))
+  #startLoops(wanted = wantedLoops(this.#replication)): void {
+    for (const [key, options] of wanted)
       if (!this.#loops.has(key)) this.#loops.set(key, new Loop(this.#replication, options));
   }
 
@@ -54,6 +55,23 @@ export class Supervisor {
     this.#reconciling ??= this.#reconcile().finally(() => (this.#reconciling = null));
   }
 
+  /** The peers of a served node have changed. */
+  edgesChanged(): void {
+    void this.#follow();
+  }
+
+  /** Stops the loops that are no longer wanted, and then starts the new ones. Calls take turns. */
+  #follow(): Promise<void> {
+    const follow = async (): Promise<void> => {
+      const wanted = wantedLoops(this.#replication);
+      const gone = [...this.#loops].filter(([key]) => !wanted.has(key));
+      await Promise.all(gone.map(([, loop]) => loop.stop()));
+      for (const [key] of gone) this.#loops.delete(key);
+      if (!this.#stopping.signal.aborted) this.#startLoops(wanted);
+    };
+    return (this.#following = this.#following.then(follow));
+  }
+
   stop(): Promise<void> {
     return (this.#stopped ??= this.#stop());
   }
@@ -61,6 +79,7 @@ export class Supervisor {
   async #stop(): Promise<void> {
     this.#stopping.abort();
     await this.#reconciling;
+    await this.#following;
     await Promise.all([...this.#loops.values()].map((loop) => loop.stop()));
     await this.#reporter?.stop();
     await this.#replication.view.close();
@@ -96,11 +115,7 @@ export class Supervisor {
       Object.assign(r, { nodes, served: servedOf(nodes, r.settings) });
       r.view = new ClusterView(r);
     }
-    const wanted = wantedLoops(r);
-    const gone = [...this.#loops].filter(([key]) => !wanted.has(key));
-    await Promise.all(gone.map(([, loop]) => loop.stop()));
-    for (const [key] of gone) this.#loops.delete(key);
-    this.#startLoops();
+    await this.#follow();
     if (r.view !== oldView) await oldView.close();
   }
 }

@@ -1,4 +1,5 @@
 /** The shared dependencies of all loops, and the token under which they are injected. */
+import type { WantedSource } from '#core/cluster/control/sources.pg.ts';
 import type { Paces } from '#core/platform/bandwidth/pace.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
@@ -29,6 +30,9 @@ export interface Replication {
   readonly opening: FoundOptions;
   /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. */
   readonly nodesChanged: () => void;
+  /** The sources of each served node, by its name. Call `edgesChanged` after a change. */
+  readonly sources: Map<string, readonly WantedSource[]>;
+  readonly edgesChanged: () => void;
   /** Resolves if the cluster gets a version that this program does not know. All loops then stop. */
   readonly tooOld: PromiseWithResolvers<PgquorumError>;
 

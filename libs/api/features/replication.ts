@@ -1,6 +1,6 @@
 /** Replication: its state, its limits, its replicas, and checks. */
 import { z } from 'zod';
-import { addRequest } from '#core/cluster/topology/replica-request.ts';
+import { addRequest, resizeRequest } from '#core/cluster/topology/replica-request.ts';
 import type { ReplicaView } from '#core/health/status/replica-status.ts';
 import type { Edge } from '#core/health/status/status.ts';
 import type { LimitsView } from '#core/platform/bandwidth/limits.ts';
@@ -160,6 +160,17 @@ export const replicationOperations = operations('replication', {
     needs: ['cluster:admin'],
     audit: { action: 'replicas.add', fields: ['name'] },
     body: addRequest.meta({ id: 'NewReplica' }),
+    answers: accepted,
+  },
+  resize: {
+    summary: 'Adds or removes several nodes, and moves the shards once.',
+    guide: 'operating/scaling.md#growing-and-shrinking',
+    http: 'POST /v1/replication/resize',
+    rpc: 'Replication/Resize',
+    client: 'replication.resize',
+    needs: ['cluster:admin'],
+    audit: { action: 'replicas.resize', fields: ['giveShards', 'remove'] },
+    body: resizeRequest.meta({ id: 'ResizeRequest' }),
     answers: accepted,
   },
   removeReplica: {

@@ -63,7 +63,7 @@ const step = z
     replicas: z.array(z.string()).describe('The replicas before this step.'),
     rows: z.int(),
     bytes: z.int(),
-    cause: z.enum(['failure', 'zones', 'balance']),
+    cause: z.enum(['failure', 'zones', 'sets', 'balance']),
     reason: z.string(),
   })
   .meta({ id: 'RebalanceStep' });

@@ -5,6 +5,7 @@
 import type { LeaseReader } from '#core/cluster/leases/reader.ts';
 import { Breaker } from '#core/cluster/nodes/breaker.ts';
 import { inOrderOf, type RoutedNode, type RoutedNodes } from '#core/cluster/nodes/routed-node.ts';
+import { newReplicas } from '#core/cluster/topology/replica-sets.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
@@ -36,6 +37,7 @@ import { failureTimeoutMs, MemoryControl } from './control.ts';
 const logger = createLogger({ app: 'simulation', level: 'silent' });
 const lostConnection = Object.assign(new Error('the connection was lost'), { code: 'ECONNRESET' });
 
+const placementSettings = { placement: 'rendezvous', virtualNodes: 1 } as const;
 const settings: TransactionSettings = {
   consistencyLevel: 'quorum',
   failureTimeoutMs,
@@ -68,20 +70,22 @@ export class MemoryCluster {
     this.control = new MemoryControl(this.stores, this);
     this.#placement = new ShardPlacement(
       this.stores.map(({ name, number }) => ({ name, number, address: { zone: name, weight: 1 } })),
-      { placement: 'rendezvous', virtualNodes: 1 },
+      placementSettings,
     );
   }
 
   create(name: string, given: Partial<CollectionDefinition> = {}): CollectionRow {
     const definition = { ...testDefinition, shards: 4, ...given };
     const { shards, replicationFactor } = definition;
-    const map = this.#placement.newReplicas({ name, definition }).map((replicas, shard) => ({
-      collection: name,
-      shard: shard as ShardNumber,
-      epoch: 1,
-      next: null,
-      replicas,
-    }));
+    const map = newReplicas(this.control.topology, { name, definition }, placementSettings).map(
+      (replicas, shard) => ({
+        collection: name,
+        shard: shard as ShardNumber,
+        epoch: 1,
+        next: null,
+        replicas,
+      }),
+    );
     const table = {
       collection: name,
       schema: 'public',

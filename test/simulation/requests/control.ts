@@ -6,6 +6,7 @@
  * There is one log. A node can use it only while it reaches a majority, so the others keep outdated leases and
  * decisions. The product's own state machine decides about transactions.
  */
+import { withEdges } from '#core/cluster/topology/edges.ts';
 import { noLeases, type Lease } from '#core/cluster/topology/lease-state.ts';
 import {
   livenessNamed,
@@ -54,6 +55,8 @@ export class MemoryControl {
           member: number,
           number,
           name,
+          zone: name,
+          weight: 1,
           role: 'voter',
           votes: true,
           joining: null,
@@ -76,10 +79,15 @@ export class MemoryControl {
     );
   }
 
+  get topology(): Topology {
+    return this.#log.topology;
+  }
+
   /** Every node has the collection at once. */
   create({ name, epoch, table, definition, map = [] }: CollectionRow): void {
     const decided = { name, epoch, revision: 1, live: { table, definition, map, statements: [] } };
-    this.#decide({ collections: withEntry(this.#log.topology.collections, name, decided) });
+    const collections = withEntry(this.topology.collections, name, decided);
+    this.#decide(withEdges({ ...this.topology, collections }, this.#log.index + 1));
     for (const node of this.nodes) node.follow(this.#log);
   }
 

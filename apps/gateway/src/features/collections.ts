@@ -1,11 +1,14 @@
 /** Serves the operations on collections. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
+import { newReplicas } from '#core/cluster/topology/replica-sets.ts';
+import { shardsFrom } from '#core/model/placement/partitioning.ts';
 import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { parseAttach, parseDetach } from '#core/schema/attach/attach-request.ts';
 import { indexJob, type IndexArguments } from '#core/schema/ddl/index-job.pg.ts';
 import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { changeFactorJob } from '#core/shards/moves/jobs.pg.ts';
 import { readWriters } from '#core/shards/writers/requests.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
@@ -71,7 +74,7 @@ export class CollectionsController {
     const definition = parseDefinition(request, await this.#defaults(name));
     const { created } = await this.directory.create(name, {
       definition,
-      replicas: this.#replicasFor(name, definition),
+      place: (topology) => newReplicas(topology, { name, definition }, this.settings),
       by,
     });
     if (definition.writes === 'leased') await this.#waitUntilOpen(name);
@@ -88,20 +91,21 @@ export class CollectionsController {
       if (hasCode(cause, 'collection_not_found')) return null;
       throw cause;
     });
-    if (there === null) return { shards, strategy, replicationFactor, nodes: this.nodes.serving.length };
+    if (there === null) return { shards, strategy, replicationFactor };
     const { definition } = there;
     return {
       shards: definition.shards,
       // `crdt` cannot be a default, because the request must name the fields.
       strategy: definition.conflicts.strategy === 'crdt' ? strategy : definition.conflicts.strategy,
       replicationFactor: definition.replicationFactor,
-      nodes: definition.replicationFactor === undefined ? 0 : Infinity,
     };
   }
 
-  /** Places the shards on nodes that are not joining. A joining node takes shards when it is active. */
-  #replicasFor(name: string, definition: CollectionDefinition): (readonly string[])[] {
-    return new ShardPlacement(this.nodes.serving, this.settings).newReplicas({ name, definition });
+  /** All nodes for each shard, in their present order. So no shard gets another primary or writer. */
+  #everywhere(name: string, definition: CollectionDefinition): (readonly string[])[] {
+    const placement = new ShardPlacement(this.nodes.all, this.settings);
+    const collection = { name, definition: { writes: definition.writes } };
+    return shardsFrom(definition, 0).map((shard) => placement.replicasOf(collection, shard));
   }
 
   @Serves(api.changeCollection)
@@ -111,12 +115,19 @@ export class CollectionsController {
   ): Promise<Result<'changeCollection'>> {
     await this.directory.change(name, (before) => parseChange(change, before), {
       by: principal,
-      ...(change.readOnly === true && { needsAll: 'a node that is left out would go on taking writes' }),
+      order: (definition) => this.#everywhere(name, definition),
+      ...((change.readOnly === true || change.replicationFactor !== undefined) && {
+        needsAll: 'a node that is left out would go on taking writes',
+      }),
     });
     if (change.writes === 'leased') await this.#waitUntilOpen(name);
     const collection = view(await this.directory.get(name, deadlineIn(defaultTimeoutMs)));
     const parts = indexesToBuild(change, collection.definition);
-    if (parts.length === 0) return collection;
+    const placing =
+      change.replicationFactor === undefined
+        ? undefined
+        : await this.jobs.start(changeFactorJob.request({ collection: name }));
+    if (parts.length === 0) return { ...collection, ...(placing && { job: placing }) };
     const asked: IndexArguments = { collection: name, parts };
     return {
       ...collection,

@@ -6,9 +6,13 @@ import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import {
   addReplicaJob,
   removeReplicaJob,
+  resizeJob,
+  type AddArguments,
   type AddedBy,
   type AddRequest,
+  type AddSecret,
   type RemoveOptions,
+  type ResizeRequest,
 } from '#core/cluster/topology/replica-request.ts';
 import { sealAddress } from '#core/cluster/control/seal-address.ts';
 import { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
@@ -17,6 +21,7 @@ import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { preflightJob } from '#core/membership/preflight/preflight.pg.ts';
+import { invalid } from '#core/platform/requests/fields.ts';
 import { syncJob } from '#core/replication/resync/sync-job.pg.ts';
 import { verifyJob } from '#core/replication/verify/verify-job.pg.ts';
 import { isFinished, jobQuery, type JobView } from '#core/jobs/job.ts';
@@ -51,14 +56,44 @@ export class Replicas {
 
   /** Adds a database to the cluster as a new node. */
   async add(request: AddRequest, added: AddedBy): Promise<JobView> {
-    if ([...this.nodes.all, ...this.nodes.witnesses].some(({ name }) => name === request.name))
-      throw new PgquorumError('node_exists', `node ${request.name}`);
-    refuseLostName(this.nodes.topology, request.name);
+    const { node, secret } = this.#joiner(request, added);
     await this.#checkAlone();
+    return this.jobs.start(addReplicaJob.request(node, secret));
+  }
+
+  #joiner(request: AddRequest, added: AddedBy): { node: AddArguments; secret: AddSecret } {
+    const { name, zone, weight, allow, takesShards } = request;
+    if ([...this.nodes.all, ...this.nodes.witnesses].some((node) => node.name === name))
+      throw new PgquorumError('node_exists', `node ${name}`);
+    refuseLostName(this.nodes.topology, name);
     const others = this.nodes.all.map(({ address }) => address);
-    const { name, zone, weight, allow } = request;
-    const secret = { url: sealAddress(request.url, others) };
-    return this.jobs.start(addReplicaJob.request({ name, zone, weight, allow, ...added }, secret));
+    return {
+      node: { name, zone, weight, allow, ...added, ...(takesShards === false && { withoutShards: 'asked' }) },
+      secret: { url: sealAddress(request.url, others) },
+    };
+  }
+
+  /** Adds or removes several nodes, with one plan for the shards. */
+  async resize({ add = [], giveShards = [], remove = [] }: ResizeRequest, by: string): Promise<JobView> {
+    const names = [...add.map(({ name }) => name), ...giveShards, ...remove];
+    const twice = names.find((name, at) => names.indexOf(name) < at);
+    if (names.length === 0) throw invalid('add, giveShards or remove: name at least one node');
+    if (twice !== undefined) throw invalid(`node ${twice} is named twice`);
+    if (remove.length > 0 && remove.length < names.length)
+      throw invalid('remove: first add the new nodes, and remove the others in a second request');
+    for (const name of [...giveShards, ...remove]) this.#check(name);
+    if (remove.length === this.nodes.all.length)
+      throw new PgquorumError('last_node', `node ${remove.at(-1)}`);
+    const joiners = add.map((request) => this.#joiner(request, { by }));
+    await this.#checkAlone();
+    const given = { add: joiners.map(({ node }) => node), giveShards, remove, by };
+    return this.jobs.start(
+      resizeJob.request(
+        given,
+        joiners.map(({ secret }) => secret),
+      ),
+      ...remove,
+    );
   }
 
   /** Removes a node from the cluster. The node first hands over its data, unless it is permanently lost. */
@@ -80,12 +115,14 @@ export class Replicas {
    * can be removed.
    */
   async #checkAlone(but?: string): Promise<void> {
-    for (const { kind } of [addReplicaJob, removeReplicaJob]) {
+    for (const { kind } of [addReplicaJob, removeReplicaJob, resizeJob]) {
       const { items } = await this.jobs.list(jobQuery({ kind, limit: jobsSeenMax }));
-      for (const job of items) {
+      for (const job of items.filter(({ state }) => !isFinished(state))) {
+        if (kind === resizeJob.kind)
+          throw new PgquorumError('membership_busy', `job ${job.id} resizes the cluster`);
         const adds = kind === addReplicaJob.kind;
         const name = adds ? addReplicaJob.argumentsOf(job).name : removeReplicaJob.argumentsOf(job).node;
-        if (!isFinished(job.state) && !(adds && name === but))
+        if (!adds || name !== but)
           throw new PgquorumError(
             'membership_busy',
             `job ${job.id}: node ${name} is ${adds ? 'added' : 'removed'}`,
@@ -129,6 +166,11 @@ export class ReplicationController {
     return {
       job: await this.replicas.remove(node, { lost, despite: despite ?? null, topics, by: principal }),
     };
+  }
+
+  @Serves(api.resize)
+  async resize(request: Input<'resize'>, { principal }: Call): Promise<Result<'resize'>> {
+    return { job: await this.replicas.resize(request, principal) };
   }
 
   @Serves(api.syncReplica)

@@ -1,5 +1,6 @@
 /** Reads where an edge continues after a start, from pgquorum.progress. */
 import type pg from 'pg';
+import type { EdgeKind } from '../model/names.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { transaction } from '../postgres/transaction.pg.ts';
 
@@ -8,6 +9,7 @@ export interface SourceRow {
   readonly slot: string | null;
   readonly publication: number | null;
   readonly generation: string;
+  readonly kind: EdgeKind;
 }
 
 export interface EdgeStart {
@@ -35,11 +37,12 @@ async function readStartWithin(client: pg.Client, { origin, log }: StartOptions)
     slot: string | null;
     publication: string | null;
     generation: string;
+    kind: EdgeKind;
     readable: boolean;
     started: string;
     problem: string | null;
   }>(
-    `select s.state, s.slot, s.publication::text as publication, s.generation, s.problem,
+    `select s.state, s.slot, s.publication::text as publication, s.generation, s.problem, s.read_kind as kind,
        s.state = 'ready' or s.state = 'resync'
        and exists (select from pgquorum.resync r where r.origin = s.origin and r.log = s.log and r.phase = 'copying') as
        readable,
@@ -65,6 +68,7 @@ async function readStartWithin(client: pg.Client, { origin, log }: StartOptions)
       slot: source.slot,
       publication: source.publication === null ? null : Number(source.publication),
       generation: source.generation,
+      kind: source.kind,
     },
     serverStarted: source.started,
     problem: source.problem,

@@ -1,5 +1,6 @@
 /**
- * Stores the resync state of the edges into a node. An edge has one of three states:
+ * Stores the resync state of the edges into a node. An edge has one of four states:
+ * - `creating`: the edge is decided, and has no position yet.
  * - `ready`
  * - `resync` in phase `noting`: nothing is read, because no valid position is known.
  * - `resync` in phase `copying`: the log is read from the noted position, and the states of the origin are copied at
@@ -12,6 +13,7 @@
 import type pg from 'pg';
 import type { StatePlace } from '../model/changes/change.ts';
 import { emitEvent } from '../jobs/events/log.pg.ts';
+import type { EdgeKind } from '../model/names.ts';
 import { transaction } from '../postgres/transaction.pg.ts';
 
 export interface SourceId {
@@ -39,6 +41,11 @@ export interface SourceState {
   readonly gap: string;
   /** The slot keeps its name when a node gets another number. */
   readonly slot: string | null;
+  /** The decision that has opened the edge. */
+  readonly since: number;
+  /** As decided, and as the log is read. */
+  readonly kind: EdgeKind;
+  readonly readKind: EdgeKind;
   readonly resync: Resync | null;
   /** Whether there are collections for which changes were missed. */
   readonly missed: boolean;
@@ -55,6 +62,9 @@ export async function readSourceState(
     synced: string;
     gap: string;
     slot: string | null;
+    since: number;
+    kind: EdgeKind;
+    read_kind: EdgeKind;
     phase: Resync['phase'] | null;
     reason: string;
     collection: string | null;
@@ -66,7 +76,7 @@ export async function readSourceState(
   }>({
     name: 'source state',
     text: `select s.state, s.synced::text, s.gap, s.slot, r.phase, r.reason, r.collection, r.shard, r.after_key,
-      r.copied::text, r.started_at::text,
+      r.copied::text, r.started_at::text, s.since::float8, s.kind, s.read_kind,
        exists (select from pgquorum.pause p where p.origin = s.origin and p.missed) as missed
      from pgquorum.source s left join pgquorum.resync r on r.origin = s.origin and r.log = s.log and s.state = 'resync'
      where s.origin = $1 and s.log = $2`,
@@ -93,6 +103,9 @@ export async function readSourceState(
     synced,
     gap,
     slot,
+    since: row.since,
+    kind: row.kind,
+    readKind: row.read_kind,
     missed,
     resync:
       phase === null ? null : { phase, reason, cursor, copied: Number(copied), startedAt: row.started_at },
@@ -164,6 +177,26 @@ export interface MarkedPosition {
   readonly gap?: string;
 }
 
+/** Call this in a transaction. */
+export async function storePosition(
+  client: Client,
+  { origin, log }: SourceId,
+  noted: MarkedPosition,
+): Promise<void> {
+  await client.query('delete from pgquorum.progress where origin = $1 and log = $2', [origin, log]);
+  await client.query(
+    'insert into pgquorum.progress (origin, log, stream, position) select $1, $2, n.stream, n.position ' +
+      'from unnest($3::int[], $4::bigint[]) n(stream, position)',
+    [origin, log, [...noted.positions.keys()], [...noted.positions.values()].map(String)],
+  );
+  await client.query(
+    `update pgquorum.source set slot = $3, publication = $4, generation = $5, gap = coalesce($6, gap),
+        synced = synced + 1, problem = null, problem_since = null
+       where origin = $1 and log = $2`,
+    [origin, log, noted.slot, noted.publication, noted.generation, noted.gap ?? null],
+  );
+}
+
 /**
  * Stores the marked position, from which the log is read from now on, and starts copying. Everything that the origin
  * commits after this position arrives through the log.
@@ -174,18 +207,7 @@ export async function saveMarkedPosition(
   noted: MarkedPosition,
 ): Promise<void> {
   await transaction(client, async () => {
-    await client.query('delete from pgquorum.progress where origin = $1 and log = $2', [origin, log]);
-    await client.query(
-      'insert into pgquorum.progress (origin, log, stream, position) select $1, $2, n.stream, n.position ' +
-        'from unnest($3::int[], $4::bigint[]) n(stream, position)',
-      [origin, log, [...noted.positions.keys()], [...noted.positions.values()].map(String)],
-    );
-    await client.query(
-      `update pgquorum.source set slot = $3, publication = $4, generation = $5, gap = coalesce($6, gap),
-        synced = synced + 1, problem = null, problem_since = null
-       where origin = $1 and log = $2`,
-      [origin, log, noted.slot, noted.publication, noted.generation, noted.gap ?? null],
-    );
+    await storePosition(client, { origin, log }, noted);
     await client.query(
       `update pgquorum.resync set phase = 'copying', collection = null, shard = null, after_key = null, copied = 0,
         written = 0, refused = 0 where origin = $1 and log = $2`,

@@ -53,10 +53,10 @@ export interface CollectionDefinition {
   /** How many nodes hold each shard. The shard map says which ones. Undefined: every node holds every shard. */
   readonly replicationFactor?: number;
   /**
-   * What happens when an SQL client writes to a shard that its node does not hold. `refuse`: the write fails.
-   * Undefined: the node keeps the write until the replicas have it.
+   * What happens when an SQL client writes to a shard that its node does not hold. Undefined: the write fails.
+   * `accept`: the node keeps the write until the replicas have it. All nodes then need full edges.
    */
-  readonly nonHostWrites?: 'refuse';
+  readonly nonHostWrites?: 'accept';
   /** The consistency level of writes that do not name one. */
   readonly consistency?: Consistency;
   /** Gateways write and read on the primary of a shard, even if another replica is in their zone. */
@@ -105,7 +105,8 @@ export interface CollectionTable {
   readonly key: readonly KeyColumn[];
   readonly shards: number;
   readonly partitioning?: RangePartitioning | undefined;
-  readonly nonHostWrites?: 'refuse' | undefined;
+  /** Set if the collection has a replication factor. */
+  readonly nonHostWrites?: 'accept' | 'refuse' | undefined;
   readonly isLeased?: true | undefined;
   readonly isReadOnly?: true | undefined;
   /** As in the definition. */
@@ -121,6 +122,7 @@ export const tableNameOf = ({ schema, table }: Pick<CollectionTable, 'schema' | 
 export const definedInTable = ({
   shards,
   partitioning,
+  replicationFactor,
   nonHostWrites,
   writes,
   readOnly,
@@ -131,7 +133,7 @@ export const definedInTable = ({
 > => ({
   shards,
   ...(partitioning === undefined ? {} : { partitioning }),
-  ...(nonHostWrites === undefined ? {} : { nonHostWrites }),
+  ...(replicationFactor === undefined ? {} : { nonHostWrites: nonHostWrites ?? 'refuse' }),
   ...(writes === 'leased' ? { isLeased: true } : {}),
   ...(readOnly === true ? { isReadOnly: true } : {}),
   ...(attached === undefined ? {} : { attached }),
@@ -229,17 +231,13 @@ export const metricOperators: Readonly<
 };
 
 /** The table of a collection that pgquorum creates: `public.<name>` with a text key. */
-export const ownTable = (
-  collection: string,
-  { shards, partitioning, nonHostWrites }: Partitioned & Pick<CollectionTable, 'nonHostWrites'>,
-): CollectionTable => ({
+export const ownTable = (collection: string, { shards, partitioning }: Partitioned): CollectionTable => ({
   collection,
   schema: 'public',
   table: collection,
   key: [{ name: 'id', type: 'text' }],
   shards,
   ...(partitioning === undefined ? {} : { partitioning }),
-  ...(nonHostWrites === undefined ? {} : { nonHostWrites }),
 });
 
 /** Compares all fields. Their order does not matter. */

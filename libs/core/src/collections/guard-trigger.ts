@@ -34,6 +34,10 @@ export const guardName = '!pgquorum_guard';
 export const guardFunctionName = (table: Pick<CollectionTable, 'collection'>): string =>
   `pgquorum.${quoteName(`guard_${table.collection}`)}`;
 
+/** In a sharded collection, this setting is `on` while an insert runs (trigger.ts). */
+export const insertingSetting = ({ collection }: CollectionTable): string =>
+  `pgquorum.inserting_${collection}`;
+
 /** Condition: a user created the trigger `g`. */
 export const isUsersTriggerSql = String.raw`not g.tgisinternal and g.tgname not like 'pgquorum\_%'
   and g.tgname <> '${guardName}'`;
@@ -43,11 +47,13 @@ export const isUsersTriggerSql = String.raw`not g.tgisinternal and g.tgname not 
  * executions cost nothing. Postgres plans again when the table gets a new trigger, and a trigger cannot be added while
  * somebody writes. `pg_partition_root` is immutable too, so a plain table does not call it for each write.
  */
-export function guardStatements(table: CollectionTable, ownRole: string): string[] {
-  const name = guardFunctionName(table);
+export function guardFunction(table: CollectionTable, ownRole: string): string {
   const target = quoteTable({ schema: table.schema, name: table.table });
-  return [
-    `create or replace function ${name}() returns trigger language plpgsql as $body$
+  const noteInsert =
+    table.nonHostWrites === undefined
+      ? ''
+      : `  if tg_op = 'INSERT' then perform set_config(${quoteText(insertingSetting(table))}, 'on', true); end if;\n`;
+  return `create or replace function ${guardFunctionName(table)}() returns trigger language plpgsql as $body$
 begin
   if session_user = ${quoteText(ownRole)} then
   ${refuseRenamed(table)}    perform from ${target} where not pgquorum.has_own_triggers(${quoteText(target)}::regclass);
@@ -55,9 +61,16 @@ begin
       perform pgquorum.guard_partitions(tg_relid);
     end if;
   end if;
-  return null;
+${noteInsert}  return null;
 end
-$body$`,
+$body$`;
+}
+
+export function guardStatements(table: CollectionTable, ownRole: string): string[] {
+  const name = guardFunctionName(table);
+  const target = quoteTable({ schema: table.schema, name: table.table });
+  return [
+    guardFunction(table, ownRole),
     `comment on function ${name}() is 'Refuses writes of pgquorum''s own sessions while a trigger of a foreign ` +
       `role is on the table of collection ${table.collection}.'`,
     `revoke execute on function ${name}() from public`,

@@ -2,8 +2,10 @@
  * The SQL statements that make a table a collection on one node, in order. All of them run in one transaction.
  * schema/create/ runs them for a new table, schema/attach/attach.pg.ts for an existing one. Pure.
  */
+import { publicationName, publicationNames } from '../model/names.ts';
 import {
   definedInTable,
+  tableNameOf,
   typeSql,
   type CollectionDefinition,
   type CollectionTable,
@@ -26,17 +28,19 @@ import { retireGenerationsSql } from './vector-index.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 
 /**
- * SQL: the tables that must be in the publication, for a row `c` of pgquorum.collection. `member` is the oid of the
+ * SQL: the tables that must be in the publications, for a row `c` of pgquorum.collection. `member` is the oid of the
  * table's entry in the publication, or null if it has none.
  */
 export const publishedTablesSql = (collection: string): string =>
-  `select t.oid::regclass as relation, m.oid as member
+  `select n.publication, t.oid::regclass as relation, m.oid as member
     from (
       select v.oid from pg_class v where v.relnamespace = 'pgquorum'::regnamespace
       and v.relname = 'version_' || ${collection}.name
       union all select r.oid from pg_class r where r.oid = ${collection}.relation
-    ) t left join pg_publication_rel m on m.prrelid = t.oid
-    and m.prpubid = (select p.oid from pg_publication p where p.pubname = 'pgquorum')`;
+    ) t join unnest('{${publicationNames.join()}}'::name[]) n(publication)
+      on n.publication = '${publicationName}' or not ${collection}.definition ? 'replicationFactor'
+    left join pg_publication_rel m on m.prrelid = t.oid
+    and m.prpubid = (select p.oid from pg_publication p where p.pubname = n.publication)`;
 
 /** Records publication entries and partitions. Run this after the collection has its row and is in the publication. */
 const recordPublished = (table: CollectionTable): string =>
@@ -184,7 +188,9 @@ function watchStatements(
     ...versionTriggerStatements(table),
     ...triggerStatements({ ...table, ...definedInTable(definition) }, definition.conflicts, ownRole),
     `select pgquorum.place_partition_triggers(${relationSql(table)})`,
-    `alter publication pgquorum add table ${quoteTable({ schema: table.schema, name: table.table })}, ${version}`,
+    ...(definition.replicationFactor === undefined ? publicationNames : [publicationName]).map(
+      (name) => `alter publication ${name} add table ${quoteTable(tableNameOf(table))}, ${version}`,
+    ),
   ];
 }
 
@@ -252,14 +258,15 @@ const unwatchStatements = (table: CollectionTable): string[] => [
 function unpublishSql(table: CollectionTable): string {
   const target = quoteText(quoteTable({ schema: table.schema, name: table.table }));
   const functions = triggerFunctionNames(table);
-  return `do ${quoteText(`declare published regclass;
+  return `do ${quoteText(`declare published regclass; publication name;
 begin
-  for published in select r.prrelid
-    from pg_publication_rel r join pg_publication p on p.oid = r.prpubid and p.pubname = 'pgquorum'
+  for published, publication in select r.prrelid, p.pubname
+    from pg_publication_rel r join pg_publication p on p.oid = r.prpubid
+      and p.pubname = any ('{${publicationNames.join()}}')
     where r.prrelid = to_regclass(${target}) or exists (
       select from pg_trigger g where g.tgrelid = r.prrelid and g.tgfoid = to_regproc(${quoteText(functions[0]!)}))
   loop
-    execute format('alter publication pgquorum drop table %s', published);
+    execute format('alter publication %I drop table %s', publication, published);
   end loop;
 end`)}`;
 }

@@ -6,6 +6,8 @@ import type { ShardNumber } from '../model/versioning/version.ts';
 import { roleAfter, type ShardEntry, type ShardMap, type ShardRole } from '../model/shards/entry.ts';
 import { settled } from '../postgres/settled.ts';
 import { hasCondition } from '../postgres/sqlstate.ts';
+import type { CollectionTable } from './definition.ts';
+import { versionTable } from './trigger.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -46,6 +48,25 @@ export async function readMap(client: Client, collection: string): Promise<Shard
 /** The entries of all collections. */
 export async function readMaps(client: Client): Promise<ShardMap> {
   return (await client.query<EntryRow>(`${entriesSql} order by m.collection, m.shard`)).rows.map(entryOf);
+}
+
+/** The shards of which the node has a version, in order. */
+export async function filledShards(client: Client, table: CollectionTable): Promise<number[]> {
+  const { rows } = await client.query<{ shard: number }>(
+    `select s.shard from generate_series(0, $1::integer - 1) s(shard),
+      lateral (select from ${versionTable(table)} v where v.shard = s.shard order by v.shard limit 1) v order by 1`,
+    [table.shards],
+  );
+  return rows.map(({ shard }) => shard);
+}
+
+/** The shards whose changes the node applies, by collection. */
+export async function appliedShards(client: Client): Promise<{ collection: string; shards: number[] }[]> {
+  const { rows } = await client.query<{ collection: string; shards: number[] }>(
+    `select r.collection, coalesce(array_agg(r.shard) filter (where r.role in ('replica', 'joining')), '{}') as shards
+      from pgquorum.shard_role r group by r.collection`,
+  );
+  return rows;
 }
 
 /**

@@ -25,7 +25,7 @@ import { keyFormats, keyPartTextSql } from './key-types.ts';
 import type { ConflictRules } from './conflict-rules.ts';
 import { embeddingColumn, type CollectionTable } from './definition.ts';
 import { quoteName, quoteTable, quoteText, quoteTextInBody } from '../postgres/identifier.ts';
-import { guardStatements, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
+import { guardStatements, insertingSetting, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
 import { shardOfKeySql } from './partition-sql.ts';
 import { appendStatements, type Generation } from './vector-index.ts';
 
@@ -370,11 +370,23 @@ ${redrawCounters(table, event, rules)}${handleOpenConflicts(table, event, { rule
 }
 
 /**
- * Refuses writes to shards that the node does not hold. Only in collections that ask for it, because the check costs
- * time in every statement.
+ * On a node that holds only some shards, these statements would leave the rows of the others as they are. An insert
+ * with `on conflict do update` names its keys, so `refuseElsewhere` is enough for it. Its update trigger runs between
+ * the guard, which has noted the insert, and its insert trigger.
  */
-function refuseElsewhere(table: CollectionTable, event: TriggerEvent): string {
+function refusePart(table: CollectionTable, event: TriggerEvent): string {
   if (table.nonHostWrites === undefined) return '';
+  const inserting = quoteText(insertingSetting(table));
+  if (event === 'insert') return `  perform set_config(${inserting}, '', true);\n`;
+  const refusal = `perform pgquorum.refuse_part(${quoteText(table.collection)}, '${event.toUpperCase()}');`;
+  return event === 'update'
+    ? `  if current_setting(${inserting}, true) is distinct from 'on' then ${refusal} end if;\n`
+    : `  ${refusal}\n`;
+}
+
+/** Refuses writes to shards that the node does not hold. */
+function refuseElsewhere(table: CollectionTable, event: TriggerEvent): string {
+  if (table.nonHostWrites !== 'refuse') return '';
   return `  perform pgquorum.refuse_elsewhere(${quoteText(table.collection)}, ${touchedShards(table, event)});\n`;
 }
 
@@ -568,7 +580,8 @@ ${unreadable === null ? '' : '  __unreadable boolean;\n'}${models === '' ? '' : 
 ${entries}    return null;
   end if;
 ${refuseRenamed(table)}${refuseChangedKey(table)}
-${refuseReadOnly(table)}${models}${checks}${oneKey}${requireWriter(table, event)}${identityStatements(table)}
+${refuseReadOnly(table)}${refusePart(table, event)}${models}${checks}${oneKey}\
+${requireWriter(table, event)}${identityStatements(table)}
   if session_user = ${quoteText(ownRole)} then${readRequest(table, event)}
   end if;
 ${versions}

@@ -9,12 +9,12 @@
  */
 import { levels, type Consistency } from '../platform/config/levels.ts';
 
-export type ReplicaSets = readonly (readonly string[])[];
+export type ReplicaLists = readonly (readonly string[])[];
 
 const majorityOf = (set: readonly string[]): number => Math.floor(set.length / 2) + 1;
 
 /** Whether these nodes are enough for the level. */
-export function isMet(level: Consistency, sets: ReplicaSets, nodes: ReadonlySet<string>): boolean {
+export function isMet(level: Consistency, sets: ReplicaLists, nodes: ReadonlySet<string>): boolean {
   if (level === 'one') return nodes.size > 0;
   return sets.every((set) => {
     const had = set.filter((name) => nodes.has(name)).length;
@@ -23,13 +23,13 @@ export function isMet(level: Consistency, sets: ReplicaSets, nodes: ReadonlySet<
 }
 
 /** How many replicas are needed, as a receipt shows it. With two sets, the larger number. */
-export const requiredOf = (level: Consistency, sets: ReplicaSets): number =>
+export const requiredOf = (level: Consistency, sets: ReplicaLists): number =>
   level === 'one' ? 1 : Math.max(...sets.map((set) => (level === 'all' ? set.length : majorityOf(set))));
 
-export const everyReplica = (sets: ReplicaSets): string[] => [...new Set(sets.flat())];
+export const everyReplica = (sets: ReplicaLists): string[] => [...new Set(sets.flat())];
 
 /** The strongest level for which these nodes are enough. Null if there are no nodes. */
-export const reachedBy = (sets: ReplicaSets, nodes: ReadonlySet<string>): Consistency | null =>
+export const reachedBy = (sets: ReplicaLists, nodes: ReadonlySet<string>): Consistency | null =>
   levels.findLast((level) => isMet(level, sets, nodes)) ?? null;
 
 export const strongest = (some: readonly Consistency[]): Consistency | undefined =>

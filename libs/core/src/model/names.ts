@@ -5,6 +5,11 @@
 import type { NodeNumber } from './clocks/dot.ts';
 
 export const publicationName = 'pgquorum';
+/** The same without the tables of sharded collections. */
+export const thinPublicationName = 'pgquorum_thin';
+export const publicationNames = [publicationName, thinPublicationName];
+/** A `thin` edge reads the thin publication (cluster/topology/edges.ts). */
+export type EdgeKind = 'full' | 'thin';
 /** The tables of the schema pgquorum that are in the publication, apart from the version tables. */
 export const ownPublishedTables = [
   'heartbeat',

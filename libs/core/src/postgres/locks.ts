@@ -22,7 +22,6 @@ export type NodeLockName =
   /** Applies the changes of an origin. */
   | `edge ${string} ${number}`
   /** Records a new position in an origin's log after the old position was lost. */
-  | `note ${string} ${number}`
   /** Copies the changes that an edge has missed. */
   | `copy ${string} ${number}`
   /** Fills a joining node from one peer, while the other peers wait. */

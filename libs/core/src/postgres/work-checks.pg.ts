@@ -30,7 +30,7 @@ export class WorkChecks implements AsyncDisposable {
   #users = 0;
   #client: Promise<pg.Client> | null = null;
   /** The questions that will be sent next, by their condition. */
-  #asked = new Map<string, PromiseWithResolvers<boolean>>();
+  #asked = new Map<string, PromiseWithResolvers<unknown>>();
 
   private constructor(node: NodeAddress) {
     this.#node = node;
@@ -46,10 +46,15 @@ export class WorkChecks implements AsyncDisposable {
 
   /** Returns whether the condition, an SQL expression, holds. It must be cheap, and must not wait for anything. */
   isAny(condition: string): Promise<boolean> {
-    const asked = this.#asked.get(condition) ?? Promise.withResolvers<boolean>();
+    return this.ask(condition);
+  }
+
+  /** Like `isAny`, for an expression of any type. */
+  ask<T>(condition: string): Promise<T> {
+    const asked = this.#asked.get(condition) ?? Promise.withResolvers();
     if (this.#asked.size === 0) setTimer(() => void this.#send(), batchMs);
     this.#asked.set(condition, asked);
-    return asked.promise;
+    return asked.promise as Promise<T>;
   }
 
   async #send(): Promise<void> {
@@ -58,9 +63,9 @@ export class WorkChecks implements AsyncDisposable {
     const text = `select ${asked.map(([condition]) => condition).join(', ')}`;
     try {
       const { rows } = await this.use((client) =>
-        client.query<boolean[]>({ ...named(text), rowMode: 'array' }),
+        client.query<unknown[]>({ ...named(text), rowMode: 'array' }),
       );
-      for (const [at, [, { resolve }]] of asked.entries()) resolve(rows[0]![at]!);
+      for (const [at, [, { resolve }]] of asked.entries()) resolve(rows[0]![at]);
     } catch (cause) {
       for (const [, { reject }] of asked) reject(cause);
     }

@@ -6,7 +6,7 @@ import type { RoutedNodes } from '../cluster/nodes/routed-node.ts';
 import type { Fence } from '../cluster/topology/lease-names.ts';
 import type { CollectionRow } from '../collections/catalog.pg.ts';
 import { lineOf } from '../collections/writers.ts';
-import type { ReplicaSets } from '../model/consistency.ts';
+import type { ReplicaLists } from '../model/consistency.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import type { Consistency } from '../platform/config/levels.ts';
 import type { Deadline } from '../postgres/deadline.ts';
@@ -25,13 +25,13 @@ export type ExpectedTopology =
     }
   /** The lease is held with this epoch, now and at the commit. If not, the node refuses with PQ040. */
   | ({ readonly kind: 'lease' } & Fence)
-  /** The cluster has exactly these nodes. */
-  | { readonly kind: 'members'; readonly names: readonly string[] };
+  /** Every node holds the collection, and the cluster has exactly these nodes. Null: any nodes. */
+  | { readonly kind: 'members'; readonly collection: string; readonly names: readonly string[] | null };
 
 type Sharded = Iterable<{ readonly shard: ShardNumber }>;
 
 /** Without a shard map every node holds every shard, except nodes that are still joining. */
-export function replicaSets({ map }: CollectionRow, shard: ShardNumber, nodes: RoutedNodes): ReplicaSets {
+export function replicaLists({ map }: CollectionRow, shard: ShardNumber, nodes: RoutedNodes): ReplicaLists {
   if (map === undefined) return [nodes.all.filter((node) => !node.isJoining).map(({ name }) => name)];
   const entry = map.find((one) => one.shard === shard);
   if (entry === undefined) return [[]];
@@ -44,7 +44,7 @@ export const expectHolders = (
   items: Sharded,
   nodes: RoutedNodes,
 ): ExpectedTopology =>
-  collection.map === undefined ? allNodes(nodes) : shardsOf(collection, items, 'holders');
+  collection.map === undefined ? allNodes(collection, nodes) : shardsOf(collection, items, 'holders');
 
 /** Keys for a read that only their holders may answer. */
 export const expectedKeys = <T extends { readonly shard: ShardNumber }>(
@@ -66,7 +66,7 @@ export function expectWriting(
   const { name, map, writers } = collection;
   const expected: ExpectedTopology[] = [];
   if (map !== undefined) expected.push(shardsOf(collection, items, 'replicas'));
-  else if (level !== 'one') expected.push(allNodes(nodes));
+  else if (level !== 'one') expected.push(allNodes(collection, nodes));
   if (writers !== undefined) {
     const shards = [...new Set(items.map(({ shard }) => shard))];
     const epochs = shards.map((shard) => lineOf(collection, { shard }) ?? -1);
@@ -76,8 +76,20 @@ export function expectWriting(
   return expected;
 }
 
-const allNodes = (nodes: RoutedNodes): ExpectedTopology => ({
+/** A transaction must not run under the lease that a collection had before it got a replication factor. */
+export function expectInTransaction(
+  ...[collection, items, context]: Parameters<typeof expectWriting>
+): ExpectedTopology[] {
+  const expected = expectWriting(collection, items, context);
+  const isUnchecked = collection.map === undefined && context.level === 'one';
+  return isUnchecked
+    ? [...expected, { kind: 'members', collection: collection.name, names: null }]
+    : expected;
+}
+
+const allNodes = ({ name: collection }: CollectionRow, nodes: RoutedNodes): ExpectedTopology => ({
   kind: 'members',
+  collection,
   names: nodes.all.map(({ name }) => name).toSorted(),
 });
 
@@ -96,7 +108,10 @@ export function expectAll(all: readonly ExpectedTopology[]): ExpectedTopology[] 
   const joined = new Map<string, ExpectedTopology>();
   for (const one of all) {
     if (!('shards' in one)) {
-      joined.set(one.kind === 'members' ? one.names.join() : `${one.resource};${one.epoch}`, one);
+      joined.set(
+        one.kind === 'members' ? `${one.collection}:${one.names?.join()}` : `${one.resource};${one.epoch}`,
+        one,
+      );
       continue;
     }
     const name = `${one.kind} ${one.collection}`;

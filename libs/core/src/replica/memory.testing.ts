@@ -478,6 +478,7 @@ export class MemoryReplica implements Replica {
     return this.#link.call(deadline, () => ({
       origin: this.#store.number,
       position: String(this.#store.log.length),
+      index: 0,
     }));
   }
 
@@ -499,7 +500,7 @@ export function assertTopology(
   const holds = (shard: number): boolean => map?.[shard]!.replicas.includes(name) ?? true;
   const agrees =
     'names' in expected
-      ? expected.names.join() === nodeNames.join()
+      ? map === undefined && (expected.names ?? nodeNames).join() === nodeNames.join()
       : 'shards' in expected && expected.shards.every(holds);
   if (!agrees) throw new PgquorumError('stale_shard_map', `node ${name} has another topology`);
 }

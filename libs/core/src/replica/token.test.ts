@@ -27,6 +27,7 @@ test('a token says again what it was made of, whatever the keys are', () => {
           positions: positions.map(([origin, position]) => ({
             origin: origin as NodeNumber,
             position: String(position),
+            index: origin + 7,
           })),
         };
         const text = encodeToken(token);

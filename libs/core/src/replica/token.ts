@@ -23,6 +23,8 @@ export interface TokenPosition {
   readonly origin: NodeNumber;
   /** End of its WAL, a number as text. */
   readonly position: string;
+  /** The last decision about its edges. A node that has carried it out, and is no peer, need not wait for it. */
+  readonly index: number;
 }
 
 export interface Token {
@@ -39,7 +41,7 @@ const tokenWritesMax = 50;
 const tokenIdBytesMax = 4 * 1024;
 const tokenLengthMax = 64 * 1024;
 /** Enough for the longest lists. */
-const tokenValuesMax = 4000;
+const tokenValuesMax = 5000;
 
 const number = z.int().min(0).max(32_767);
 const counter = z.int().min(1);
@@ -59,7 +61,7 @@ const shape = z.strictObject({
     .max(2 * tokenWritesMax)
     .default([]),
   p: z
-    .array(z.tuple([number, z.string().refine(isCount)]))
+    .array(z.tuple([number, z.string().refine(isCount), z.int().min(0)]))
     .max(1024)
     .default([]),
 });
@@ -68,7 +70,9 @@ export function encodeToken({ collection, writes, positions }: Token): string {
   const value: z.input<typeof shape> = {
     c: collection,
     ...(writes.length === 0 ? {} : { w: writes.map(({ id, dot }) => [id, dot.origin, dot.counter]) }),
-    ...(positions.length === 0 ? {} : { p: positions.map(({ origin, position }) => [origin, position]) }),
+    ...(positions.length === 0
+      ? {}
+      : { p: positions.map(({ origin, position, index }) => [origin, position, index]) }),
   };
   return Buffer.from(JSON.stringify(value)).toString('base64url');
 }
@@ -89,7 +93,7 @@ export function decodeToken(text: unknown): Token {
   return {
     collection: c,
     writes: w.map(([id, origin, count]) => ({ id, dot: { origin: origin as NodeNumber, counter: count } })),
-    positions: p.map(([origin, position]) => ({ origin: origin as NodeNumber, position })),
+    positions: p.map(([origin, position, index]) => ({ origin: origin as NodeNumber, position, index })),
   };
 }
 

@@ -15,7 +15,7 @@ import { isDataChange, keyText, type DataChange } from '#core/model/changes/chan
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { oneOf } from '#core/platform/requests/fields.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { markNow } from '#core/replication/verify/catch-up.pg.ts';
+import { PostgresLog } from '#core/replication/drain/log-replica.pg.ts';
 import type { Caller } from '../../serving/caller.ts';
 import { OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';
 
@@ -89,18 +89,20 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
         from,
         signal,
         caller,
-        until: until === undefined ? undefined : () => this.#marks(signal),
+        until: until === undefined ? undefined : () => this.#barriers(signal),
       });
       return { position, steps: ofCollection(steps, found, caller.tenant, checkName), textOf, signal };
     });
   }
 
-  async #marks(signal: AbortSignal): Promise<Map<string, bigint>> {
+  async #barriers(signal: AbortSignal): Promise<Map<string, bigint>> {
     const deadline = deadlineIn(defaultTimeoutMs, signal);
-    const marks = await Promise.all(
-      this.#nodes.all.map((node) => node.run(deadline, (client) => markNow([{ node, client }]))),
+    const barriers = await Promise.all(
+      this.#nodes.all.map((node) =>
+        node.run(deadline, (client) => new PostgresLog({ node, client }).barrier()),
+      ),
     );
-    return new Map(marks.flat().map(({ origin, position }) => [origin.name, BigInt(position)]));
+    return new Map(barriers.map(({ origin, position }) => [origin.name, BigInt(position)]));
   }
 
   onModuleDestroy(): void {

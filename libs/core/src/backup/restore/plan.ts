@@ -1,7 +1,8 @@
 /** Chooses the backup and the marks for a moment, and decides which collections are created or overwritten. */
 import { checkNoAlias } from '../../cluster/topology/aliases.ts';
 import { twoNodes } from '../../cluster/topology/lease-names.ts';
-import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
+import { newReplicas } from '../../cluster/topology/replica-sets.ts';
+import { type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import { collectionNamed, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
@@ -246,18 +247,17 @@ function planCollection(
     );
   }
   checkNoAlias(topology, name);
-  let definition: CollectionDefinition =
+  const definition: CollectionDefinition =
     as === undefined ? source.definition : { ...source.definition, writes: 'any' };
   if (definition.writes === 'leased' && presentNodes(topology).length === 2) throw twoNodes();
   if (definition.replicationFactor === undefined)
     return { source: source.name, name, created: { definition, replicas: [] } };
   const factor = Math.min(definition.replicationFactor, nodes.length);
-  if (factor < definition.replicationFactor) {
-    warnings.push(`${name} has the replication factor ${factor} instead of ${definition.replicationFactor}`);
-    definition = { ...definition, replicationFactor: factor };
-  }
+  if (factor < definition.replicationFactor)
+    warnings.push(`${name} has ${factor} replicas of each shard until more nodes join`);
   if (live.length < factor)
     throw new PgquorumError('replicas_unavailable', `${name} needs ${factor} nodes that can be reached`);
-  const replicas = new ShardPlacement(live, placement).newReplicas({ name, definition });
+  const usable = live.map((node) => node.name);
+  const replicas = newReplicas(topology, { name, definition }, { ...placement, usable });
   return { source: source.name, name, created: { definition, replicas } };
 }

@@ -21,7 +21,8 @@ import { settled } from '../../postgres/settled.ts';
 import { classifySqlState, hasCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { begin, dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
 import { CopyRefused } from '../../replication/apply/target/outcomes.ts';
-import { markNow, waitForCatchUp } from '../../replication/verify/catch-up.pg.ts';
+import { awaitBarriers, barriersOf } from '../../replication/drain/drain.ts';
+import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import { failedOn, withNodes, type OpenNode } from '../../schema/ddl/nodes.pg.ts';
 import { readArchive, timeText } from '../archive/read.ts';
 import { readManifest } from '../format/backups.ts';
@@ -320,15 +321,16 @@ class Restore {
       this.#warnings.add(
         `node ${name} cannot be reached: writes that only it has will arrive after the restore`,
       );
-    const marks = await markNow(open);
+    const logs = logsOf(open);
+    const barriers = await barriersOf(logs);
     const deadline = monotonicMs() + withinMs;
     for (const { name: collection } of planned) {
-      const options = { collection, away: away.map(({ number }) => number), signal };
-      const behind = await waitForCatchUp(marks, open, {
+      const options = { collections: [collection], away: away.map(({ number }) => number), signal };
+      const behind = await awaitBarriers(barriers, logs, {
         ...options,
         withinMs: deadline - monotonicMs(),
       });
-      const names = [...new Set(behind.map(([, node]) => node))].join(', ');
+      const names = [...new Set(behind.map(({ target }) => target))].join(', ');
       if (behind.length > 0)
         this.#warnings.add(`${collection}: replication to ${names} is behind, so ${problem}`);
     }

@@ -11,7 +11,8 @@ import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { msSql } from '../../postgres/time.ts';
-import { markNow, waitForCatchUp } from '../../replication/verify/catch-up.pg.ts';
+import { awaitBarriers, type Lag } from '../../replication/drain/drain.ts';
+import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import { isSpread } from '../format/manifest.ts';
 
 export interface ChoiceOptions {
@@ -57,8 +58,9 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
   );
   const unknown = collections?.find((name) => !wanted.some((one) => one.name === name));
   if (unknown !== undefined) throw new PgquorumError('collection_not_found', `collection ${unknown}`);
-  const marks = (await settled(live.map((one) => markNow([one]).catch(withoutMark)))).flat();
-  const behind = await waitForCatchUp(marks, live, { collection: '', withinMs, signal });
+  const logs = logsOf(live);
+  const barriers = (await settled(logs.map((one) => one.barrier().catch(withoutBarrier)))).flat();
+  const behind = await awaitBarriers(barriers, logs, { withinMs, signal });
   const surveys = await settled(live.map((one) => survey(one, wanted, behind)));
   const fit = surveys
     .filter(({ refusals }) => refusals.length === 0)
@@ -77,7 +79,7 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
   const shardsOf = (some: readonly Survey[]): number => new Set(some.flatMap(({ held }) => held)).size;
   const usable = served.length > 0 && shardsOf(served) === shardsOf(fit) ? served : fit;
   const chosen = isInParts ? usable : usable.slice(0, 1);
-  const unmarked = nodes.filter(({ name }) => !marks.some(({ origin }) => origin.name === name));
+  const unmarked = nodes.filter(({ name }) => !barriers.some(({ origin }) => origin.name === name));
   return {
     nodes: chosen.map(({ node }) => node),
     nodeNumbers: [...topology.nodes.values()].flatMap(numbersOf).toSorted((a, b) => a - b),
@@ -93,8 +95,8 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
   };
 }
 
-/** A node that is read-only, or whose disk is full, cannot write a mark. It can still be dumped. */
-function withoutMark(cause: unknown): never[] {
+/** A node that is read-only, or whose disk is full, cannot write a barrier. It can still be dumped. */
+function withoutBarrier(cause: unknown): never[] {
   if (isPgquorumError(cause) || sqlStateOf(cause) !== null) return [];
   throw cause;
 }
@@ -128,7 +130,7 @@ const factsSql = `select n.joining_since is not null as "isJoining",
 async function survey(
   { name, node, client }: Session<JobNode>,
   wanted: readonly DecidedCollection[],
-  behind: readonly [string, string][],
+  behind: readonly Lag[],
 ): Promise<Survey> {
   const { isJoining, isResyncing, epochs, changed, waiting, silentMs, hasTwoPhases, held } = (
     await client.query<NodeFacts>(factsSql)
@@ -144,8 +146,8 @@ async function survey(
   });
   const warnings = [
     ...behind
-      .filter(([, target]) => target === name)
-      .map(([origin]) => `${name} had not applied the latest writes of ${origin}`),
+      .filter(({ target }) => target === name)
+      .map(({ origin }) => `${name} had not applied the latest writes of ${origin}`),
     ...(isResyncing ? [`${name} was still copying writes that it had missed`] : []),
     ...wanted
       .filter((one) => waiting.includes(one.name))

@@ -10,9 +10,10 @@ import type pg from 'pg';
 import { lsnFromText } from '../lsn.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { randomHex } from '../../platform/runtime.ts';
-import { anchorSlot, publicationName } from '../../model/names.ts';
+import { anchorSlot } from '../../model/names.ts';
 import { locks } from '../../postgres/locks.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { publicationsIdSql } from '../wal/publication.pg.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -41,7 +42,7 @@ export async function readAnchor(client: Client): Promise<Anchor | null> {
     `select a.slot, a.generation, a.publication::text as publication, s.confirmed_flush_lsn::text as first,
       pg_current_wal_flush_lsn()::text as end
      from pgquorum.change_anchor a join pg_replication_slots s on s.slot_name = a.slot
-     join pg_publication p on p.oid = a.publication and p.pubname = '${publicationName}'
+       and a.publication = ${publicationsIdSql}
      where s.database = current_database() and s.plugin = 'pgoutput' and s.wal_status <> 'lost'
      and s.confirmed_flush_lsn is not null`,
   );
@@ -75,8 +76,8 @@ export async function ensureAnchor(
     await client.query(`select pg_create_logical_replication_slot($1, 'pgoutput')`, [slot]);
     await client.query(
       `insert into pgquorum.change_anchor (slot, generation, publication, used_at)
-       select $1, $2, p.oid, clock_timestamp() from pg_publication p where p.pubname = $3`,
-      [slot, randomHex(6), publicationName],
+       select $1, $2, p.id, clock_timestamp() from ${publicationsIdSql} p(id) where p.id is not null`,
+      [slot, randomHex(6)],
     );
     const made = await readAnchor(client);
     if (made === null)

@@ -7,6 +7,7 @@
  */
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
+import type { EdgeKind } from '../../model/names.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -26,8 +27,10 @@ import { SpilledRows } from './spilled-rows.ts';
 
 export interface WalOptions extends OriginSessionOptions {
   readonly origin: NodeNumber;
-  /** Oid of the publication for which the slot was created. */
+  /** See SlotOptions. */
   readonly publication: number | null;
+  /** See SlotOptions. */
+  readonly kind?: EdgeKind;
   readonly transactionBytesMax: number;
   /**
    * Set for a reader that has the earlier rows: it gets deltas and operations on CRDT fields as they are in the WAL
@@ -91,12 +94,13 @@ export class WalChangeLog implements ChangeLogReader {
       throw new PgquorumError('invariant_broken', `slot ${slot} cannot be read without a start position`);
     await using session = new OriginSession(this.options);
     await session.own();
-    const { aheadBytesMax, confirmed, copyOf, keepsBefore, origin, pace, sole } = this.options;
+    const { aheadBytesMax, confirmed, copyOf, keepsBefore, kind, origin, pace, sole } = this.options;
     const stream = new SlotStream({
       node,
       slot,
       from: start,
       publication,
+      kind,
       copyOf,
       keepsBefore,
       pace,

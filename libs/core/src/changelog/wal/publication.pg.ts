@@ -10,18 +10,28 @@
 import type pg from 'pg';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { publishedTablesSql } from '../../collections/install.ts';
-import { ownPublishedTables, publicationName } from '../../model/names.ts';
+import { ownPublishedTables, publicationName, publicationNames } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { foreignMarksSql, foreignWritesSql } from './marks.pg.ts';
 import type { OriginSession } from './origin-session.pg.ts';
 
 export const publicationOptions = `(publish = 'insert, update', publish_via_partition_root)`;
 
-const checkSql = `select c.name, array_agg(t.relation::text) filter (where t.member is null) as missing
+/** SQL: identifies the pair of publications. It changes if one is created again, and is null while one is missing. */
+export const publicationsIdSql = `(select (sum(p.oid::bigint) % 4294967296)::bigint::oid from pg_publication p
+  where p.pubname = any ('{${publicationNames.join()}}') having count(*) = ${publicationNames.length})`;
+
+export async function readPublicationsId(client: Querying): Promise<number | null> {
+  const { rows } = await client.query<{ id: number | null }>(`select ${publicationsIdSql} as id`);
+  return rows[0]!.id;
+}
+
+const checkSql = `select c.name, array_agg(format('alter publication %I add table %s', t.publication, t.relation))
+    filter (where t.member is null) as missing
   from pgquorum.collection c cross join lateral (${publishedTablesSql('c')}) t
-  where exists (select from pg_publication where pubname = '${publicationName}')
+  where ${publicationsIdSql} is not null
   and (t.member is null or t.member <> all(c.published)) group by c.name order by c.name`;
 
 /**
@@ -48,8 +58,7 @@ export async function publishMissing(
   const { rows } = await client.query<{ name: string; missing: string[] | null }>(checkSql);
   const names = rows.map(({ name }) => name);
   const missing = rows.flatMap((row) => row.missing ?? []);
-  if (missing.length > 0)
-    await client.query(`alter publication ${publicationName} add table ${missing.join(', ')}`);
+  if (missing.length > 0) await client.query(missing.join(';'));
   if (names.length === 0) return names;
   await client.query(
     `update pgquorum.collection c set published = array(select t.member from (${publishedTablesSql('c')}) t)
@@ -70,11 +79,13 @@ export async function publishMissing(
 export const publicationCheckMs = 2000;
 
 /** Reads only the catalog tables, in one MVCC snapshot. */
-const publishedSql = `select p.oid::text as publication, p.pubinsert and p.pubupdate and p.pubviaroot as whole,
-  t.relname as relation, r.oid::text as member, ${foreignMarksSql} as foreign
-  from pg_class t left join pg_publication p on p.pubname = '${publicationName}'
+const publishedSql = `select n.name, ${publicationsIdSql} as id, p.pubinsert and p.pubupdate and p.pubviaroot as whole,
+    t.relname as relation, r.oid::text as member, ${foreignMarksSql} as foreign
+  from pg_class t cross join unnest('{${publicationNames.join()}}'::name[]) n(name)
+  left join pg_publication p on p.pubname = n.name
   left join pg_publication_rel r on r.prpubid = p.oid and r.prrelid = t.oid
-  where t.relnamespace = 'pgquorum'::regnamespace and t.relname = any ('{${ownPublishedTables.join()}}')`;
+  where t.relnamespace = 'pgquorum'::regnamespace and t.relname = any ('{${ownPublishedTables.join()}}')
+  order by p.oid is not null, n.name, t.relname`;
 
 /** SQL: changes whenever `PublicationCheck` would read something else. Probes ask for it. */
 export const publishedMarkSql = `(select sum(hashtextextended(p::text, 0)) from (${publishedSql}) p)`;
@@ -144,7 +155,8 @@ export class PublicationCheck {
       );
     const { rows } = await this.session.short((client) =>
       runPrepared<{
-        publication: string | null;
+        name: string;
+        id: number | null;
         whole: boolean | null;
         relation: string;
         member: string | null;
@@ -153,23 +165,20 @@ export class PublicationCheck {
     );
     this.atMs = nowMs;
     const members = new Map<string, string>();
-    for (const { publication, whole, relation, member } of rows) {
-      if (publication === null) throw lost(`no longer has the publication ${publicationName}`);
-      if (this.publication !== null && Number(publication) !== this.publication)
+    for (const { name, id, whole, relation, member } of rows) {
+      if (whole === null) throw lost(`no longer has the publication ${name}`);
+      if (this.publication !== null && id !== this.publication)
         throw lost(
-          `was created for an earlier publication ${publicationName}, which was dropped and created again`,
+          `was created for an earlier publication ${publicationNames.join(' or ')}, which was dropped and created again`,
         );
-      if (whole === false)
-        throw lost(
-          `does not get all changes: alter publication ${publicationName} set ${publicationOptions}`,
-        );
+      if (!whole) throw lost(`does not get all changes: alter publication ${name} set ${publicationOptions}`);
       if (member === null)
         throw lost(
-          `does not get the changes of pgquorum.${relation}, which is no longer in publication ${publicationName}`,
+          `does not get the changes of pgquorum.${relation}, which is no longer in publication ${name}`,
         );
-      if ((this.members.get(relation) ?? member) !== member)
+      if ((this.members.get(`${name} ${relation}`) ?? member) !== member)
         throw lost(`did not get the changes of pgquorum.${relation} for a while`);
-      members.set(relation, member);
+      members.set(`${name} ${relation}`, member);
     }
     this.members = members;
     if (!this.skipsMarked || !rows.some(({ foreign }) => foreign)) return;

@@ -7,7 +7,7 @@
  * still answers the server.
  */
 import pg from 'pg';
-import { publicationName } from '../../model/names.ts';
+import { publicationName, publicationNames, thinPublicationName, type EdgeKind } from '../../model/names.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -30,6 +30,7 @@ import { lsnFromText, lsnText } from '../lsn.ts';
 import { requireConfirmedOn } from './confirmed.pg.ts';
 import { KeepaliveLimit } from './keepalives.ts';
 import { maySkipMarked } from './marks.pg.ts';
+import { readPublicationsId } from './publication.pg.ts';
 
 export type SlotMessage =
   { readonly kind: 'data'; readonly message: Buffer } | { readonly kind: 'keepalive'; readonly lsn: bigint };
@@ -39,8 +40,10 @@ export interface SlotOptions {
   readonly slot: string;
   /** Everything up to this position is already stored durably. */
   readonly from: bigint;
-  /** Oid of the publication for which the slot was created. Null disables the check. */
+  /** Identifies the publications for which the slot was created. Null disables the check. */
   readonly publication: number | null;
+  /** Default: `full`. */
+  readonly kind?: EdgeKind | undefined;
   /**
    * If set, `slot` is created as a temporary copy of one of these slots: the newest that still has everything after
    * `from`. The copy is dropped with the connection.
@@ -189,7 +192,8 @@ export class SlotStream {
     await this.checkSlot(client);
     this.skipsMarked = this.options.withApplied !== true && (await maySkipMarked(client));
     // Never ask for `messages`. Every role can emit a logical message, with any content and of up to 1 GB.
-    const options = [`proto_version '1'`, `publication_names '${publicationName}'`, `binary 'true'`];
+    const publication = this.options.kind === 'thin' ? thinPublicationName : publicationName;
+    const options = [`proto_version '1'`, `publication_names '${publication}'`, `binary 'true'`];
     // If appliers may mark their writes, the server need not send what replication applied. This only saves bytes: the
     // versions of such writes have `applied` set anyway.
     if (this.skipsMarked) options.push(`origin 'none'`);
@@ -298,14 +302,10 @@ export class SlotStream {
     if (this.options.keepsBefore === true) this.confirmed = lsnFromText(row.confirmed);
     if (row.in_use === true)
       throw new PgquorumError('slot_in_use', `slot ${slot} is still active for another process`);
-    const here = await client.query<{ oid: string }>(
-      `select oid::text as oid from pg_publication where pubname = '${publicationName}'`,
-    );
-    if (here.rows.length === 0) throw lost(`no longer has the publication ${publicationName}`);
-    if (publication !== null && Number(here.rows[0]!.oid) !== publication)
-      throw lost(
-        `was created for an earlier publication ${publicationName}, which was dropped and created again`,
-      );
+    const [id, names] = [await readPublicationsId(client), publicationNames.join(' or ')];
+    if (id === null) throw lost(`no longer has the publication ${names}`);
+    if (publication !== null && id !== publication)
+      throw lost(`was created for an earlier publication ${names}, which was dropped and created again`);
   }
 
   private enqueue(message: SlotMessage, bytes: number): void {

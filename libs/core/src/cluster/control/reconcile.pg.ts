@@ -1,5 +1,5 @@
 /**
- * Reconciles one node with the nodes and shard maps of the topology. Writers and appliers lock the rows of
+ * Reconciles one node with the nodes, edges and shard maps of the topology. Writers and appliers lock the rows of
  * pgquorum.member and pgquorum.shard_role, so changing them may have to wait. That is why it is not done while the log
  * is applied. The proposer of a command does it at once, and the replicator of the node if the proposer could not
  * (schema/reconcile-node.pg.ts). Both may do it at the same time, and neither can go back to an older topology.
@@ -10,6 +10,7 @@ import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { adoptNumber } from './adopt.pg.ts';
 import { retireNumbers } from './retire.pg.ts';
 import { type Topology, collectionNamed, type TopologyNode } from '../topology/topology.ts';
+import { reconcileSources } from './sources.pg.ts';
 import { storeTopology } from './tables.pg.ts';
 
 export const reconcileConnection = {
@@ -32,6 +33,7 @@ export async function reconcilePlacement(
   await storeTopology(client, topology);
   if (self.role === 'witness') return;
   await adoptMembers(client, topology, self);
+  await reconcileSources(client, topology, self.name);
   const { rows } = await client.query<{ collection: string; epoch: string }>(
     'select c.collection, c.epoch from pgquorum.reconciled c',
   );
@@ -44,6 +46,7 @@ export async function reconcilePlacement(
     self.name,
     same.flatMap(({ collection }) => collectionNamed(topology, collection).live?.map ?? []),
   );
+  await client.query('update pgquorum.topology set placed = $1 where placed < $1', [topology.index]);
 }
 
 /** The rows of pgquorum.member for a node: one for each of its numbers. */

@@ -81,9 +81,9 @@ export async function copyAnew(client: pg.Client, lost: string): Promise<void> {
 const forgetKeysSql = `delete from pgquorum.lock l using pgquorum.member m, unnest(array['wal', 'kafka']) log
   where m.name = $1 and l.resource = 'edge ' || log || ' ' || m.number`;
 
-/** Ends the sessions of edges. Also ends those that hold or belong to the lock of a copy, or for noting a position. */
+/** Ends the sessions of edges. Also ends those that hold or belong to the lock of a copy. */
 const endSql = `select pg_terminate_backend(a.pid, ${endWithinMs})
-  from pgquorum.member m, unnest(array['edge', 'copy', 'note']) what, unnest(array['wal', 'kafka']) log,
+  from pgquorum.member m, unnest(array['edge', 'copy']) what, unnest(array['wal', 'kafka']) log,
   lateral (select what || ' ' || log || ' ' || m.number as name) resource, pg_stat_activity a
   where m.name = $1 and a.usename = current_user
     and (${isMemberSql('resource.name')}

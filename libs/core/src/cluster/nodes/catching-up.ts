@@ -3,7 +3,7 @@
  * answers at once, but it does not have those writes until it has applied the logs of the other nodes up to its return.
  * A read there returns old data, and a write there is merged into an old row. So such nodes are asked last. Pure.
  *
- * A node has caught up when it has applied everything that was committed before its return, from every other node that
+ * A node has caught up when it has applied everything that was committed before its return, from every peer that
  * sends its changes. This is decided by positions in the WAL of the origins, not by times: a clock that was ahead and
  * was then corrected has stamped earlier commits with later times. If an origin is down, a node can get no more of its
  * changes than the other nodes have.
@@ -61,6 +61,11 @@ const isAbout = (one: Applied, other: Applied): boolean =>
 
 export class CatchingUp {
   readonly #nodes = new Map<string, Known>();
+  readonly #arePeers: (a: string, b: string) => boolean;
+
+  constructor(arePeers: (a: string, b: string) => boolean = () => true) {
+    this.#arePeers = arePeers;
+  }
 
   /** Records the answer to a probe. `wasAway`: the probes before it failed. */
   answered(name: string, answer: Followed, wasAway: boolean): void {
@@ -104,7 +109,8 @@ export class CatchingUp {
     const known = this.#nodes.get(name);
     if (known === undefined) return true;
     const { last, needs } = known;
-    for (const [origin, need] of needs) if (this.#has(known, { origin, need, sends })) needs.delete(origin);
+    for (const [origin, need] of needs)
+      if (!this.#arePeers(name, origin) || this.#has(known, { origin, need, sends })) needs.delete(origin);
     return last.whole && needs.size === 0;
   }
 

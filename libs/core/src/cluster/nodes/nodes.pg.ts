@@ -9,6 +9,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { within, type Deadline } from '../../postgres/deadline.ts';
+import { edgeBetween } from '../topology/edges.ts';
 import {
   isRemoved,
   isRemovedNumber,
@@ -66,7 +67,7 @@ export class Nodes implements RoutedNodes<Node> {
   /** The topology of the last change of `all` or `witnesses`. Older ones must not undo that change. */
   #followed: NodeTopology;
   #topology: NodeTopology;
-  readonly #catchingUp = new CatchingUp();
+  readonly #catchingUp = new CatchingUp((a, b) => edgeBetween(this.#topology, a, b) !== undefined);
   readonly #revisions = new Revisions();
   /** Node -> its last return, and the highest reconciled index of any node at that time. */
   readonly #returns = new Map<string, { readonly since: string; readonly reconciled: number }>();

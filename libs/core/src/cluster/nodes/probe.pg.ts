@@ -39,7 +39,7 @@ export const nodeStateSql = `'number', n.number, 'started', pg_postmaster_start_
   'unwritable', ${unwritableSql},
   'topology', json_build_object('index', (select coalesce(max(t.index), 0) from pgquorum.topology t), 'parts',
     (select coalesce(json_agg(p), '[]') from pgquorum.topology_part p
-      where p.kind in ('nodes', 'liveness', 'aliases')))`;
+      where p.kind in ('nodes', 'liveness', 'edges', 'sets', 'aliases')))`;
 
 /** Takes the steady part of a state as it comes from the database. */
 export function parseState<S extends Pick<NodeState, 'topology'>>(

@@ -4,11 +4,18 @@
  * on the nodes before it proposes (schema/create/change.pg.ts). Pure.
  */
 import type { CollectionTable, CollectionDefinition } from '../../collections/definition.ts';
-import { type ShardEntry, holdersOf } from '../../model/shards/entry.ts';
+import {
+  everyHolder,
+  holdersOf,
+  withFormer,
+  type ShardEntry,
+  type ShardMap,
+} from '../../model/shards/entry.ts';
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { checkNoAlias, checkUnaliased } from './aliases.ts';
 import { twoNodes } from './lease-names.ts';
+import { refuseBusy } from './node-commands.ts';
 import {
   type DecidedStatement,
   type Topology,
@@ -30,7 +37,12 @@ export type CollectionChange =
       /** The restore that has loaded its tables. */
       readonly restore?: string;
     }
-  | { readonly kind: 'change-collection'; readonly definition: CollectionDefinition }
+  | {
+      readonly kind: 'change-collection';
+      readonly definition: CollectionDefinition;
+      /** For a collection that gets its first replication factor: all nodes for each shard, the primary first. */
+      readonly replicas?: readonly (readonly string[])[];
+    }
   | { readonly kind: 'alter-table'; readonly statement: DecidedStatement }
   | ({ readonly kind: 'drop-collection'; readonly epoch: number } & Pick<DecidedCollection, 'losers'>);
 
@@ -43,6 +55,13 @@ export interface ShardCommand extends Pick<
   readonly kind: 'change-shard';
   /** The epoch of the entry on which the change is based. */
   readonly epoch: number;
+}
+
+/** A node is no longer a former holder of shards, or is one again. Entries with another epoch stay as they are. */
+export interface HolderCommand {
+  readonly kind: 'release-shards' | 'hold-shards';
+  readonly name: string;
+  readonly shards: readonly Pick<ShardEntry, 'collection' | 'shard' | 'epoch'>[];
 }
 
 export function changedCollection(topology: Topology, command: CollectionCommand): DecidedCollection {
@@ -60,10 +79,11 @@ export function changedCollection(topology: Topology, command: CollectionCommand
   const { live } = before;
   if (live === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
   switch (command.kind) {
-    case 'change-collection': {
-      const { definition } = command;
-      return { ...next, live: { ...live, definition } };
-    }
+    case 'change-collection':
+      return {
+        ...next,
+        live: { ...live, definition: command.definition, map: mapAfter(topology, before, command) },
+      };
     case 'alter-table':
       return { ...next, live: { ...live, statements: [...live.statements, command.statement] } };
     case 'drop-collection':
@@ -72,6 +92,34 @@ export function changedCollection(topology: Topology, command: CollectionCommand
     default:
       return unreachable(command);
   }
+}
+
+const firstMap = ({ name, epoch }: DecidedCollection, replicas: readonly (readonly string[])[]): ShardMap =>
+  replicas.map((names, shard) => ({
+    collection: name,
+    shard: shard as ShardNumber,
+    epoch: epoch + 1,
+    replicas: names,
+    next: null,
+  }));
+
+/** A new factor moves nothing by itself: a job then adds and removes replicas, one at a time. */
+function mapAfter(
+  topology: Topology,
+  collection: DecidedCollection,
+  { definition, replicas = [] }: Extract<CollectionChange, { kind: 'change-collection' }>,
+): ShardMap {
+  const { map, definition: before } = collection.live!;
+  const nodes = presentNodes(topology).filter(({ role }) => role !== 'witness');
+  const names = nodes.map(({ name }) => name);
+  if (before.nonHostWrites === 'accept' && definition.nonHostWrites === undefined)
+    return map.map((entry) => withFormer(entry, names));
+  if (map.length > 0 || definition.replicationFactor === undefined) return map;
+  refuseBusy(nodes);
+  const isAll = (some: readonly string[]): boolean => some.toSorted().join() === names.toSorted().join();
+  if (replicas.length !== definition.shards || !replicas.every(isAll))
+    throw new PgquorumError('not_ready', 'the nodes have just changed: try again');
+  return firstMap(collection, replicas);
 }
 
 function created(
@@ -108,13 +156,7 @@ function created(
       `node ${leaving.name} is being removed: create collections afterwards`,
     );
   refuseLeaving(topology, replicas.flat());
-  const map = replicas.map((names, shard) => ({
-    collection: name,
-    shard: shard as ShardNumber,
-    epoch: epoch + 1,
-    replicas: names,
-    next: null,
-  }));
+  const map = firstMap({ ...next, epoch }, replicas);
   const live = { table, definition, statements: [], map, ...(restore === undefined ? {} : { restore }) };
   return { ...next, epoch, live };
 }
@@ -135,8 +177,36 @@ export function changedShard(topology: Topology, command: ShardCommand, index: n
     holdersOf(wanted).filter((name) => !held.includes(name)),
   );
   const live = collection.live!;
-  return { ...collection, live: { ...live, map: live.map.with(command.shard, { ...wanted, epoch: index }) } };
+  const isPresent = (name: string): boolean => nodeNamed(topology, name) !== undefined;
+  const entry = withFormer({ ...wanted, epoch: index }, everyHolder(before).filter(isPresent));
+  return { ...collection, live: { ...live, map: live.map.with(command.shard, entry) } };
 }
+
+/** Returns the collections that change. */
+export function changedHolders(
+  topology: Topology,
+  { kind, name, shards }: HolderCommand,
+): DecidedCollection[] {
+  if (nodeNamed(topology, name) === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
+  return [...Map.groupBy(shards, (one) => one.collection)].flatMap(([collection, named]) => {
+    const { live, ...decided } = collectionNamed(topology, collection);
+    const epochs = new Map(named.map(({ shard, epoch }) => [shard, epoch]));
+    const changed = (entry: ShardEntry): ShardEntry => {
+      if (epochs.get(entry.shard) !== entry.epoch) return entry;
+      const others = entry.former?.filter((one) => one !== name) ?? [];
+      return withFormer(entry, kind === 'hold-shards' ? [...others, name] : others);
+    };
+    return live === null ? [] : { ...decided, live: { ...live, map: live.map.map(changed) } };
+  });
+}
+
+/** Returns the collections of which a removed node was a former holder, without it. */
+export const withoutHolder = (topology: Topology, name: string): DecidedCollection[] =>
+  [...topology.collections.values()].flatMap(({ live, ...decided }) => {
+    if (live?.map.some(({ former }) => former?.includes(name)) !== true) return [];
+    const map = live.map.map((entry) => withFormer(entry, entry.former?.filter((one) => one !== name) ?? []));
+    return { ...decided, live: { ...live, map } };
+  });
 
 export function entryOf(
   topology: Topology,
@@ -158,8 +228,12 @@ function refuseLeaving(topology: Topology, names: readonly string[]): void {
       throw new PgquorumError('membership_busy', `node ${name} is being removed`);
 }
 
-export function describeCollectionCommand(command: CollectionCommand | ShardCommand): string {
+export function describeCollectionCommand(command: CollectionCommand | ShardCommand | HolderCommand): string {
   switch (command.kind) {
+    case 'release-shards':
+      return `node ${command.name} has given up ${command.shards.length} shards`;
+    case 'hold-shards':
+      return `node ${command.name} has rows of ${command.shards.length} shards that it had given up`;
     case 'create-collection':
       if (command.restore !== undefined) return `restore collection ${command.name}`;
       return `${command.definition.attached === undefined ? 'create' : 'attach'} collection ${command.name}`;

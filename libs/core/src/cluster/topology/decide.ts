@@ -7,26 +7,38 @@
  */
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { join } from '../../model/clocks/clock.ts';
-import { type NodeCommand, changedNodes, describeNodeCommand } from './node-commands.ts';
+import { describeEdgeCommand, withEdges, type EdgeCommand } from './edges.ts';
+import {
+  changedNodes,
+  describeNodeCommand,
+  placedNodes,
+  type NodeCommand,
+  type PlaceCommand,
+} from './node-commands.ts';
 import { type AliasCommand, changedAliases, describeAliasCommand } from './aliases.ts';
 import { type FollowCommand, followed } from './followed-schema.ts';
 import { changedLiveness } from './liveness.ts';
 import {
-  type CollectionCommand,
-  type ShardCommand,
   changedCollection,
+  changedHolders,
   changedShard,
   describeCollectionCommand,
+  withoutHolder,
+  type CollectionCommand,
+  type HolderCommand,
+  type ShardCommand,
 } from './collection-commands.ts';
+import { withSets } from './replica-sets.ts';
 import {
-  type DecidedHorizons,
-  type Topology,
-  type Decision,
-  withEntry,
   collectionNamed,
-  type DecidedCollection,
-  type Liveness,
   nodeNamed,
+  withEntry,
+  type DecidedCollection,
+  type DecidedHorizons,
+  type Decision,
+  type Liveness,
+  type Topology,
+  type TopologyNode,
 } from './topology.ts';
 
 export type Command =
@@ -35,6 +47,9 @@ export type Command =
   /** All or none of them. */
   | { readonly kind: 'change-collections'; readonly commands: readonly CollectionCommand[] }
   | ShardCommand
+  | HolderCommand
+  | PlaceCommand
+  | EdgeCommand
   | AliasCommand
   | FollowCommand
   /** The purge horizons that every holder has stored. Nodes that join later take them from here. */
@@ -73,7 +88,11 @@ export function decide(topology: Topology, proposal: TopologyProposal, index: nu
   let next = topology;
   let refusal: Decision['refusal'] = null;
   try {
-    next = applied(topology, proposal, index);
+    const after = applied(topology, proposal, index);
+    const isMoved = (['nodes', 'collections', 'settings'] as const).some(
+      (part) => after[part] !== topology[part],
+    );
+    next = isMoved ? withEdges(withSets(after), index) : after;
   } catch (cause) {
     if (!isPgquorumError(cause) || cause.code === 'invariant_broken') throw cause;
     refusal = { code: cause.code, detail: cause.detail };
@@ -83,6 +102,10 @@ export function decide(topology: Topology, proposal: TopologyProposal, index: nu
     history.delete([...history].reduce((a, b) => (a[1].index < b[1].index ? a : b))[0]);
   return { ...next, index, history };
 }
+
+/** The topology as it would be after the command. It stays the same if the command is refused. */
+export const tryOut = (topology: Topology, command: Command): Topology =>
+  decide(topology, { id: '', by: '', at: new Date(0).toISOString(), command }, topology.index + 1);
 
 function applied(topology: Topology, { command, by, at }: TopologyProposal, index: number): Topology {
   switch (command.kind) {
@@ -95,6 +118,14 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
       return command.commands.reduce(withChange, topology);
     case 'change-shard':
       return withCollection(topology, changedShard(topology, command, index));
+    case 'release-shards':
+    case 'hold-shards':
+      return changedHolders(topology, command).reduce(withCollection, topology);
+    case 'open-edges':
+    case 'close-edges':
+      return withEdges(topology, index, { command, at });
+    case 'place-nodes':
+      return withNodes(topology, placedNodes(topology, command), index);
     case 'follow-schema':
       return followed(topology, command, { by, put: withCollection });
     case 'change-aliases':
@@ -136,12 +167,19 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
         settings: withEntry(topology.settings, name, { value, revision: revision + 1, by }),
       };
     }
-    default: {
-      const nodes = new Map(topology.nodes);
-      for (const node of changedNodes(topology, command)) nodes.set(String(node.member), { ...node, index });
-      return { ...topology, nodes };
-    }
+    default:
+      return withNodes(topology, changedNodes(topology, command), index);
   }
+}
+
+function withNodes(topology: Topology, changed: readonly TopologyNode[], index: number): Topology {
+  const nodes = new Map(topology.nodes);
+  for (const node of changed) nodes.set(String(node.member), { ...node, index });
+  const next: Topology = { ...topology, nodes };
+  return changed
+    .filter(({ name }) => nodeNamed(next, name) === undefined)
+    .flatMap(({ name }) => withoutHolder(next, name))
+    .reduce(withCollection, next);
 }
 
 const withChange = (topology: Topology, command: CollectionCommand): Topology =>
@@ -172,7 +210,14 @@ function describe(command: Command): string {
     case 'alter-table':
     case 'drop-collection':
     case 'change-shard':
+    case 'release-shards':
+    case 'hold-shards':
       return describeCollectionCommand(command);
+    case 'open-edges':
+    case 'close-edges':
+      return describeEdgeCommand(command);
+    case 'place-nodes':
+      return `give ${command.to === null ? '' : 'no '}shards to ${command.names.join(', ')}`;
     case 'follow-schema':
       return `follow the schema changes up to number ${command.changes.at(-1)?.number}`;
     case 'change-collections':

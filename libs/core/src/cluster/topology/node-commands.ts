@@ -7,22 +7,23 @@
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import { holdersOf } from '../../model/shards/entry.ts';
 import {
-  type TopologyNode,
-  type Topology,
-  lastNodeChange,
-  nodeNamed,
-  nextNumber,
-  type NodeTopology,
   isLost,
+  lastNodeChange,
+  nextNumber,
+  nodeNamed,
   presentNodes,
   shardMaps,
+  type NodeTopology,
+  type Topology,
+  type TopologyNode,
+  type WithoutShards,
 } from './topology.ts';
 
 export type NodeCommand =
   /** It is refused if `cancel-join` was decided for its `attempt`. */
   | ({ readonly kind: 'add-node'; readonly attempt?: string | undefined } & Pick<
       TopologyNode,
-      'name' | 'zone' | 'weight' | 'url' | 'role'
+      'name' | 'zone' | 'weight' | 'url' | 'role' | 'withoutShards'
     >)
   /** Changes only the history. A node that this attempt has added already stays. */
   | { readonly kind: 'cancel-join'; readonly name: string; readonly attempt: string }
@@ -50,6 +51,21 @@ export type NodeCommand =
   | { readonly kind: 'remove-node'; readonly name: string; readonly job: string }
   /** A removed node does not have to be reached any more. */
   | { readonly kind: 'forget-address'; readonly name: string };
+
+/** Takes nodes out of the replica sets, or puts them in, all at once. Nodes that are not `from` stay as they are. */
+export interface PlaceCommand {
+  readonly kind: 'place-nodes';
+  readonly names: readonly string[];
+  readonly from: WithoutShards | 'any' | null;
+  readonly to: WithoutShards | null;
+}
+
+export const placedNodes = (topology: Topology, { names, from, to }: PlaceCommand): TopologyNode[] =>
+  presentNodes(topology).flatMap(({ withoutShards = null, ...node }) =>
+    names.includes(node.name) && withoutShards !== to && (from === 'any' || withoutShards === from)
+      ? { ...node, ...(to && { withoutShards: to }) }
+      : [],
+  );
 
 /** The id of the proposal `cancel-join`. The history has it under this id. */
 export const cancelledJoinId = (attempt: string): string => `cancelled ${attempt}`;
@@ -105,7 +121,7 @@ type Of<K extends NodeCommand['kind']> = Extract<NodeCommand, { kind: K }>;
 
 /** A node with its first number, as the founders of a cluster and later nodes begin. */
 export const newNode = (
-  { name, zone, weight, url, role }: Omit<Of<'add-node'>, 'kind'>,
+  { name, zone, weight, url, role, withoutShards }: Omit<Of<'add-node'>, 'kind'>,
   { number, spare }: { readonly number: number; readonly spare: number | null },
 ): TopologyNode => ({
   member: number,
@@ -120,6 +136,7 @@ export const newNode = (
   former: [],
   highest: Math.max(number, spare ?? 0),
   joining: null,
+  ...(withoutShards && { withoutShards }),
   change: null,
   job: null,
   removed: false,
@@ -149,7 +166,7 @@ export function refuseLostName(topology: NodeTopology, name: string): void {
     );
 }
 
-function refuseBusy(nodes: readonly TopologyNode[]): void {
+export function refuseBusy(nodes: readonly TopologyNode[]): void {
   for (const { name, role, change, joining } of nodes) {
     if (role === 'witness') continue;
     if (change !== null) throw new PgquorumError('membership_busy', `node ${name} is being removed`);

@@ -2,6 +2,7 @@
 import { z } from 'zod';
 import { nodeAddress } from '../../platform/config/settings.ts';
 import { defineJob } from '../../jobs/job.ts';
+import type { WithoutShards } from './topology.ts';
 
 /** The history records who adds a node. The default role is `voter`. */
 export interface AddedBy {
@@ -17,6 +18,7 @@ export interface AddArguments extends AddedBy {
    * `sequences` allows keys from sequences that may give the same number on several nodes. By default they are refused.
    */
   readonly allow: { readonly sequences: boolean };
+  readonly withoutShards?: WithoutShards | undefined;
 }
 
 /**
@@ -40,6 +42,10 @@ export interface RemoveArguments {
 export const addRequest = z.strictObject({
   ...nodeAddress.shape,
   allow: z.strictObject({ sequences: z.boolean().default(false) }).default({ sequences: false }),
+  takesShards: z
+    .boolean()
+    .optional()
+    .describe('False: the node joins no replica set, until a resize gives it shards.'),
 });
 export type AddRequest = z.infer<typeof addRequest>;
 
@@ -76,3 +82,42 @@ export const removeReplicaJob = defineJob<RemoveReplicaJob>({
   unit: 'steps',
   rollsBack: true,
 });
+
+const nodesMax = 100;
+
+export const resizeRequest = z.strictObject({
+  add: z
+    .array(addRequest.meta({ id: 'JoiningNode' }))
+    .max(nodesMax)
+    .optional()
+    .describe('Databases that join, in this order.'),
+  giveShards: z
+    .array(z.string())
+    .max(nodesMax)
+    .optional()
+    .describe('Nodes that have joined without shards, and now get their share.'),
+  remove: z
+    .array(z.string())
+    .max(nodesMax)
+    .optional()
+    .describe('Nodes that leave. No node can join in the same call.'),
+});
+export type ResizeRequest = z.infer<typeof resizeRequest>;
+
+export interface ResizeJob {
+  readonly arguments: {
+    readonly add: readonly AddArguments[];
+    /** Nodes that have joined without shards. */
+    readonly giveShards: readonly string[];
+    readonly remove: readonly string[];
+    readonly by?: string | undefined;
+  };
+  /** In the order of `add`. */
+  readonly secret: readonly AddSecret[];
+  readonly unit: 'steps';
+  /** `inner` is the checkpoint of the step that comes next. */
+  readonly checkpoint: { readonly next: number; readonly inner: unknown };
+  readonly result: { readonly nodes: number } | null;
+}
+
+export const resizeJob = defineJob<ResizeJob>({ kind: 'resize', unit: 'steps', rollsBack: true });

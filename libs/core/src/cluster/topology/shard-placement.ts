@@ -73,21 +73,6 @@ export class ShardPlacement {
       : names.toSorted((a, b) => Number(b === writer) - Number(a === writer));
   }
 
-  /** The replicas of each shard of a new collection. Empty if every node holds all of it. */
-  newReplicas({
-    name,
-    definition,
-  }: PlacedCollection & { readonly definition: { readonly shards: number } }): (readonly string[])[] {
-    const { shards, replicationFactor, writes } = definition;
-    const orders = new Map<string, readonly string[]>();
-    return Array.from({ length: replicationFactor === undefined ? 0 : shards }, (_, shard) => {
-      const replicas = this.nodesOf(name, shard as ShardNumber).slice(0, replicationFactor);
-      const set = replicas.toSorted().join();
-      if (writes === 'leased' || !orders.has(set)) orders.set(set, replicas);
-      return orders.get(set)!;
-    });
-  }
-
   /** Returns the names of all nodes, the preferred one first. The first n names are always spread over the zones. */
   nodesOf(collection: string, shard: ShardNumber): readonly string[] {
     const key = `${collection}/${shard}`;

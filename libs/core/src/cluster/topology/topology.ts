@@ -3,11 +3,15 @@
  * change it (decide.ts). It says what should be. Each node is then reconciled at its own pace (reconcile.pg.ts). Pure.
  */
 import type { CollectionTable, CollectionDefinition } from '../../collections/definition.ts';
+import type { EdgeKind } from '../../model/names.ts';
+import type { ReplicaSet } from '../../model/placement/sets.ts';
 import type { ShardMap } from '../../model/shards/entry.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { openAddress } from './sealed-address.ts';
+
+export type WithoutShards = 'asked' | 'joining' | 'leaving';
 
 export interface TopologyNode {
   /** Its number in the Raft group. This is the first number that the node got, and it never changes. */
@@ -33,6 +37,11 @@ export interface TopologyNode {
   readonly highest: number;
   /** `preparing`: it has joined a cluster without collections, and its slots may not exist yet. */
   readonly joining: 'preparing' | 'copying' | null;
+  /**
+   * Set while the node is in no replica set. `asked`: by an operator. `joining`: until the nodes that join with it have
+   * joined. `leaving`: its shards move away before its removal.
+   */
+  readonly withoutShards?: WithoutShards;
   /** How the node is being removed, or was removed. */
   readonly change: 'leaving' | 'lost' | null;
   /** The last job that was to remove it. Earlier jobs neither continue nor undo anything. */
@@ -114,6 +123,21 @@ export interface Generation {
   readonly isEverywhere: boolean;
 }
 
+export interface DecidedEdge {
+  readonly kind: EdgeKind;
+  /** The index of the command that has opened it. An edge that was closed and opened again is another one. */
+  readonly since: number;
+  /** Set while it is open ahead of its need, by the clock of its proposer. */
+  readonly reservedUntilMs?: number;
+}
+
+export interface NodeEdges {
+  /** The index of the last command that has changed them. */
+  readonly index: number;
+  /** By the name of the peer. */
+  readonly peers: Readonly<Record<string, DecidedEdge>>;
+}
+
 /** A line of the history. */
 export interface Decision {
   readonly index: number;
@@ -132,6 +156,10 @@ export interface Topology {
   readonly nodes: ReadonlyMap<string, TopologyNode>;
   /** By member number. */
   readonly liveness: ReadonlyMap<string, Liveness>;
+  /** By the name of a node. Both nodes of an edge have it. */
+  readonly edges: ReadonlyMap<string, NodeEdges>;
+  /** By replication factor. */
+  readonly sets: ReadonlyMap<string, readonly ReplicaSet[]>;
   readonly collections: ReadonlyMap<string, DecidedCollection>;
   readonly aliases: ReadonlyMap<string, DecidedAlias>;
   /** By collection. */
@@ -141,13 +169,15 @@ export interface Topology {
   readonly history: ReadonlyMap<string, Decision>;
 }
 
-/** Who belongs to the cluster, and the aliases. Every probe reads this part of the topology, so it must stay small. */
-export type NodeTopology = Pick<Topology, 'index' | 'nodes' | 'liveness' | 'aliases'>;
+/** The nodes, how they are connected, and the aliases. Probes read this part of the topology when it has changed. */
+export type NodeTopology = Pick<Topology, 'index' | 'nodes' | 'liveness' | 'edges' | 'sets' | 'aliases'>;
 
 export const noTopology: Topology = {
   index: 0,
   nodes: new Map(),
   liveness: new Map(),
+  edges: new Map(),
+  sets: new Map(),
   collections: new Map(),
   aliases: new Map(),
   horizons: new Map(),
@@ -275,7 +305,17 @@ export const shardMaps = ({ collections }: Topology): Map<string, ShardMap> =>
 // The topology as rows of pgquorum.topology_part
 // -----------------------------------------------------------------------------
 
-const kinds = ['nodes', 'liveness', 'collections', 'aliases', 'horizons', 'settings', 'history'] as const;
+const kinds = [
+  'nodes',
+  'liveness',
+  'edges',
+  'sets',
+  'collections',
+  'aliases',
+  'horizons',
+  'settings',
+  'history',
+] as const;
 
 export interface TopologyPart {
   readonly kind: (typeof kinds)[number];

@@ -10,11 +10,9 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { listLockHolders } from '../../postgres/lock-holders.pg.ts';
-import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { settled } from '../../postgres/settled.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import { expediteProgress } from '../../replication/apply/lanes/edge.pg.ts';
-import { markNow, waitForCatchUp, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import type { Reached } from '../../replication/drain/log-replica.pg.ts';
 
 export interface Gates {
   /** The nodes that may run transactions on the shards until now. */
@@ -26,14 +24,11 @@ export interface Gates {
   readonly signal?: AbortSignal | undefined;
 }
 
-export interface ClosedGates {
-  /**
-   * Resolves when the targets have applied the transactions that the nodes have committed. Throws `not_ready` if that
-   * takes too long, or if a gate has opened meanwhile. The gates then stay closed until their node has an entry of the
-   * shard map that is newer than `epoch`.
-   */
-  seal(targets: readonly Reached[], epoch: number): Promise<void>;
-}
+/**
+ * Keeps the gates closed until their node has an entry of the shard map that is newer than `epoch`. Throws `not_ready`
+ * if one has opened meanwhile.
+ */
+export type Seal = (epoch: number) => Promise<void>;
 
 /**
  * How long the gates are closed in each attempt, at most. A longer attempt is made only if the transactions that were
@@ -41,7 +36,6 @@ export interface ClosedGates {
  */
 const attemptsMs = [1000, 2000, 4000, 8000, 16_000, 32_000];
 const openWaitMs = 30_000;
-const catchUpMs = { open: 30_000, closed: 3000 };
 /** The time for the work, and again for the decision after a seal. */
 const workMs = 10_000;
 const everyMs = 20;
@@ -65,12 +59,11 @@ const heldSql = `select where (select count(*) from pgquorum.transaction_gate g 
   > (select count(*) from (select from pgquorum.transaction_gate g where ${ofGates} for update skip locked) free)`;
 
 /** Throws `overloaded` if transactions hold the shards for too long. */
-export async function whileClosed<T>(gates: Gates, work: (closed: ClosedGates) => Promise<T>): Promise<T> {
+export async function whileClosed<T>(gates: Gates, work: (seal: Seal) => Promise<T>): Promise<T> {
   const ofNodes = gates.nodes.map((node) => new NodeGates(gates, node));
   const { collections, shard, signal } = gates;
   let isSealed = false;
-  const seal: ClosedGates['seal'] = async (targets, epoch) => {
-    await catchUpWith(gates, targets, catchUpMs.closed);
+  const seal: Seal = async (epoch) => {
     await settled(ofNodes.map((one) => one.seal(epoch)));
     isSealed = true;
   };
@@ -82,7 +75,7 @@ export async function whileClosed<T>(gates: Gates, work: (closed: ClosedGates) =
         ofNodes.map((one) => until(() => one.isFree(), { everyMs, withinMs, signal })),
       );
       if (!isFree.includes(false)) {
-        const result = await work({ seal });
+        const result = await work(seal);
         staysClosed = isSealed;
         return result;
       }
@@ -102,40 +95,6 @@ export async function whileClosed<T>(gates: Gates, work: (closed: ClosedGates) =
     `open or prepared transactions have held ${shard === undefined ? '' : `shard ${shard} of `}` +
       `${collections.join(', ')} for too long`,
   );
-}
-
-/**
- * Resolves when the targets have applied the transactions that the nodes have committed until now. Call it before
- * `whileClosed`, so that little is left for the time in which transactions wait.
- */
-export async function catchUpWith(
-  { nodes, collections, signal = new AbortController().signal }: Gates,
-  targets: readonly Reached[],
-  workWithinMs = catchUpMs.open,
-): Promise<void> {
-  // A node keeps markers for many minutes. Without any, it has run no transactions, and its log is not waited for.
-  const found = await settled(
-    nodes.map(({ client }) => client.query('select from pgquorum.transaction_marker limit 1')),
-  );
-  const origins = nodes.filter((_, at) => found[at]!.rows.length > 0);
-  if (origins.length === 0) return;
-  const marks = await markNow(origins);
-  for (const { node } of origins) await settled(targets.map(({ client }) => expediteProgress(client, node)));
-  const { rows } = await origins[0]!.client.query<{ number: number }>(
-    'select m.number from pgquorum.member m where m.number <> all ($1)',
-    [origins.map(({ node }) => node.number)],
-  );
-  const away = rows.map(({ number }) => number);
-  const addresses = [...origins, ...targets].map(({ node }) => node.address);
-  const withinMs = spreadTimeoutMs(addresses, 'catchUp', workWithinMs);
-  for (const collection of collections) {
-    const [pair] = await waitForCatchUp(marks, targets, { collection, away, withinMs, signal });
-    if (pair !== undefined)
-      throw new PgquorumError(
-        'not_ready',
-        `node ${pair[1]} has not yet applied the last transactions on ${collection}`,
-      );
-  }
 }
 
 /** The gates of one node. */

@@ -7,6 +7,7 @@
  */
 import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
+import { edgeBetween } from '../topology/edges.ts';
 import { Round, type Page, type RoundOptions } from './round.ts';
 import { sharesOf, type DecidedPart } from './standing.ts';
 
@@ -87,7 +88,11 @@ class Closer {
     for (const [name, shares] of sharesOf(page.topology, part)) {
       const replica = page.holdings.get(name);
       if (replica === undefined) lacking.silent.push(name);
-      else if (replica.traceOf(part) === 'none') {
+      // A node that is no peer of the part's node has got the rows with its shard.
+      else if (
+        replica.traceOf(part) === 'none' &&
+        (name === part.node || edgeBetween(page.topology, name, part.node))
+      ) {
         const isParked = shares.some(({ collection }) => replica.parked.includes(collection));
         if (isParked || (replica.applied[number] ?? 0) < position) lacking.lagging.push(name);
       }

@@ -4,7 +4,7 @@ import { until } from '../../platform/loops.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { settled } from '../../postgres/settled.ts';
-import type { Reached } from '../../replication/verify/catch-up.pg.ts';
+import type { Reached } from '../../replication/drain/log-replica.pg.ts';
 import { Nodes } from '../nodes/nodes.pg.ts';
 import { postgresDecisions } from './replica.pg.ts';
 import { Round, type RoundOptions } from './round.ts';
@@ -45,7 +45,7 @@ export async function settleTransactions(
 
 /** Like `settleTransactions`, for a caller with sessions. It opens no connections unless one of them shows a need. */
 export async function settleIfInDoubt(
-  sessions: readonly Reached[],
+  sessions: readonly (Reached & { readonly node: ClusterNode })[],
   options: SettleOptions = {},
 ): Promise<void> {
   const found = await settled(

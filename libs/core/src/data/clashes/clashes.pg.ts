@@ -41,8 +41,9 @@ import { classifyFailure } from '../../replication/apply/parking/failure.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
 import { NodeSource } from '../../replication/copy/node-source.pg.ts';
+import { drain } from '../../replication/drain/drain.ts';
+import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import { findBlockingRow } from '../../replication/unparking/blocking-row.pg.ts';
-import { markNow, waitForCatchUp } from '../../replication/verify/catch-up.pg.ts';
 import { LosingRow, needsReplicaRole, notResolvable, type Loss, type LossCounts } from './losing-row.pg.ts';
 
 export interface ClashList {
@@ -137,8 +138,8 @@ export class Clashes {
     const losing = sides.find((side) => side !== staying)!;
     const { collection } = clash;
     // Rows that other nodes have just given to the losing row must be here.
-    const patience = { collection, keys: [], withinMs: waitMs, signal: held };
-    if ((await waitForCatchUp(await markNow(reached), [losing], patience)).length > 0)
+    const patience = { collections: [collection], keys: [], withinMs: waitMs, signal: held };
+    if ((await drain(logsOf(reached), logsOf([losing]), patience)).length > 0)
       throw new PgquorumError('timeout', `node ${losing.node.name} has not caught up with the other nodes`);
     const loss = {
       collection,

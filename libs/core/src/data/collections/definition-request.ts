@@ -109,11 +109,13 @@ export const definitionRequest = z.strictObject({
   metric: metricSchema.optional(),
   vectorType: vectorTypeSchema.default('vector'),
   shards: integer(1, shardsMax).optional(),
-  replicationFactor: integer(1, 64).optional(),
+  replicationFactor: integer(1, 64).optional().describe('How many nodes hold each shard. Default: all.'),
   partitioning: z
     .strictObject({ type: choice(['hash', 'range']), splitPoints: z.array(z.string()).optional() })
     .optional(),
-  nonHostWrites: choice(['accept', 'refuse']).optional(),
+  nonHostWrites: choice(['accept', 'refuse'])
+    .optional()
+    .describe('What a node does with an SQL write to a shard that it does not hold. Default: `refuse`.'),
   consistency: consistencySchema.optional(),
   coordinator: coordinatorRequest.optional(),
   writes: writesRequest.default('any'),
@@ -134,8 +136,6 @@ export interface DefinitionDefaults {
   readonly strategy: Strategy;
   /** Used if the request names none. Undefined: all nodes. */
   readonly replicationFactor?: number | undefined;
-  /** The number of nodes that can hold shards. */
-  readonly nodes: number;
 }
 
 export function parseDefinition(
@@ -192,40 +192,50 @@ function rangeOf({ partitioning, shards }: z.infer<typeof definitionRequest>): R
   return { type: 'range', splitPoints: points };
 }
 
-/** Returns nothing if every node holds every shard: such a collection has no shard map. */
+/** A collection keeps the factor that it names, even while the cluster has no more nodes than that. */
 function heldBy(
   value: z.infer<typeof definitionRequest>,
   defaults: DefinitionDefaults,
 ): Pick<CollectionDefinition, 'replicationFactor' | 'nonHostWrites'> {
-  const replicationFactor = value.replicationFactor ?? defaults.replicationFactor;
-  if (replicationFactor === undefined || replicationFactor >= defaults.nodes) return {};
-  if ((value.conflicts?.strategy ?? defaults.strategy) === 'crdt')
-    throw notSupported(
-      'replicationFactor',
-      'in this version, every node must hold every shard of a collection with CRDT fields, so it must be at ' +
-        `least ${defaults.nodes}`,
-    );
-  if (value.nonHostWrites === 'accept' && value.conflicts?.models !== undefined)
+  const hasCrdts = (value.conflicts?.strategy ?? defaults.strategy) === 'crdt';
+  const replicationFactor = value.replicationFactor ?? (hasCrdts ? undefined : defaults.replicationFactor);
+  if (replicationFactor === undefined) return {};
+  if (hasCrdts) throw notSupported('replicationFactor', crdtsNeedAll);
+  if (value.nonHostWrites !== 'accept') return { replicationFactor };
+  if (value.conflicts?.models !== undefined)
     throw notSupported(
       'nonHostWrites',
       'a collection with ranked models must refuse writes on nodes that do not hold the shard',
     );
-  return {
-    replicationFactor,
-    ...(value.nonHostWrites === 'refuse' ? { nonHostWrites: 'refuse' as const } : {}),
-    ...ranked(value.conflicts?.models),
-  };
+  return { replicationFactor, nonHostWrites: 'accept' };
 }
+
+const crdtsNeedAll =
+  'in this version, a collection with CRDT fields is on every node, and has no replication factor';
 
 /**
  * A collection that ranks its models must refuse writes on nodes that do not hold the shard. A node deletes the
  * versions of a shard that it has given up, and with them the rank of its own earlier writes. A later write on that
  * node would have seen the earlier one and could still have a lower rank. No order of versions allows that.
  */
-const ranked = (models: readonly string[] | undefined): Pick<CollectionDefinition, 'nonHostWrites'> =>
-  models === undefined ? {} : { nonHostWrites: 'refuse' };
+function heldAfter(
+  change: ChangeRequest,
+  before: CollectionDefinition,
+): Pick<CollectionDefinition, 'replicationFactor' | 'nonHostWrites'> {
+  const replicationFactor = change.replicationFactor ?? before.replicationFactor;
+  if (replicationFactor === undefined) return {};
+  if (before.attached !== undefined)
+    throw notSupported('replicationFactor', 'an attached table is on every node');
+  const accepts = before.nonHostWrites === 'accept' && change.conflicts?.models === undefined;
+  return { replicationFactor, ...(accepts && { nonHostWrites: 'accept' }) };
+}
 
 export const changeRequest = z.strictObject({
+  replicationFactor: integer(1, 64)
+    .optional()
+    .describe(
+      'A job then adds or removes replicas. A collection that was on all nodes becomes sharded for good.',
+    ),
   consistency: consistencySchema.optional(),
   conflicts: conflictRulesSchema.optional(),
   index: indexRequest.optional().describe('Replaces the whole index definition. The index is then rebuilt.'),
@@ -252,6 +262,7 @@ export function parseChange(change: ChangeRequest, before: CollectionDefinition)
     textSearch: searched,
     coordinator,
     readOnly,
+    nonHostWrites: _,
     ...kept
   } = before;
   const textSearch =
@@ -271,14 +282,13 @@ export function parseChange(change: ChangeRequest, before: CollectionDefinition)
     ...((change.readOnly ?? readOnly) === true ? { readOnly: true as const } : {}),
     writes: change.writes ?? before.writes,
     conflicts: changedRules(before.conflicts, change.conflicts ?? {}),
-    ...(before.replicationFactor === undefined ? {} : ranked(change.conflicts?.models)),
+    ...heldAfter(change, before),
   };
   if (before.attached !== undefined) checkAttachedRules(after.conflicts);
-  if (before.replicationFactor !== undefined && after.conflicts.strategy === 'crdt')
+  if (after.replicationFactor !== undefined && after.conflicts.strategy === 'crdt')
     throw notSupported(
-      'conflicts.strategy',
-      'in this version, every node must hold every shard of a collection with CRDT fields, but the replication ' +
-        'factor of this collection is lower',
+      change.replicationFactor === undefined ? 'conflicts.strategy' : 'replicationFactor',
+      crdtsNeedAll,
     );
   checkLeasable(after);
   checkType(after);

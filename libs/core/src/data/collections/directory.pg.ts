@@ -235,7 +235,7 @@ export class CollectionDirectory {
 
   create(
     name: string,
-    wanted: Pick<CreateOptions, 'definition' | 'replicas' | 'by'>,
+    wanted: Pick<CreateOptions, 'definition' | 'place' | 'by'>,
   ): Promise<{ created: boolean }> {
     return this.#changing(name, (request) => createCollection({ ...request, ...wanted, check: this.#check }));
   }
@@ -243,7 +243,7 @@ export class CollectionDirectory {
   change(
     name: string,
     change: (before: CollectionDefinition) => CollectionDefinition,
-    how: Pick<ChangeOptions, 'by' | 'needsAll'> = {},
+    how: Pick<ChangeOptions, 'by' | 'needsAll' | 'order'> = {},
   ): Promise<void> {
     return this.#changing(name, (request) =>
       changeCollection({ ...request, ...how, change, check: this.#check }),

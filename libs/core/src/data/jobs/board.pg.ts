@@ -49,8 +49,8 @@ export class JobBoard {
   }
 
   /** Starts the job on a node that can be reached, but not on `without`. */
-  async start(request: JobRequest, without?: string): Promise<JobView> {
-    const homes = (await this.homes()).filter((node) => node.name !== without);
+  async start(request: JobRequest, ...without: string[]): Promise<JobView> {
+    const homes = (await this.homes()).filter((node) => !without.includes(node.name));
     return onFirst(homes, deadlineIn(startWithinMs), async (client, node) =>
       jobView(await startJob(client, request), node.name),
     );

@@ -16,13 +16,13 @@
 import { pauseForLock, type RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { covers, includes, sameClock } from '../../model/clocks/clock.ts';
-import { everyReplica, isMet, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
+import { everyReplica, isMet, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
-import { staleMapTries, expectedKeys, expectHolders, replicaSets } from '../../replica/expected-topology.ts';
+import { staleMapTries, expectedKeys, expectHolders, replicaLists } from '../../replica/expected-topology.ts';
 import type { DurableRows, Digests, Digest } from '../../replica/port.ts';
 import { notYetVisible, type Token } from '../../replica/token.ts';
 import { keyOf, type KeyItem } from '../../replica/writes.ts';
@@ -47,7 +47,7 @@ export interface LevelReaderOptions {
 interface Group {
   readonly collection: CollectionRow;
   readonly items: readonly KeyItem[];
-  readonly sets: ReplicaSets;
+  readonly sets: ReplicaLists;
 }
 
 /** The nodes that could not be asked, with the cause. */
@@ -102,9 +102,9 @@ export class LevelReader {
   }
 
   #groups(collection: CollectionRow, items: readonly KeyItem[]): Group[] {
-    const groups = new Map<string, { items: KeyItem[]; sets: ReplicaSets }>();
+    const groups = new Map<string, { items: KeyItem[]; sets: ReplicaLists }>();
     for (const item of items) {
-      const sets = replicaSets(collection, item.shard, this.#router.nodes);
+      const sets = replicaLists(collection, item.shard, this.#router.nodes);
       const key = JSON.stringify(sets);
       const group = groups.get(key);
       if (group === undefined) groups.set(key, { items: [item], sets });

@@ -21,7 +21,7 @@ import { forUsers } from '../../postgres/session.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
 import { checkConfirmed } from '../../replica/postgres/read-rows.pg.ts';
 import { isReached } from '../../replica/postgres/token-reached.pg.ts';
-import { expectHolders, replicaSets } from '../../replica/expected-topology.ts';
+import { expectHolders, replicaLists } from '../../replica/expected-topology.ts';
 import { readExpecting } from '../../replica/postgres/topology-check.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { Routed } from '../routing/router.ts';
@@ -125,7 +125,7 @@ export class RowScanner {
             ({ shard }) =>
               !isMet(
                 level,
-                replicaSets(current, shard, nodes).slice(0, 1),
+                replicaLists(current, shard, nodes).slice(0, 1),
                 answered.get(shard)!.add(node.name),
               ),
           );

@@ -14,7 +14,7 @@ import { everyReplica } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { hasRetryCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
-import { replicaSets } from '../../replica/expected-topology.ts';
+import { replicaLists } from '../../replica/expected-topology.ts';
 import { earlierOutcomes, type EarlierOutcome, type EarlierWrite } from '../writes/lost-writes.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
 import type { CommittedRows } from './operations.ts';
@@ -86,7 +86,7 @@ async function outcomesOf(
   if (writes.length === 0) return [];
   // A replica that lacks a write may still run a transaction that replaces it.
   const heldBy = (name: string): EarlierWrite[] =>
-    writes.filter(({ shard }) => everyReplica(replicaSets(collection, shard, nodes)).includes(name));
+    writes.filter(({ shard }) => everyReplica(replicaLists(collection, shard, nodes)).includes(name));
   const asked = nodes.all.filter(({ isUp, name }) => isUp && heldBy(name).length > 0);
   const answers = await withEach(asked, Math.min(askMs, remainingMs(deadline)), async (node, within) => {
     const items = heldBy(node.name);

@@ -22,9 +22,9 @@ import { isConnectionError, isKind } from '../../postgres/classify.ts';
 import { timeOver, deadlineIn, isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { settled } from '../../postgres/settled.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import { expectInTransaction } from '../../replica/expected-topology.ts';
 import { resultOf } from '../reads/stored-vector.ts';
 import type { StoredRow } from '../../replica/port.ts';
-import { expectWriting } from '../../replica/expected-topology.ts';
 import type { Router } from '../routing/router.ts';
 import type { Filter } from '../search/filter.ts';
 import type { LevelContext } from '../writes/acknowledgement.ts';
@@ -403,7 +403,7 @@ export class Transaction {
       await this.#catchUp(participant, context, here<KeyItem>(operation.items));
     const { nodes } = this.#parts.router;
     const entered = participant.enter(collection, shards, (added) =>
-      expectWriting(collection, added, { level: context.level, nodes, fence: undefined }),
+      expectInTransaction(collection, added, { level: context.level, nodes, fence: undefined }),
     );
     const work = async (): Promise<OperationResult> => {
       switch (operation.kind) {

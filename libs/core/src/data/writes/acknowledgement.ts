@@ -7,7 +7,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
-import { isMet, reachedBy, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
+import { isMet, reachedBy, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
 import type { VersionView } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
@@ -48,7 +48,7 @@ export function acknowledgedBy(
     locks,
   }: {
     level: Consistency;
-    sets: ReplicaSets;
+    sets: ReplicaLists;
     coordinator: string;
     locks?: ReadonlyMap<string, PgquorumError> | undefined;
   },
@@ -135,7 +135,7 @@ export interface CommittedWrite {
 export interface PendingKey extends AwaitedKey {
   /** Names of the nodes that have them. */
   readonly holders: Set<string>;
-  sets: ReplicaSets;
+  sets: ReplicaLists;
   /** If it is set, it gets the winners of those holders on which the write is not the winner, by node name. */
   readonly winners?: Map<string, Winner> | undefined;
   /** A node that has the state, or should get it, was unreachable. */

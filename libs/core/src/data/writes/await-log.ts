@@ -7,7 +7,7 @@ import { everyReplica, isMet } from '../../model/consistency.ts';
 import { until } from '../../platform/loops.ts';
 import { clearTimer, setTimer } from '../../platform/runtime.ts';
 import { isOver, remainingMs } from '../../postgres/deadline.ts';
-import { replicaSets } from '../../replica/expected-topology.ts';
+import { replicaLists } from '../../replica/expected-topology.ts';
 import type { Patient } from '../../replica/port.ts';
 import type { Router } from '../routing/router.ts';
 import type { CommittedWrite, LevelContext, PendingKey } from './acknowledgement.ts';
@@ -30,13 +30,13 @@ export async function awaitLog(
   let { collection } = context;
   const keys = writes.map(({ id, shard, dots, coordinator, fresh }): Awaited => {
     const holders = new Set(fresh ? [coordinator] : []);
-    return { id, shard, dots, coordinator, holders, sets: replicaSets(collection, shard, nodes) };
+    return { id, shard, dots, coordinator, holders, sets: replicaLists(collection, shard, nodes) };
   });
   // The replicas refuse to answer if they have another shard map. If no node can be asked, the old one must do.
   const readMap = async (): Promise<void> => {
     const older = collection;
     collection = await directory.newerThan(older, deadline).catch(() => older);
-    for (const key of keys) key.sets = replicaSets(collection, key.shard, nodes);
+    for (const key of keys) key.sets = replicaLists(collection, key.shard, nodes);
   };
   const isDone = async (pauses: number): Promise<boolean> => {
     if (pauses > 0) await readMap();

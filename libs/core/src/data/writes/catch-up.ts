@@ -8,11 +8,11 @@
  */
 import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
-import { everyReplica, isMet, type ReplicaSets } from '../../model/consistency.ts';
+import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind } from '../../postgres/classify.ts';
-import { expectHolders, expectedKeys, replicaSets } from '../../replica/expected-topology.ts';
+import { expectHolders, expectedKeys, replicaLists } from '../../replica/expected-topology.ts';
 import type { VersionKeys } from '../../replica/port.ts';
 import { keyOf, type KeyItem, type Unchanged } from '../../replica/writes.ts';
 import { RowsNeeded } from '../../replication/apply/target/outcomes.ts';
@@ -28,9 +28,9 @@ export function baseReplicas(
   { nodes, placement }: Router,
   { collection, level }: LevelContext,
   { node, item: { shard } }: { readonly node: RoutedNode; readonly item: KeyItem },
-): ReplicaSets | null {
+): ReplicaLists | null {
   if (collection.writers !== undefined) return null;
-  if (level !== 'one') return replicaSets(collection, shard, nodes);
+  if (level !== 'one') return replicaLists(collection, shard, nodes);
   const replicas = placement.replicasOf(collection, shard);
   const [nearest] = nodes.inOrder(replicas, 'nearest');
   if (nearest === undefined || nearest === node || nodes.inOrder(replicas)[0] !== node) return null;
@@ -41,7 +41,7 @@ export function baseReplicas(
 export interface Lagging {
   readonly node: RoutedNode;
   readonly items: readonly KeyItem[];
-  readonly sets: ReplicaSets;
+  readonly sets: ReplicaLists;
 }
 
 /** Calls `ask` for the other replicas, until a majority has answered or `givesUp`. Returns whether it has. */
@@ -132,7 +132,7 @@ export const needsCatchUp = (
 ): boolean =>
   level !== 'one' &&
   collection.writers === undefined &&
-  everyReplica(replicaSets(collection, shard, nodes)).length > 1;
+  everyReplica(replicaLists(collection, shard, nodes)).length > 1;
 
 /** Groups the keys by their replicas, and leaves out those that need no catching up. */
 function laggingOf(
@@ -143,7 +143,7 @@ function laggingOf(
 ): Lagging[] {
   const byShard = [...Map.groupBy(all, ({ shard }) => shard)]
     .filter(([shard]) => needsCatchUp(router, context, shard))
-    .map(([shard, items]) => ({ items, sets: replicaSets(context.collection, shard, router.nodes) }));
+    .map(([shard, items]) => ({ items, sets: replicaLists(context.collection, shard, router.nodes) }));
   return [...Map.groupBy(byShard, ({ sets }) => JSON.stringify(sets)).values()].map((shards) => ({
     node,
     items: shards.flatMap(({ items }) => items),

@@ -3,9 +3,9 @@
  * can hide one try from another. Then the request is written twice, and either write may have the later time.
  */
 import type { RoutedNodes } from '../../cluster/nodes/routed-node.ts';
-import type { ReplicaSets } from '../../model/consistency.ts';
+import type { ReplicaLists } from '../../model/consistency.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
-import { replicaSets } from '../../replica/expected-topology.ts';
+import { replicaLists } from '../../replica/expected-topology.ts';
 import type { KeyItem, RequestIdentity } from '../../replica/writes.ts';
 import type { LevelContext } from './acknowledgement.ts';
 
@@ -19,7 +19,7 @@ const isAtRisk = ({ level, collection }: Context): boolean =>
  * An earlier try may have been acknowledged, unless the request is marked as the first. So it writes only if a majority
  * of each of these sets has been asked for that try.
  */
-export function replicasToAsk(context: Context, nodes: RoutedNodes, items: readonly KeyItem[]): ReplicaSets {
+export function replicasToAsk(context: Context, nodes: RoutedNodes, items: readonly KeyItem[]): ReplicaLists {
   return context.keyed?.isRetry === false || context.level === 'one' ? [] : replicasOf(context, nodes, items);
 }
 
@@ -27,9 +27,9 @@ export function replicasOf(
   context: LevelContext,
   nodes: RoutedNodes,
   items: readonly KeyItem[],
-): ReplicaSets {
+): ReplicaLists {
   const shards = new Set(items.map(({ shard }) => shard));
-  return [...shards].flatMap((shard) => replicaSets(context.collection, shard, nodes));
+  return [...shards].flatMap((shard) => replicaLists(context.collection, shard, nodes));
 }
 
 /** The request that the replicas of a write must remember, so that a retry finds it on any majority. */

@@ -12,7 +12,7 @@
  */
 import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { isMet, type ReplicaSets } from '../../model/consistency.ts';
+import { isMet, type ReplicaLists } from '../../model/consistency.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { keyReused, requestError } from '../../postgres/request-error.ts';
 import type { RequestQuestion, Replicas, Replica, Recalled } from '../../replica/port.ts';
@@ -22,7 +22,7 @@ import { cannotAnswer } from '../routing/router.ts';
 export interface AskOptions<R> extends RequestQuestion {
   readonly replicas: Replicas;
   /** A majority of each set must answer, unless everything is found. */
-  readonly sets: ReplicaSets;
+  readonly sets: ReplicaLists;
   /** The collection that the request writes, for errors. */
   readonly collection?: string;
   /** Reads what a node has recorded of the request. */

@@ -24,7 +24,7 @@ import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/e
 import { deadlineIn } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
-import { replicaSets } from '../../replica/expected-topology.ts';
+import { replicaLists } from '../../replica/expected-topology.ts';
 import type { Replicas, Fate, FateQuestion } from '../../replica/port.ts';
 import { cannotAnswer } from '../routing/router.ts';
 import type { LevelContext } from './acknowledgement.ts';
@@ -79,7 +79,7 @@ export async function earlierOutcomes(
 ): Promise<EarlierOutcome[]> {
   const [{ collection }, { nodes }] = [context, replicas];
   const replicasOf = ({ shard }: EarlierWrite): string[] =>
-    everyReplica(replicaSets(collection, shard, nodes));
+    everyReplica(replicaLists(collection, shard, nodes));
   let answers: ReadonlyMap<string, readonly Fate[]>;
   try {
     answers = await askFates(
@@ -117,7 +117,7 @@ export async function askFates(
   { request, withinMs }: { readonly request?: string | undefined; readonly withinMs?: number } = {},
 ): Promise<ReadonlyMap<string, readonly Fate[]>> {
   const { nodes } = replicas;
-  const names = new Set(writes.flatMap(({ shard }) => everyReplica(replicaSets(collection, shard, nodes))));
+  const names = new Set(writes.flatMap(({ shard }) => everyReplica(replicaLists(collection, shard, nodes))));
   const answers = new Map<string, readonly Fate[]>();
   const ask = async (node: RoutedNode): Promise<void> => {
     const own = withinMs === undefined ? deadline : deadlineIn(sessionTimeoutMs(node.address, withinMs));

@@ -13,7 +13,7 @@ import { shardLease } from '../../collections/writers.ts';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import { dotText, sameDot } from '../../model/clocks/dot.ts';
-import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
+import { isMet, everyReplica, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -22,7 +22,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { isOver, remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
-import { staleMapTries, expectHolders, replicaSets } from '../../replica/expected-topology.ts';
+import { staleMapTries, expectHolders, replicaLists } from '../../replica/expected-topology.ts';
 import type { LogPace } from '../../replica/log-pace.ts';
 import type { Winner, Arrived } from '../../replica/port.ts';
 import { keyOf, type Unchanged } from '../../replica/writes.ts';
@@ -102,7 +102,7 @@ export class QuorumReplicator {
   ): Promise<PgquorumError | null> {
     if (level === 'one') return null;
     const { nodes } = this.#router;
-    const sets = (): ReplicaSets => replicaSets(collection, shard, nodes);
+    const sets = (): ReplicaLists => replicaLists(collection, shard, nodes);
     const replicas = (): RoutedNode[] => everyReplica(sets()).flatMap((name) => nodes.byName(name) ?? []);
     const areUp = (): boolean =>
       isMet(
@@ -128,7 +128,7 @@ export class QuorumReplicator {
   /** Whether the state of a write that the node commits now will have to be sent, because the change log is slow. */
   sendsState({ collection, level }: LevelContext, node: RoutedNode, shard: ShardNumber): boolean {
     if (level === 'one') return false;
-    const key = { sets: replicaSets(collection, shard, this.#router.nodes), holders: new Set([node.name]) };
+    const key = { sets: replicaLists(collection, shard, this.#router.nodes), holders: new Set([node.name]) };
     return !isMet(level, key.sets, key.holders) && this.#deliveredByLog(node, key, level).length === 0;
   }
 
@@ -192,7 +192,7 @@ export class QuorumReplicator {
         const { id, shard, dots, coordinator, fresh } = write;
         // For a repeated write beyond ONE, ask the nodes which of them have it. At ONE, one node's record is enough.
         const holders = new Set(fresh || level === 'one' ? [coordinator] : []);
-        const sets = replicaSets(collection, shard, this.#router.nodes);
+        const sets = replicaLists(collection, shard, this.#router.nodes);
         return [
           id,
           { id, shard, dots, request, holders, sets, winners: wantsWinners ? new Map() : undefined },
@@ -409,7 +409,7 @@ export class QuorumReplicator {
   async #send(keys: readonly PendingKey[], send: Send, { collection, level }: Sending): Promise<void> {
     const { nodes } = this.#router;
     const due = keys.flatMap((key) => {
-      key.sets = replicaSets(collection, key.shard, nodes);
+      key.sets = replicaLists(collection, key.shard, nodes);
       const names = everyReplica(key.sets).filter((name) => !key.holders.has(name));
       const up = names.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
       key.isLost ||= up.length < names.length;

@@ -9,7 +9,7 @@
  */
 import { withFirst, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/routed-node.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
-import { everyReplica, isMet, reachedBy, type ReplicaSets } from '../../model/consistency.ts';
+import { everyReplica, isMet, reachedBy, type ReplicaLists } from '../../model/consistency.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
@@ -22,10 +22,10 @@ export interface RecordLevel {
   readonly level: Consistency;
   readonly deadline: Deadline;
   /** The replicas of the shards that the request names. Default: it names none, so all nodes count. */
-  readonly sets?: ReplicaSets;
+  readonly sets?: ReplicaLists;
 }
 
-const everyNode = (nodes: RoutedNodes): ReplicaSets => [nodes.counted.map(({ name }) => name)];
+const everyNode = (nodes: RoutedNodes): ReplicaLists => [nodes.counted.map(({ name }) => name)];
 
 export const isMajorityUp = (nodes: RoutedNodes): boolean =>
   isMet('quorum', everyNode(nodes), new Set(nodes.all.flatMap(({ name, isUp }) => (isUp ? [name] : []))));
@@ -88,7 +88,7 @@ export async function replicateRecord(
   const { nodes } = replicas;
   const holders = new Set(known);
   const rivals = new Set<string>();
-  const sets = (): ReplicaSets => given ?? everyNode(nodes);
+  const sets = (): ReplicaLists => given ?? everyNode(nodes);
   const lacking = (): RoutedNode[] =>
     everyReplica(sets())
       .flatMap((name) => nodes.byName(name) ?? [])

@@ -16,7 +16,7 @@ import { everyReplica, isMet } from '../../model/consistency.ts';
 import { compareVersions, type Version } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { remainingMs } from '../../postgres/deadline.ts';
-import { replicaSets } from '../../replica/expected-topology.ts';
+import { replicaLists } from '../../replica/expected-topology.ts';
 import type { Fate, Replicas } from '../../replica/port.ts';
 import type { Acknowledgement, CommittedWrite, LevelContext } from './acknowledgement.ts';
 import { askFates } from './lost-writes.ts';
@@ -61,7 +61,7 @@ function verdictOf(
   if (all.every(({ seen }) => includes(known, seen))) return 'unopposed';
   const having = [...winners].flatMap(([name, { version }]) => (sameDot(version.dot, top.dot) ? name : []));
   const holders = new Set([nodes.nameOf(top.dot.origin), ...having]);
-  return isMet('quorum', replicaSets(collection, write.shard, nodes), holders) ? 'carried' : 'followed';
+  return isMet('quorum', replicaLists(collection, write.shard, nodes), holders) ? 'carried' : 'followed';
 }
 
 export interface Judgement {
@@ -125,7 +125,7 @@ function pastOf(
   fates: ReadonlyMap<string, Fate>,
 ): 'won' | 'carried' | 'lost' | PgquorumError {
   const all = [...fates.values()];
-  const sets = replicaSets(collection, write.shard, nodes);
+  const sets = replicaLists(collection, write.shard, nodes);
   // That may be another try than the one which the repeat has found.
   const wonOn = [write.dots[0]!, ...all.flatMap(({ won }) => won)].map((dot) => [
     nodes.nameOf(dot.origin),

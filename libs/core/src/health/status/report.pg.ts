@@ -26,10 +26,10 @@ import { msSql } from '../../postgres/time.ts';
 import { foreignKeyColumns, foreignKeysFrom } from '../../collections/foreign-keys.ts';
 import { clashColumns, needsDecisionSql } from '../../replication/apply/parking/clash.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { addReplicaJob, removeReplicaJob } from '../../cluster/topology/replica-request.ts';
+import { addReplicaJob, removeReplicaJob, resizeJob } from '../../cluster/topology/replica-request.ts';
 import { indexedRowsMin } from '../../schema/indexes/tail-plan.ts';
 import { localTablesSql } from '../../schema/whole/local-tables.ts';
-import { moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.pg.ts';
+import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.pg.ts';
 import { lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
 import { versionsSql } from '../../cluster/versions/processes.pg.ts';
 
@@ -251,9 +251,15 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   (select coalesce(json_object_agg(c.name, ${msSql('c.unversioned_at')}), '{}') from pgquorum.collection c
     where c.unversioned_at is not null) as "unversionedMs"`;
 
-const jobKinds = [addReplicaJob, removeReplicaJob, moveJob, takeShardsJob, rebalanceJob].map(
-  ({ kind }) => kind,
-);
+const jobKinds = [
+  addReplicaJob,
+  removeReplicaJob,
+  moveJob,
+  takeShardsJob,
+  rebalanceJob,
+  resizeJob,
+  changeFactorJob,
+].map(({ kind }) => kind);
 
 const sectionsSql: Readonly<Record<keyof Report, string>> = {
   member: memberStatusSql,

@@ -1,4 +1,5 @@
 /** Computes the states of nodes and edges, and whether replication works, from what the databases report. Pure. */
+import { edgeBetween } from '../../cluster/topology/edges.ts';
 import { newestOf, noTopology, type Liveness, type NodeTopology } from '../../cluster/topology/topology.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
 import { unconfirmed } from '../../membership/identity/identity.ts';
@@ -119,10 +120,14 @@ export function withClockOffsets(
   }));
 }
 
-/** Returns one edge for each pair of nodes and each direction. */
+/** Returns one edge for each pair of peers and each direction. */
 export function edges(reports: readonly NodeReport[], limits: StatusLimits, gatewayNowMs: number): Edge[] {
+  const topology = reportedTopology(reports);
+  // If no node answers, nothing is known of the topology.
+  const arePeers = (a: NodeReport, b: NodeReport): boolean =>
+    topology.index === 0 ? a !== b : edgeBetween(topology, a.name, b.name) !== undefined;
   return reports.flatMap((to) =>
-    reports.filter((from) => from !== to).map((from) => edge(from, to, limits, gatewayNowMs)),
+    reports.filter((from) => arePeers(from, to)).map((from) => edge(from, to, limits, gatewayNowMs)),
   );
 }
 

@@ -9,11 +9,15 @@
  * still `creating`, nobody knows who created it. Then the slot is dropped and created again.
  */
 import type pg from 'pg';
+import { readPublicationsId } from '../../changelog/wal/publication.pg.ts';
+import { reconcileSources } from '../../cluster/control/sources.pg.ts';
+import { withEdges } from '../../cluster/topology/edges.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { lockBriefly } from '../../collections/catalog.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { withWatchdog } from '../../postgres/watchdog.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { keepAliveSql } from '../../postgres/lock-session.pg.ts';
@@ -25,11 +29,12 @@ import { transaction } from '../../postgres/transaction.pg.ts';
 import { newNode } from '../../cluster/topology/node-commands.ts';
 import {
   newestOf,
-  type Topology,
-  noTopology,
   nodeAddresses,
   nodeNamed,
+  noTopology,
   presentNodes,
+  type Topology,
+  type WithoutShards,
 } from '../../cluster/topology/topology.ts';
 import { wantedVoters, withVoters } from '../../cluster/topology/voters.ts';
 import { beginTopology, beginLog } from '../../cluster/control/tables.pg.ts';
@@ -40,7 +45,7 @@ import { adoptMembers } from '../../cluster/control/reconcile.pg.ts';
 import { adoptNumber } from '../../cluster/control/adopt.pg.ts';
 import { noteOwn } from '../identity/identity.pg.ts';
 import { createSlot, type SlotWait } from '../../changelog/wal/create-slot.pg.ts';
-import { edgeSlot, logSlot, publicationName } from '../../model/names.ts';
+import { edgeSlot, logSlot, publicationNames } from '../../model/names.ts';
 import { joinNode } from './join.pg.ts';
 import type { AddedBy } from '../../cluster/topology/replica-request.ts';
 import { sealAddress } from '../../cluster/control/seal-address.ts';
@@ -68,6 +73,7 @@ export interface FoundOptions extends SurveyOptions {
   readonly added?: AddedBy & {
     /** Names the attempt, so that it can be cancelled (`cancel-join`). */
     readonly attempt?: string;
+    readonly withoutShards?: WithoutShards | undefined;
     /** Called just before the node is registered. It throws if the node is no longer wanted. */
     readonly check?: () => Promise<void>;
   };
@@ -193,14 +199,16 @@ async function foundFirst(options: FoundOptions, places: readonly Place[]): Prom
     nodes: new Map(founders.map((node) => [String(node.member), node])),
   };
   const voters = wantedVoters(named).toSorted((a, b) => a - b);
-  const topology = withVersion(withVoters(named, voters), programVersions.newest);
+  const topology = withEdges(withVersion(withVoters(named, voters), programVersions.newest), 0);
   return withWatchdog(places, async () => {
     // An attempt that was interrupted may have had another list.
     for (const { client, identity } of places)
       if (identity !== null)
-        await client.query('delete from pgquorum.member; update pgquorum.node set members_index = 0');
+        await client.query(
+          'delete from pgquorum.member; update pgquorum.node set members_index = 0, edges_index = -1',
+        );
     const nodes = await settled(places.map((place) => writeIdentity(place, options, topology)));
-    await makeEdges(options, places, nodes);
+    await makeEdges({ ...options, topology }, places, nodes);
     for (const [at, { client, name }] of places.entries()) {
       const { member } = founders[at]!;
       await transaction(client, async () => {
@@ -234,7 +242,7 @@ async function admit(
     for (const { client, name } of places)
       for (const { identity } of places)
         if (identity !== null && identity.name !== name) await adoptNumber(client, identity);
-    await makeEdges(options, places, found);
+    await makeEdges({ ...options, topology }, places, found);
     return found;
   });
   for (const { name, joining } of presentNodes(topology))
@@ -271,10 +279,17 @@ async function register(
         'node_misfit',
         `node ${place.name} was set up with other nodes than those of this cluster`,
       );
-    const { role = 'voter', by, attempt, check } = (place.name === adding ? added : undefined) ?? {};
+    const {
+      role = 'voter',
+      by,
+      attempt,
+      check,
+      withoutShards,
+    } = (place.name === adding ? added : undefined) ?? {};
     try {
       await check?.();
-      topology = await store.propose({ ...describe(place, places), kind: 'add-node', role, attempt }, by);
+      const node = { ...describe(place, places), ...(withoutShards && { withoutShards }) };
+      topology = await store.propose({ ...node, kind: 'add-node', role, attempt }, by);
     } catch (refusal) {
       return { topology, refusal };
     }
@@ -306,8 +321,10 @@ async function writeIdentity(
   return { name, number, spare, address, joining };
 }
 
+type EdgesOptions = FoundOptions & { readonly topology: Topology };
+
 async function makeEdges(
-  options: FoundOptions,
+  options: EdgesOptions,
   places: readonly Place[],
   nodes: readonly ClusterNode[],
 ): Promise<void> {
@@ -320,55 +337,61 @@ async function makeEdges(
         ...options,
         joiner,
         client: clients[at]!,
-        others: nodes.filter((node) => node !== joiner),
         like,
       });
 }
 
 /**
  * Creates the sources of the node at index `at`. With the WAL as change log, the node has one slot on every peer. With
- * Kafka, it has one slot on itself, which feeds its topic.
+ * Kafka, it has one slot on itself, which feeds its topic. An origin that has collections may have rows already, so
+ * its edge is left to the replicator, which finds out what must be copied.
  */
 async function makeSources(
   clients: readonly pg.Client[],
   numbered: readonly ClusterNode[],
   at: number,
-  options: FoundOptions,
+  options: EdgesOptions,
 ): Promise<void> {
   const target = numbered[at]!;
   const client = clients[at]!;
-  const joins = target.joining === true;
-  if (options.log === 'kafka') {
-    await makeSource({
-      target: client,
-      origin: client,
-      number: target.number,
-      log: 'capture',
-      slot: logSlot(options.cluster, target.number),
-      wait: { ...options, node: target.address },
-    });
-    if (joins) return;
-    for (const node of numbered.filter((node) => node.number !== target.number)) {
-      await client.query(
-        `insert into pgquorum.source (origin, log, state, generation) values ($1, 'kafka', 'ready', '') on conflict
-          do nothing`,
-        [node.number],
-      );
-    }
-    return;
+  if (options.log === 'kafka') await makeCapture(client, target, options);
+  if (target.joining === true) return; // its edges begin with a full resync (membership/founding/join.pg.ts)
+  await reconcileSources(client, options.topology, target.name);
+  const { rows } = await client.query<{ origin: number }>(
+    `select s.origin from pgquorum.source s where s.state = 'creating' and s.log <> 'capture'`,
+  );
+  for (const [index, { number, address }] of numbered.entries()) {
+    const origin = clients[index]!;
+    if (!rows.some((row) => row.origin === number) || (await hasCollections(origin))) continue;
+    // The lock ends with this connection. If a replicator has it, that one opens the edge.
+    if (!(await NodeLock.tryOn(client, `edge ${options.log} ${number}`))) continue;
+    const slot = edgeSlot(options.cluster, number, target.number);
+    const wait = { ...options, node: address };
+    if (options.log === 'wal') await makeSource({ target: client, origin, number, log: 'wal', slot, wait });
+    else await client.query(`update pgquorum.source set state = 'ready' where origin = $1`, [number]);
   }
-  if (joins) return; // its edges begin with a full resync (membership/founding/join.pg.ts)
-  for (const [index, node] of numbered.entries()) {
-    if (index === at) continue;
-    await makeSource({
-      target: client,
-      origin: clients[index]!,
-      number: node.number,
-      log: 'wal',
-      slot: edgeSlot(options.cluster, node.number, target.number),
-      wait: { ...options, node: node.address },
-    });
-  }
+}
+
+const hasCollections = async (client: pg.Client): Promise<boolean> =>
+  (await client.query('select from pgquorum.collection limit 1')).rowCount === 1;
+
+async function makeCapture(
+  client: pg.Client,
+  { number, address }: ClusterNode,
+  options: FoundOptions,
+): Promise<void> {
+  // While a node changes its number, its capture source moves to the new number (renumber.pg.ts). The feed then creates
+  // the slot, and so it does after a loss.
+  const slot = logSlot(options.cluster, number);
+  const { rowCount } = await client.query(
+    `insert into pgquorum.source as s (origin, log, state, slot, generation)
+      select $1, 'capture', 'creating', $2, '' from pgquorum.node n where n.former is null
+      on conflict (origin, log) do update set slot = s.slot where s.state = 'creating' and s.generation = ''`,
+    [number, slot],
+  );
+  const wait = { ...options, node: address };
+  if (rowCount === 1)
+    await makeSource({ target: client, origin: client, number, log: 'capture', slot, wait });
 }
 
 interface SourceOptions {
@@ -380,25 +403,9 @@ interface SourceOptions {
   readonly wait: SlotWait;
 }
 
+/** Gives a source that is `creating` its slot and its first position. */
 async function makeSource(options: SourceOptions): Promise<void> {
   const { target, origin, number, log, slot } = options;
-  const found = await target.query<{ state: string; generation: string }>(
-    'select state, generation from pgquorum.source where origin = $1 and log = $2',
-    [number, log],
-  );
-  // While a node changes its number, its capture source moves to the new number (renumber.pg.ts).
-  const changing = await target.query('select from pgquorum.node where former is not null');
-  if (log === 'capture' && changing.rows.length > 0) return;
-  const known = found.rows[0];
-  // Other code handles these sources: the edge handles a source in resync, and the feed handles the capture source of a
-  // node that has changed its number.
-  if (known !== undefined && (known.state !== 'creating' || (log === 'capture' && known.generation !== '')))
-    return;
-  await target.query(
-    `insert into pgquorum.source (origin, log, state, slot, generation) values ($1, $2, 'creating', $3, '') on conflict
-      do nothing`,
-    [number, log, slot],
-  );
   failpoint('source-announced');
   await origin.query(
     'select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = $1 and not active and ' +
@@ -407,12 +414,10 @@ async function makeSource(options: SourceOptions): Promise<void> {
   );
   const made = await createSlot(origin, slot, options.wait);
   failpoint('source-slot-made');
-  const publication = await origin.query<{ oid: number }>(
-    'select oid from pg_publication where pubname = $1',
-    [publicationName],
-  );
-  if (publication.rows.length === 0)
-    throw new PgquorumError('node_misfit', `the publication ${publicationName} is missing`);
+  if (log === 'wal' && (await hasCollections(origin))) return;
+  const publication = await readPublicationsId(origin);
+  if (publication === null)
+    throw new PgquorumError('node_misfit', `the publication ${publicationNames.join(' or ')} is missing`);
   await target.query(
     `with first as (
        insert into pgquorum.progress (origin, log, stream, position) values ($1, $2, 0, $5)
@@ -422,6 +427,6 @@ async function makeSource(options: SourceOptions): Promise<void> {
      )
      update pgquorum.source set state = 'ready', publication = $3, generation = $4, problem = null,
      problem_since = null where origin = $1 and log = $2`,
-    [number, log, publication.rows[0]!.oid, made.lsn, String(made.position)],
+    [number, log, publication, made.lsn, String(made.position)],
   );
 }

@@ -15,28 +15,28 @@
  * complete.
  */
 import type pg from 'pg';
+import { putSources } from '../../cluster/control/sources.pg.ts';
+import type { Topology } from '../../cluster/topology/topology.ts';
 import { dryRun, transaction } from '../../postgres/transaction.pg.ts';
 import { lockBriefly, lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { edgeSlot, type LogKind } from '../../model/names.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { reconcileCollection } from '../../schema/create/reconcile-collection.pg.ts';
+import { reconcileCollection, takesCollections } from '../../schema/create/reconcile-collection.pg.ts';
 
 export interface JoinOptions {
-  readonly cluster: string;
-  readonly log: LogKind;
+  readonly topology: Topology;
   readonly joiner: FoundNode;
   readonly client: pg.Client;
-  readonly others: readonly FoundNode[];
   /** A connection to a node that is not joining itself. */
   readonly like: pg.Client | undefined;
 }
 
 export async function joinNode({ like, ...options }: JoinOptions): Promise<void> {
   const { client, joiner } = options;
-  if (await isBegun(options)) return;
+  // All steps are in one transaction. If they are done, every later change of the collections includes this node.
+  if (await takesCollections(client)) return;
   if (like === undefined)
     throw new PgquorumError(
       'node_misfit',
@@ -55,39 +55,11 @@ export async function joinNode({ like, ...options }: JoinOptions): Promise<void>
   );
 }
 
-/**
- * All steps are in one transaction, which ends with the edges. If the edges exist, every later change of the
- * collections includes this node.
- */
-async function isBegun({
-  client,
-  log,
-  others,
-}: Pick<JoinOptions, 'client' | 'log' | 'others'>): Promise<boolean> {
-  const { rows } = await client.query<{ origin: number }>(
-    'select origin from pgquorum.source where log = $1',
-    [log],
+async function beginEdges({ topology, joiner, client }: Omit<JoinOptions, 'like'>): Promise<void> {
+  await putSources(client, topology, joiner.name);
+  await client.query(
+    `with lacking as (update pgquorum.source set state = 'resync' where log <> 'capture' returning origin, log)
+     insert into pgquorum.resync (origin, log, reason, phase) select origin, log, $1, 'noting' from lacking`,
+    [`${joiner.name} joins the cluster`],
   );
-  return others.every(({ number }) => rows.some(({ origin }) => origin === number));
-}
-
-async function beginEdges({
-  cluster,
-  log,
-  joiner,
-  client,
-  others,
-}: Omit<JoinOptions, 'like'>): Promise<void> {
-  for (const origin of others) {
-    const made = await client.query(
-      `insert into pgquorum.source (origin, log, state, slot, generation) values ($1, $2, 'resync', $3, '') on conflict
-        do nothing`,
-      [origin.number, log, log === 'wal' ? edgeSlot(cluster, origin.number, joiner.number) : null],
-    );
-    if (made.rowCount === 1)
-      await client.query(
-        `insert into pgquorum.resync (origin, log, reason, phase) values ($1, $2, $3, 'noting') on conflict do nothing`,
-        [origin.number, log, `${joiner.name} joins the cluster`],
-      );
-  }
 }

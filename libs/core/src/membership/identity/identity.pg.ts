@@ -11,6 +11,9 @@
  */
 import { createHash } from 'node:crypto';
 import type pg from 'pg';
+import { copyRecords } from '../../changelog/request-records.pg.ts';
+import { readTopology } from '../../cluster/control/tables.pg.ts';
+import { guardiansOf } from '../../cluster/topology/edges.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether, type Schedule } from '../../platform/loops.ts';
@@ -22,7 +25,7 @@ import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { StatusSession } from '../../postgres/status-session.ts';
 import { dropPurged } from '../../replication/purging/drop-purged.pg.ts';
 import { TopologyStore, newestTopology } from '../../cluster/control/store.pg.ts';
-import { nextNumber } from '../../cluster/topology/topology.ts';
+import { newestOf, nextNumber, noTopology } from '../../cluster/topology/topology.ts';
 import { reconcileNode } from '../../schema/reconcile-node.pg.ts';
 import { adoptNumber, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
@@ -63,6 +66,8 @@ interface OwnFacts extends PeerIdentity {
   /** The numbers of the members that the node knows, and the retired numbers. */
   readonly known: readonly number[];
   readonly left: readonly number[];
+  /** The index of its topology. */
+  readonly index: number;
 }
 
 interface PeerFacts extends PeerIdentity {
@@ -76,6 +81,7 @@ interface PeerFacts extends PeerIdentity {
   readonly numbers: readonly number[];
   readonly removed: boolean;
   readonly mark: string;
+  readonly index: number;
 }
 
 /** The last whole round has found this, and short rounds check that it still holds. */
@@ -117,7 +123,9 @@ const isNotedSql =
   `pg_sequence_last_value('pgquorum.number_cache') is not distinct from ` +
   'pgquorum.number_cache_value(n.number, n.started)';
 
-const ownSql = `select n.name, n.number, n.spare, n.zone, n.former,
+const indexSql = '(select coalesce(max(t.index), 0)::float8 from pgquorum.topology t) as index';
+
+const ownSql = `select n.name, n.number, n.spare, n.zone, n.former, ${indexSql},
   coalesce(n.started = pg_postmaster_start_time(), false) as confirmed, n.timeline,
     ${timelineSql} as timeline_now,
     case when u.last_value in (0, coalesce((extract(epoch from n.started) * 1000000)::bigint, 0)) then
@@ -142,7 +150,8 @@ const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembe
     exists (select from pgquorum.member m where m.number = $3 and not m.spare) as spare_used,
     array(select m.number from pgquorum.member m where m.name = $1 and not m.spare) as numbers,
     coalesce((select bool_and(m.retired) or bool_or(m.number = $2 and m.retired and m.change is not null)
-    from pgquorum.member m where m.name = $1), false) as removed, ${markSql} as mark
+    from pgquorum.member m where m.name = $1), false) as removed, ${markSql} as mark,
+    ${indexSql}
   from pgquorum.node n left join pgquorum.remembered r on r.name = $1`;
 
 /**
@@ -200,7 +209,11 @@ class IdentityWatch {
   readonly #peers: Sessions<ClusterNode>;
   /** The peers that answered last time and have not been lost since. */
   readonly #reached = new Map<string, pg.Client>();
+  #topology = noTopology;
+  /** The other nodes that get the tokens. */
+  #guardians: readonly ClusterNode[] = [];
   #problem: string | null = null;
+  #isDoubted = false;
   #forgotMs = -Infinity;
   /** The last token, if all peers have it. */
   #token: string | null = null;
@@ -226,17 +239,22 @@ class IdentityWatch {
     if (own.preparation === 'waiting') return this.#trouble(client, unconfirmed.prepared);
     if (own.awaits) await forgetAwaited(client);
     if (await this.#shortRound(client, own)) return this.#schedule.healthy?.();
-    const known = await this.#ask(own);
-    const isCalm = peers.every(({ name }) => known.get(name)?.token === this.#token);
+    await this.#learnGuardians(client, own.index);
+    const asksAll = !own.confirmed || own.former !== null || this.#isDoubted;
+    const known = await this.#ask(own, asksAll ? peers : this.#guardians);
+    const isCalm = this.#guardians.every(({ name }) => known.get(name)?.token === this.#token);
     const calm = isCalm ? this.#calm.rounds + 1 : 0;
     this.#calm.rounds = 0;
     await this.#adopt([...known.values()].filter(({ number }) => !own.known.includes(number)));
     if (own.former !== null) return this.#finish(client, own, signal);
     const removers = [...known.values()].filter(({ removed }) => removed);
     if (removers.length > 0) return this.#removed(client, own, removers);
-    const memories = [...known].map(([peer, facts]) => memoryOf(peer, facts));
+    const memories = [...known].map(([peer, facts]) => memoryOf(peer, facts, this.#guardians));
     const local = await localOf(client, own, memories);
-    const verdict = judge(local, memories, { peers: peers.length, aliveMs });
+    const verdict = judge(local, memories, { guardians: this.#guardians.length, aliveMs });
+    // A new number needs the answers of all nodes.
+    this.#isDoubted = verdict.kind === 'changed';
+    if (this.#isDoubted && !asksAll) return this.round(signal);
     switch (verdict.kind) {
       case 'same':
         if (own.preparation === 'upgraded' || own.preparation === 'cancelled')
@@ -253,6 +271,15 @@ class IdentityWatch {
         await this.#renumber(client, own, verdict, [...known.values()]);
         return this.#finish(client, (await client.query<OwnFacts>(ownSql)).rows[0]!, signal);
     }
+  }
+
+  /** A restored node has an old topology, so that of any other node counts too. */
+  async #learnGuardians(client: pg.Client, index: number): Promise<void> {
+    if (index <= this.#topology.index) return;
+    const read = await readTopology(client);
+    this.#topology = newestOf([this.#topology, read]);
+    const names = guardiansOf(this.#topology, this.#options.node.name);
+    this.#guardians = this.#options.peers.filter(({ name }) => names.includes(name));
   }
 
   async #renumber(
@@ -283,7 +310,7 @@ class IdentityWatch {
   }
 
   async #settleIfCalm(own: OwnFacts, known: ReadonlyMap<string, PeerFacts>): Promise<void> {
-    const { peers, statusOf } = this.#options;
+    const [peers, { statusOf }] = [this.#guardians, this.#options];
     const isDue = this.#calm.rounds >= this.#calm.needed && this.#token !== null;
     if (!isDue || !own.confirmed || !own.noted || this.#isOutdated(own)) return;
     if ([...known.values()].some(({ number }) => !own.known.includes(number))) return;
@@ -425,6 +452,8 @@ class IdentityWatch {
     await withConnection(node.address, { application: 'pgquorum collections' }, async (client) => {
       await reconcileNode(client, topology, { peers: others, logger });
       await dropPurged({ client, peers, logger, signal });
+      // The resync brings only the records of its peers, but a majority of all nodes must have each.
+      for (const peer of peers) await copyRecords(peer, client, signal);
     });
   }
 
@@ -448,6 +477,7 @@ class IdentityWatch {
     const { token, lsn } = await this.#drawToken(client);
     let sent = 0;
     for (const [name, peer] of this.#reached) {
+      if (!this.#guardians.some((guardian) => guardian.name === name)) continue;
       try {
         const remembered = await peer.query({
           name: 'remember',
@@ -462,7 +492,7 @@ class IdentityWatch {
         await this.#drop(name);
       }
     }
-    if (sent < this.#options.peers.length) return;
+    if (sent < this.#guardians.length) return;
     this.#token = token;
     await this.#forgetBefore(client, token);
   }
@@ -482,10 +512,12 @@ class IdentityWatch {
     }
   }
 
-  async #ask(own: PeerIdentity): Promise<Map<string, PeerFacts>> {
+  async #ask(own: PeerIdentity, asked: readonly ClusterNode[]): Promise<Map<string, PeerFacts>> {
+    for (const name of this.#reached.keys())
+      if (!asked.some((one) => one.name === name)) await this.#drop(name);
     const found = new Map<string, PeerFacts>();
     await Promise.all(
-      this.#options.peers.map(async (peer) => {
+      asked.map(async (peer) => {
         try {
           const client = await this.#peers.on(peer.name);
           this.#reached.set(peer.name, client);
@@ -494,7 +526,9 @@ class IdentityWatch {
             text: memorySql,
             values: [own.name, own.number, own.spare ?? 0],
           });
-          if (rows[0] !== undefined) found.set(peer.name, rows[0]);
+          if (rows[0] === undefined) return;
+          if (asked !== this.#guardians) await this.#learnGuardians(client, rows[0].index);
+          found.set(peer.name, rows[0]);
         } catch (cause) {
           if (!isUnreachable(cause)) throw cause;
           await this.#drop(peer.name);
@@ -541,8 +575,9 @@ class IdentityWatch {
   }
 }
 
-const memoryOf = (peer: string, facts: PeerFacts): Memory => ({
+const memoryOf = (peer: string, facts: PeerFacts, guardians: readonly ClusterNode[]): Memory => ({
   peer,
+  isGuardian: guardians.some(({ name }) => name === peer),
   remembered:
     facts.remembered_number === null
       ? null

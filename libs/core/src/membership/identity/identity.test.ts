@@ -16,11 +16,12 @@ const memory = (other: Partial<Memory> = {}): Memory => ({
   remembered: sent('t2', 60_000),
   readLsn: 1000n,
   retired: false,
+  isGuardian: true,
   ...other,
 });
 const sent = (token: string, agoMs: number, lsn = 900n, number = 1) => ({ number, token, lsn, agoMs });
 const kindOf = (of: LocalIdentity, memories: readonly Memory[]): string =>
-  judge(of, memories, { peers: 2, aliveMs: 5000 }).kind;
+  judge(of, memories, { guardians: 2, aliveMs: 5000 }).kind;
 
 describe('a database that was started', () => {
   test('is the same when it has every remembered token and all of the WAL that was read', () => {
@@ -55,9 +56,18 @@ describe('a database that was started', () => {
     expect(kindOf(local(), [memory({ retired: true })])).toBe('changed');
   });
 
+  test('is confirmed only by a node that gets its tokens and has one, or by all that get them', () => {
+    expect(kindOf(local(), [memory({ isGuardian: false })])).toBe('unknown');
+    expect(kindOf(local(), [memory({ remembered: null })])).toBe('unknown');
+    expect(kindOf(local(), [memory({ remembered: null }), memory({ remembered: null })])).toBe('same');
+    expect(kindOf(local(), [memory({ isGuardian: false, remembered: sent('lost', 60_000, 5000n) })])).toBe(
+      'changed',
+    );
+  });
+
   test('waits while nobody answers, unless there is nobody', () => {
     expect(kindOf(local(), [])).toBe('unknown');
-    expect(judge(local(), [], { peers: 0, aliveMs: 5000 }).kind).toBe('same');
+    expect(judge(local(), [], { guardians: 0, aliveMs: 5000 }).kind).toBe('same');
   });
 
   test('does not take the place of one that is alive under its name', () => {

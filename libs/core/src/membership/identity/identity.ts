@@ -12,8 +12,8 @@
  * - the timeline is another one;
  * - a peer knows its number as retired.
  *
- * The check cannot notice a loss that no answering peer knows of. So tokens are sent often, and at least one peer must
- * answer.
+ * The check cannot notice a loss that no answering peer knows of. So tokens are sent often, to the guardians of
+ * the node (cluster/topology/edges.ts), and one that has a token must answer. After a start, all nodes are asked.
  */
 
 export interface LocalIdentity {
@@ -46,11 +46,13 @@ export interface Memory {
   /** How far the peer has read the WAL of the node. */
   readonly readLsn: bigint | null;
   readonly retired: boolean;
+  /** Whether it gets the tokens of the node now. The memory of any other node may be older than a backup. */
+  readonly isGuardian: boolean;
 }
 
 export type Verdict =
   | { readonly kind: 'same' }
-  /** No peer can be asked. */
+  /** No guardian that has a token can be asked. */
   | { readonly kind: 'unknown' }
   /** Another database has recently told the peers that it is this node. */
   | { readonly kind: 'other-alive'; readonly reason: string }
@@ -60,7 +62,7 @@ export type Verdict =
 export function judge(
   local: LocalIdentity,
   memories: readonly Memory[],
-  options: { readonly peers: number; readonly aliveMs: number },
+  options: { readonly guardians: number; readonly aliveMs: number },
 ): Verdict {
   const alive = memories.some(
     ({ remembered }) =>
@@ -72,11 +74,14 @@ export function judge(
       kind: 'other-alive',
       reason: `another database identified itself as this node within the last ${options.aliveMs} ms`,
     };
-  if (memories.length === 0 && options.peers > 0) return { kind: 'unknown' };
   for (const memory of memories) {
     const reason = lacking(local, memory);
     if (reason !== null) return { kind: 'changed', reason };
   }
+  // If all guardians answer and none has a token, none was ever sent to them.
+  const guardians = memories.filter(({ isGuardian }) => isGuardian);
+  const canTell = guardians.some(({ remembered }) => remembered !== null || local.confirmed);
+  if (!canTell && guardians.length < options.guardians) return { kind: 'unknown' };
   return !local.confirmed && local.timeline !== local.timelineNow
     ? {
         kind: 'changed',

@@ -16,6 +16,7 @@
  * Each step may be repeated. `former` is set until all steps are done.
  */
 import type pg from 'pg';
+import { beginResyncWithin } from '../../changelog/resync-state.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
@@ -24,7 +25,6 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { waitForRunningTransactions, withWaitSql } from '../../replication/resync/recreate-slot.pg.ts';
-import { beginResync } from '../../changelog/resync-state.pg.ts';
 import { recordNumbers, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { identifierSql, timelineSql } from './upgraded.pg.ts';
@@ -130,20 +130,26 @@ async function recoverHistory(client: pg.Client, adoptFromPeers: () => Promise<v
   // This is safe only now: the unconfirmed writes have new dots, which no purge horizon covers.
   await adoptFromPeers();
   const reason = problem ?? 'the node has a new number';
-  const sources = await client.query<{ origin: number; log: string }>(
-    `select origin, log from pgquorum.source where log <> 'capture' and state <> 'creating'`,
-  );
-  for (const { origin } of sources.rows)
-    await beginResync(client, {
-      origin,
-      log,
-      reason,
-      // Positions in a topic stay valid, even if the node was restored.
-      phase: log === 'wal' ? 'noting' : 'copying',
-      synced: null,
-      again: true,
-      wentBack: true,
-    });
+  await transaction(client, async () => {
+    // An edge that was opened after the backup must bring back what was lost too.
+    const fresh = await client.query<{ origin: number }>(
+      `update pgquorum.source set state = 'ready' where log <> 'capture' and state = 'creating' returning origin`,
+    );
+    const sources = await client.query<{ origin: number }>(
+      `select origin from pgquorum.source where log <> 'capture'`,
+    );
+    for (const { origin } of sources.rows)
+      await beginResyncWithin(client, {
+        origin,
+        log,
+        reason,
+        // Positions in a topic stay valid, even if the node was restored.
+        phase: log === 'wal' || fresh.rows.some((one) => one.origin === origin) ? 'noting' : 'copying',
+        synced: null,
+        again: true,
+        wentBack: true,
+      });
+  });
 }
 
 async function endRenumbering(client: pg.Client, continues: boolean): Promise<void> {

@@ -11,8 +11,11 @@
  * node is still copying its data.
  */
 import type pg from 'pg';
+import { copyRecords } from '../../changelog/request-records.pg.ts';
+import { nodeNamed, shardMaps } from '../../cluster/topology/topology.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
 import { deferredIndexes } from '../../schema/indexes/deferred.pg.ts';
 import { countVectors, reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -31,7 +34,7 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { takeShardsJob } from '../../shards/moves/jobs.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { storeTopology } from '../../cluster/control/tables.pg.ts';
+import { readTopology, storeTopology } from '../../cluster/control/tables.pg.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { hasApplied } from '../../replication/resync/hand-over.pg.ts';
 import {
@@ -81,10 +84,9 @@ const untilAborted = (signal: AbortSignal): Promise<void> =>
  * A condition on pgquorum.node n: the node is still copying data. While another node is being removed as lost, this
  * node must still copy what is left of it.
  */
-const copyingSql = `(exists (select from pgquorum.source s where s.log = n.log and s.state <> 'ready')
-  or exists (select from pgquorum.member m where not m.spare and not m.retired and m.number <> n.number
-    and (m.change = 'lost' or not exists (
-      select from pgquorum.source s where s.origin = m.number and s.log = n.log))))`;
+const copyingSql = `(n.edges_index < 0
+  or exists (select from pgquorum.source s where s.log = n.log and s.state <> 'ready')
+  or exists (select from pgquorum.member m where not m.spare and not m.retired and m.change = 'lost'))`;
 
 async function readPlace(client: pg.Client): Promise<'joined' | 'copying' | 'copied'> {
   const { rows } = await client.query<{ joining: boolean; copying: boolean }>(
@@ -114,7 +116,7 @@ async function finishAlone(
     // If another node is down, this node gets the rest of its changes when it is back, as all others do.
     await Promise.all(
       others.map((other) =>
-        hasApplied(other, [node], signal).catch((cause: unknown) => {
+        takeRest(other, node, signal).catch((cause: unknown) => {
           if (!isUnreachable(cause)) throw cause;
         }),
       ),
@@ -133,6 +135,16 @@ async function finishAlone(
   } finally {
     await lock.release();
   }
+}
+
+/** A majority of all nodes must have the records of requests. Only peers get them by an edge. */
+async function takeRest(other: ClusterNode, node: ClusterNode, signal: AbortSignal): Promise<void> {
+  await hasApplied(other, [node], signal);
+  await using sessions = new Sessions([other, node], {
+    application: 'pgquorum joining',
+    answerWithinMs: 30_000,
+  });
+  await copyRecords(await sessions.on(other.name), await sessions.on(node.name), signal);
 }
 
 const graphsWithinMs = 3_600_000;
@@ -162,9 +174,10 @@ async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResu
       `update pgquorum.node n set joining_since = null where n.joining_since is not null and not ${copyingSql}
         returning n.number`,
     );
-    const parts = await client.query('select from pgquorum.shard_map limit 1');
-    if (done.rowCount === 1 && parts.rowCount === 1)
-      await startJob(client, takeShardsJob.request({ node: name }));
+    const topology = await readTopology(client);
+    const takesShards =
+      shardMaps(topology).size > 0 && nodeNamed(topology, name)?.withoutShards === undefined;
+    if (done.rowCount === 1 && takesShards) await startJob(client, takeShardsJob.request({ nodes: [name] }));
     return done;
   });
 }

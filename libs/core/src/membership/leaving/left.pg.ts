@@ -8,7 +8,7 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { publicationName, slotPrefix } from '../../model/names.ts';
+import { publicationNames, slotPrefix } from '../../model/names.ts';
 import { dropSlots } from '../../cluster/control/retire.pg.ts';
 
 const lockMs = 3000;
@@ -28,7 +28,7 @@ export async function dropOwnSchema(
     await transaction(client, async () => {
       await client.query(`set local lock_timeout = ${lockMs}`);
       await before?.();
-      await client.query(`drop publication if exists ${publicationName}`);
+      await client.query(`drop publication if exists ${publicationNames.join(', ')}`);
       // Hide the notices that name hundreds of dropped objects.
       await client.query('set local client_min_messages = warning');
       await client.query('drop schema if exists pgquorum cascade');

@@ -34,6 +34,7 @@
  * of a lost node stays until that node was told of its removal.
  */
 import type pg from 'pg';
+import { cutover, lastingFence } from '../../cluster/edges/cutover.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
@@ -42,8 +43,10 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
+import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import { emptyNode } from '../../shards/moves/empty.pg.ts';
 import { Mover, type MoverSettings } from '../../shards/moves/mover.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -53,20 +56,21 @@ import { decideOrRegroup } from '../founding/found.pg.ts';
 import {
   isRemoved,
   newestOf,
+  nodeNamed,
   nodesEverNamed,
   noTopology,
-  type Topology,
-  nodeNamed,
+  presentNodes,
   shardMaps,
+  type Topology,
   type TopologyNode,
 } from '../../cluster/topology/topology.ts';
 import { reconcilePlacement } from '../../cluster/control/reconcile.pg.ts';
 import { storeTopology, readTopology } from '../../cluster/control/tables.pg.ts';
-import { checkRemovedBy } from '../../cluster/topology/node-commands.ts';
+import { checkRemovedBy, placedNodes, type PlaceCommand } from '../../cluster/topology/node-commands.ts';
 import { closeNode, openNode } from '../identity/close.pg.ts';
 import {
+  collectionNames,
   compareAll,
-  hasApplied,
   waitForNoParkedChanges,
   type HandOverOptions,
 } from '../../replication/resync/hand-over.pg.ts';
@@ -96,6 +100,19 @@ export interface RemoveWorkOptions extends MoverSettings {
   readonly deleteTopics?: (node: string) => Promise<readonly string[]>;
 }
 
+/** Decides nothing if no node would change. */
+export async function placeNodes(
+  nodes: readonly ClusterNode[],
+  change: Omit<PlaceCommand, 'kind'>,
+  by?: string,
+): Promise<void> {
+  const command = { kind: 'place-nodes', ...change } as const;
+  await using store = new TopologyStore(nodes);
+  const topology = await store.read();
+  const matters = change.to !== 'leaving' || topology.sets.size > 0;
+  if (matters && placedNodes(topology, command).length > 0) await store.decide(command, by);
+}
+
 export const removeReplicaWork =
   (options: RemoveWorkOptions): JobWork<RemoveReplicaJob> =>
   async (job, { nodes }) => {
@@ -117,6 +134,7 @@ const progressAt = (step: RemovalStep) =>
 
 const shardLeasesSql = `select from pgquorum.lease l
   where l.holder = $1 and starts_with(l.resource, '${shardLeasePrefix}') limit 1`;
+const drainMs = 30_000;
 const handOverPatience = { everyMs: 100, withinMs: 30_000 };
 
 class Removal implements AsyncDisposable {
@@ -223,7 +241,9 @@ class Removal implements AsyncDisposable {
    */
   async #moveShards(): Promise<void> {
     this.#known(); // throws if it is not a member
-    await this.#giveShards(this.#mover, await this.#staying());
+    const staying = await this.#staying();
+    await placeNodes(this.#nodes, { names: [this.#given.node], from: null, to: 'leaving' }, this.#given.by);
+    await this.#giveShards(this.#mover, staying);
   }
 
   /** Nodes that join, or are to be removed as well, get no shards. */
@@ -234,7 +254,12 @@ class Removal implements AsyncDisposable {
       .map(({ node }) => node.name);
     const onSwitched = (): Promise<void> =>
       this.#job.report(progressAt(this.#step), { next: this.#step, moved: (this.#moved += 1) });
-    await mover.run({ kind: 'leave', node: this.#given.node, successors }, { onSwitched });
+    // Nodes that leave together give up their shards in one plan.
+    const { lost, node: own } = this.#given;
+    const together = presentNodes(newestOf(staying.map(({ topology }) => topology))).flatMap(
+      ({ name, withoutShards }) => (!lost && withoutShards === 'leaving' ? name : []),
+    );
+    await mover.run({ kind: 'leave', nodes: [own, ...together], successors }, { onSwitched });
   }
 
   async #mark(): Promise<void> {
@@ -269,7 +294,8 @@ class Removal implements AsyncDisposable {
     const leaver = this.#leaver;
     if (leaver === undefined) return; // another job has removed it
     // Shards that have already moved stay where they are.
-    if (!lost) await this.#mover.rollBack({ kind: 'leave', node: name, successors: [] });
+    if (!lost) await this.#mover.rollBack({ kind: 'leave', nodes: [name], successors: [] });
+    if (!lost) await placeNodes(this.#nodes, { names: [name], from: 'leaving', to: null });
     await using store = new TopologyStore(this.#nodes);
     const known = nodeNamed(await store.read(), name);
     // A lost node is not closed before its numbers are retired. If it was never marked, there may be no majority.
@@ -293,21 +319,29 @@ class Removal implements AsyncDisposable {
         signal,
       }),
     );
-    // The others apply its log while it still accepts writes, so that it is closed only for a short time.
-    await hasApplied(leaver, survivors, signal);
-    await this.#close(leaver);
   }
 
   async #closed(): Promise<void> {
     const leaver = this.#known();
     const survivors = await this.#survivors();
     const options = this.#handing([...survivors, leaver]);
-    // Close it again, for collections that were created in the meantime by a process that did not know of the removal
-    // yet.
-    await this.#close(leaver);
-    await hasApplied(leaver, survivors, options.signal);
-    await emptyNode(leaver, survivors, options.signal);
-    await compareAll(options);
+    await using sessions = new Sessions([leaver, ...survivors], connection);
+    const [origin, ...targets] = logsOf(await sessions.onAll());
+    await cutover({
+      origins: [origin!],
+      targets,
+      collections: await collectionNames(await sessions.on(leaver.name)),
+      catchUpMs: drainMs,
+      drainMs,
+      signal: options.signal,
+      fence: lastingFence(() => this.#close(leaver)),
+      compare: async () => {
+        await emptyNode(leaver, survivors, options.signal);
+        await compareAll(options);
+      },
+      // The next step retires its numbers. Until then a rollback opens the node again.
+      commit: () => Promise.resolve(),
+    });
   }
 
   async #close({ name, address }: ClusterNode): Promise<void> {

@@ -13,6 +13,7 @@ import type pg from 'pg';
 import { reconcilePublication } from '../../changelog/wal/publication.pg.ts';
 import { dropSlots } from '../../cluster/control/retire.pg.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
+import { cutover } from '../../cluster/edges/cutover.ts';
 import { nodeAddresses } from '../../cluster/topology/topology.ts';
 import { slotPrefix } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -22,8 +23,8 @@ import { timeoutSignal } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
+import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import { waitForRunningTransactions } from '../../replication/resync/recreate-slot.pg.ts';
-import { markNow, waitForCatchUp } from '../../replication/verify/catch-up.pg.ts';
 import { readIdentity } from '../founding/survey.pg.ts';
 import { unconfirmed } from '../identity/identity.ts';
 import { serverSql, writesSql, type Drained, type Preparation } from '../identity/upgraded.pg.ts';
@@ -121,25 +122,51 @@ async function closeAndDrain(
   options.onStep?.('waiting for open transactions, and for the other nodes to catch up');
   await waitForWriters(own, options);
   await reconcilePublication(client);
-  await drain(own, peers, options);
+  await cutover({
+    origins: logsOf([own]),
+    // Changes that a peer has parked are stored there, so no collection is waited for.
+    targets: logsOf(peers),
+    catchUpMs: options.waitMs,
+    drainMs: options.waitMs,
+    refuse: (lags) =>
+      refused(
+        `not all changes of node ${options.node} have reached ${lags.map(({ target }) => target).join(' and ')}: ` +
+          'pgquorum status says why',
+      ),
+    fence: (inside: (closed: Closed) => Promise<void>) => whileClosed(own, { ...options, server }, inside),
+    commit: async (closed, [barrier]) => {
+      const drained: Drained = { ...closed, position: barrier!.position };
+      const { rowCount } = await client.query(
+        `update pgquorum.node n set pg_upgrade = $1, started = null, identity_problem = $2
+         where case when n.pg_upgrade is not null and ${writesSql} = $3
+           then setval('pgquorum.unconfirmed_us', 0) = 0 end`,
+        [{ server, drained } satisfies Preparation, unconfirmed.prepared, drained.writes],
+      );
+      if (rowCount === 0) throw refused(`node ${options.node} was written or opened meanwhile: try again`);
+    },
+  });
+}
+
+type Closed = Omit<Drained, 'position'>;
+
+/** The node stays closed, unless `inside` throws. */
+async function whileClosed(
+  own: Open,
+  options: PrepareOptions & Pick<Preparation, 'server'>,
+  inside: (closed: Closed) => Promise<void>,
+): Promise<void> {
+  const { client } = own;
   options.onStep?.(`closing ${options.node} to writes`);
-  await client.query('update pgquorum.node set pg_upgrade = $1', [{ server } satisfies Preparation]);
+  await client.query('update pgquorum.node set pg_upgrade = $1', [{ server: options.server }]);
   try {
     await waitForWriters(own, options);
-    const { rows } = await client.query<Omit<Drained, 'position'>>(
+    const { rows } = await client.query<Closed>(
       `select ${writesSql} as writes, pg_snapshot_xmin(pg_current_snapshot())::text as xid,
         array(select r.name from pgquorum.repartitioned() r) as repartitioned from pgquorum.node n`,
     );
     // A transaction with an old snapshot does not see that the node is closed, and may have drawn a counter since.
     await waitForWriters(own, options);
-    const drained: Drained = { ...rows[0]!, position: await drain(own, peers, options) };
-    const { rowCount } = await client.query(
-      `update pgquorum.node n set pg_upgrade = $1, started = null, identity_problem = $2
-       where case when n.pg_upgrade is not null and ${writesSql} = $3
-         then setval('pgquorum.unconfirmed_us', 0) = 0 end`,
-      [{ server, drained } satisfies Preparation, unconfirmed.prepared, drained.writes],
-    );
-    if (rowCount === 0) throw refused(`node ${options.node} was written or opened meanwhile: try again`);
+    await inside(rows[0]!);
   } catch (cause) {
     await client.query(`update pgquorum.node set pg_upgrade = null where not pg_upgrade ? 'drained'`);
     throw cause;
@@ -155,19 +182,6 @@ async function waitForWriters({ node, client }: Open, { waitMs, onStep }: Prepar
     if (!signal.aborted) throw cause;
     throw refused(`a transaction on the server of node ${node.name} has not ended: end it, and try again`);
   }
-}
-
-/** Returns a position that the peers have reached. Everything that was committed before lies before it. */
-async function drain(own: Open, peers: readonly Open[], { waitMs }: PrepareOptions): Promise<string> {
-  const marks = await markNow([own]);
-  // Changes that a peer has parked are stored there, so no collection is waited for.
-  const waiting = { collection: '', withinMs: waitMs, signal: new AbortController().signal };
-  const behind = await waitForCatchUp(marks, peers, waiting);
-  if (behind.length === 0) return marks[0]!.position;
-  throw refused(
-    `not all changes of node ${own.node.name} have reached ${behind.map(([, target]) => target).join(' and ')}: ` +
-      'pgquorum status says why',
-  );
 }
 
 /** A reader may have passed the check of the confirmation, and not yet have its slot. */

@@ -6,6 +6,7 @@ import { settingSql } from '../../cluster/topology/backup-schedule.ts';
 import { groupText, neededGroupsSetting, sharedTransactions } from '../../collections/writers.ts';
 import { statfs } from 'node:fs/promises';
 import type pg from 'pg';
+import { publicationNames } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
@@ -169,7 +170,7 @@ const foreignSql = `
       where p.pronamespace = to_regnamespace('pgquorum')
     union all select 'schema', quote_ident(n.nspname), n.nspowner from pg_namespace n where n.nspname = 'pgquorum'
     union all select 'publication', quote_ident(p.pubname), p.pubowner from pg_publication p
-      where p.pubname = 'pgquorum'
+      where p.pubname = any ('{${publicationNames.join()}}')
   ) o(kind, name, owner) where pg_get_userbyid(o.owner) <> current_user order by 1, 2`;
 
 /** Tables of other roles with a vector column. $1: the quoted names of the tables of collections. */

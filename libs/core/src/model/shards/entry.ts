@@ -2,16 +2,16 @@
  * The shard map of a collection whose shards are not all on every node. For each shard, it names the replicas in order
  * of preference. Pure.
  *
- * The Raft log decides the entries (shards/moves/change.pg.ts). The cleaner (replication/purging/cleaner.pg.ts)
+ * The Raft log decides the entries (shards/moves/change.ts). The cleaner (replication/purging/cleaner.pg.ts)
  * deletes states of shards that a node does not hold.
  *
  * Every node has a copy of the whole map (pgquorum.shard_map), and a row with its own role for each shard
  * (pgquorum.shard_role). A copy may be behind the log at any time. The rules hold nevertheless:
  * - A changed entry has its place in the log as its epoch, so the epoch only grows.
- * - Every change is in the log of its origin, and every node reads that log, whether it holds the shard or not. A node
- * skips a change only in a transaction that holds a shared lock on its role `none`. So from the commit of the role
- * `joining` on, the node applies everything. All changes that it skipped are before the positions of its edges at
- * that commit.
+ * - Every change is in the log of its origin, and every holder of the shard reads that log. A node skips a change only
+ *   in a transaction that holds a shared lock on its role `none`. So from the commit of the role `joining` on, the node
+ *   applies everything. All changes that it skipped are before the positions of its edges at that commit. An edge that
+ *   opens later than that records what it has missed (replication/resync/prepare-edge.ts).
  * - A state is deleted from a node only when every replica of its entry, old and next, has seen all of it, each under
  * the same epoch (cleaner.pg.ts). So everything that was ever committed is on all replicas of some entry, or still
  *   where it was written.
@@ -33,6 +33,11 @@ export interface ShardEntry {
   readonly replicas: readonly string[];
   /** The replicas after the current move. Null if the shard does not move. */
   readonly next: readonly string[] | null;
+  /**
+   * Only in the topology: nodes that have held the shard, and may have writes that the replicas lack. They keep their
+   * edges to the replicas until a decision releases them (shards/moves/holders.ts).
+   */
+  readonly former?: readonly string[];
   /** Set by the end of a move: this node has copied the shard under that epoch, and was verified. */
   readonly copied?: { readonly node: string; readonly epoch: number };
 }
@@ -56,6 +61,15 @@ export const shardText = ({
 export const holdersOf = ({ replicas, next }: Pick<ShardEntry, 'replicas' | 'next'>): string[] => [
   ...new Set([...replicas, ...(next ?? [])]),
 ];
+
+/** Like `holdersOf`, with the former holders that are not released yet. */
+export const everyHolder = (entry: ShardEntry): string[] => [...holdersOf(entry), ...(entry.former ?? [])];
+
+/** Sets the former holders. Nodes that hold the shard now are left out. */
+export function withFormer({ former: _, ...entry }: ShardEntry, names: readonly string[]): ShardEntry {
+  const former = [...new Set(names)].filter((name) => !holdersOf(entry).includes(name));
+  return former.length === 0 ? entry : { ...entry, former };
+}
 
 /** Replaces the replica `from` by `to`. If `from` is null, adds `to`. If `to` is null, removes `from`. */
 export function replaced(replicas: readonly string[], from: string | null, to: string | null): string[] {

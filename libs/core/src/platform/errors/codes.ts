@@ -410,6 +410,14 @@ export const errorCodes = {
     'The detail names the node. Nodes join and leave one at a time: repeat the request when the job of that ' +
       'node has ended.',
   ),
+  too_few_slots: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'A server has too few replication slots or WAL senders',
+    'The request would give a node more peers than its server allows, and has changed nothing. The detail names the ' +
+      'setting. Raise it and restart that server: pgquorum doctor says how much is needed.',
+  ),
   vector_not_found: entry(
     404,
     'NOT_FOUND',

@@ -18,6 +18,7 @@ import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { forUsers } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
+import { edgesIndexSql } from '../../replication/apply/reached.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
 import type { LogPace } from '../log-pace.ts';
 import type {
@@ -296,8 +297,8 @@ export class PostgresReplica implements Replica {
   async position(deadline: Deadline): Promise<TokenPosition> {
     const { rows } = await this.node.run(deadline, (client) =>
       client.query<TokenPosition>(
-        `select n.number as origin, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as position
-          from pgquorum.node n`,
+        `select n.number as origin, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as position,
+          ${edgesIndexSql} as index from pgquorum.node n`,
       ),
     );
     return rows[0]!;

@@ -5,7 +5,6 @@
  * saw. It is not enough that the node has read the log up to the position: changes may have been parked, paused or
  * dead-lettered, or a resync may still be copying them.
  */
-import { hasReachedSql } from '../../replication/apply/reached.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { inVersions } from '../../collections/key-sql.ts';
@@ -15,14 +14,15 @@ import { hasIdSql } from '../../collections/row-address.ts';
 import { int8Array, textArray } from '../../postgres/binary-array.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
+import { hasAppliedSql } from '../../replication/apply/reached.ts';
 import type { Token, TokenWrite } from '../token.ts';
 
 const positionsSql = `(select coalesce(bool_and(p.origin = n.number
-  or (exists (select from pgquorum.source s where s.origin = p.origin and ${hasReachedSql('s', 'p.position')})
+  or (${hasAppliedSql('p')}
       and not exists (select from pgquorum.parked k where k.collection = $4 and k.origin = p.origin)
       and not exists (select from pgquorum.pause u where u.collection = $4 and u.origin = p.origin and u.missed)
       and not exists (select from pgquorum.dead_letter d where d.collection = $4 and d.origin = p.origin))), true)
-    from unnest($5::bigint[], $6::bigint[]) p(origin, position), pgquorum.node n)`;
+    from unnest($5::bigint[], $6::bigint[], $7::bigint[]) p(origin, position, index), pgquorum.node n)`;
 
 /** This node has merged all writes below the purge horizon, even if their key was purged since. */
 const purgedSql = (table: CollectionTable): string =>
@@ -77,6 +77,7 @@ export async function isReached(
       collection.name,
       int8Array(positions.map(({ origin }) => BigInt(origin))),
       int8Array(positions.map(({ position }) => BigInt(position))),
+      int8Array(positions.map(({ index }) => BigInt(index))),
     ],
   });
   return rows[0]!.reached;

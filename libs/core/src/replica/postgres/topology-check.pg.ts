@@ -15,7 +15,7 @@ const checks = {
   holders: statement('select pgquorum.check_holders($1, $2, $3)'),
   writer: statement('select pgquorum.check_writer($1, $2, $3)'),
   lease: statement('select pgquorum.fence($1, $2)'),
-  members: statement('select pgquorum.check_members($1)'),
+  members: statement('select pgquorum.check_members($1, $2)'),
 };
 
 /** The statement of `assertTopology`. */
@@ -23,7 +23,7 @@ export const topologyCheck = (expected: ExpectedTopology): Prepared => ({
   ...checks[expected.kind],
   values:
     expected.kind === 'members'
-      ? [expected.names]
+      ? [expected.collection, expected.names]
       : expected.kind === 'lease'
         ? [expected.resource, expected.epoch]
         : [expected.collection, expected.shards, expected.epochs],

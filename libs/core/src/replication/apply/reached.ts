@@ -16,6 +16,29 @@ export const hasReachedSql = (source: string, position: string): string =>
   `(${source}.state = 'ready' and coalesce((select min(${reachedSql('g')}) >= ${position}
       from pgquorum.progress g where g.origin = ${source}.origin and g.log = ${source}.log), false))`;
 
+/** SQL: the edges of this node in its topology (cluster/topology/edges.ts). Null if it has never had one. */
+const ownEdgesSql = `(select e.value from pgquorum.topology o
+  join pgquorum.topology_part e on e.kind = 'edges' and e.name = o.name)`;
+
+/** SQL: the last decision that has changed the edges of this node. */
+export const edgesIndexSql = `coalesce((${ownEdgesSql} ->> 'index')::float8, 0)`;
+
+/** SQL: the edge between this node and the node of this name. Null if the topology has none. */
+export const decidedEdgeSql = (name: string): string => `(${ownEdgesSql} -> 'peers' -> ${name})`;
+
+/**
+ * SQL: whether this node has all that concerns it of what an origin had committed at a barrier. `barrier` is a row with
+ * `origin`, `position` and `index`. Only a node that has carried out the origin's edges can know that a thin edge, or
+ * none at all, is enough. A retired number may have writes that were lost, so it needs an edge.
+ */
+export function hasAppliedSql(barrier: string): string {
+  const isPlaced = `(select t.placed >= ${barrier}.index from pgquorum.topology t)`;
+  return `(exists (select from pgquorum.source s where s.origin = ${barrier}.origin
+      and ${hasReachedSql('s', `${barrier}.position`)} and (s.read_kind = 'full' or s.kind = 'thin' and ${isPlaced}))
+    or exists (select from pgquorum.member m where m.number = ${barrier}.origin and not m.retired and not m.spare
+      and ${decidedEdgeSql('m.name')} is null and ${isPlaced}))`;
+}
+
 export interface Reached {
   readonly position: bigint;
   /** LSN and commit time (by the origin's clock) of the origin's last commit before the position. 0: no new commit. */

@@ -74,8 +74,10 @@ const vainFillsMax = 3;
 
 interface Range {
   readonly collection: string;
+  /** Default: the last one of the collection. */
   readonly lastShard?: number | undefined;
-  readonly lackedBy?: pg.Client;
+  /** A connection to the target. With it, only the states that the target lacks are read. */
+  readonly lackedBy?: pg.Client | undefined;
 }
 
 /** Copies from one node to another, one collection after the other. */
@@ -109,14 +111,13 @@ export class NodeCopy implements AsyncDisposable {
     }
   }
 
-  /** Copies the keys of a collection from a place to the end of `lastShard`, or of the collection. */
-  from(collection: string, place: StatePlace, lastShard?: number): AsyncGenerator<CopyStep> {
-    return this.#copy({ collection, lastShard }, place);
-  }
-
-  /** Like `from`, but reads only the states that the target lacks. It asks on this connection to the target. */
-  lacking(collection: string, place: StatePlace, target: pg.Client): AsyncGenerator<CopyStep> {
-    return this.#copy({ collection, lackedBy: target }, place);
+  /** Copies the keys of a collection from a place on. */
+  from(
+    collection: string,
+    place: StatePlace,
+    range: Omit<Range, 'collection'> = {},
+  ): AsyncGenerator<CopyStep> {
+    return this.#copy({ collection, ...range }, place);
   }
 
   async *keys(collection: string, keys: readonly KeyTexts[]): AsyncGenerator<CopyStep> {

@@ -34,6 +34,7 @@ import { classifySqlState, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { includes, type Clock } from '../../model/clocks/clock.ts';
 import { holdersOf, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
+import { readHorizon } from './horizon.pg.ts';
 
 export interface CleanOptions {
   readonly client: pg.Client;
@@ -164,7 +165,10 @@ async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Pr
     );
     await waitFlushed(holder);
     const has = new Map(seen.rows.map((row) => [row.place - 1, row.seen]));
-    covered = covered.filter((one, at) => includes(has.get(at) ?? {}, one.seen));
+    // A restored node may have keys that the replicas have purged since.
+    const horizon = await readHorizon(holder, { table, shard: entry.shard });
+    const purged = role === 'replica' && horizon !== null && horizon.hlc > 0n ? horizon.clock : {};
+    covered = covered.filter((one, at) => includes(has.get(at) ?? purged, one.seen));
     if (covered.length === 0) return [];
   }
   return covered;

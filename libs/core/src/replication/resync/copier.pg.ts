@@ -28,9 +28,11 @@ import {
   type Resync,
   type SourceId,
 } from '../../changelog/resync-state.pg.ts';
-import { listCollections } from '../../collections/catalog.pg.ts';
+import { listCollections, readCollection } from '../../collections/catalog.pg.ts';
 import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
+import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';
 import { versionTable } from '../../collections/trigger.ts';
+import type { StatePlace } from '../../model/changes/change.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -43,6 +45,7 @@ import { recordMissed } from '../apply/parking/parking.pg.ts';
 import { catchUp } from '../apply/schema/catch-up.pg.ts';
 import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
 import { MissedCollections, ofCollection } from './missed-collections.pg.ts';
+import { rangesToCopy } from './prepare-edge.ts';
 
 export interface CopierOptions {
   readonly cluster: string;
@@ -218,7 +221,7 @@ class Copier {
         return saveCursor(this.#control, this.#id, { startedAt, cursor: at, copied });
       };
       try {
-        const steps = isJoining ? copy.lacking(name, from, this.#control) : copy.from(name, from);
+        const steps = this.#shared(copy, name, from, isJoining ? this.#control : undefined);
         if (!(await this.#copyCollection(steps, reached))) return false;
       } catch (cause) {
         const { reason } = ofCollection(cause, signal);
@@ -228,11 +231,29 @@ class Copier {
     return true;
   }
 
+  /** Copies the shards that the target holds. If it gets another one later, the move copies that. */
+  async *#shared(
+    copy: NodeCopy,
+    name: string,
+    from: StatePlace,
+    lackedBy?: pg.Client,
+  ): AsyncGenerator<CopyStep> {
+    const collection = await readCollection(this.#control, name);
+    if (collection?.map === undefined) return yield* copy.from(name, from, { lackedBy });
+    const { shards = [] } = (await appliedShards(this.#control)).find((one) => one.collection === name) ?? {};
+    const filled = (await filledShards(copy.client, collection.table)).filter((shard) => shard >= from.shard);
+    for (const [first, lastShard] of rangesToCopy(filled, shards)) {
+      const start = first === from.shard ? from : { shard: first, after: null };
+      for await (const step of copy.from(name, start, { lastShard, lackedBy }))
+        yield { ...step, next: step.next ?? { shard: lastShard + 1, after: null } };
+    }
+  }
+
   #copyMissed(copy: NodeCopy, signal: AbortSignal): Promise<void> {
     return this.#options.missed.copy(
       { control: this.#control, source: copy.client },
       async (collection, from, keep) => {
-        await this.#copyCollection(copy.from(collection, from), async ({ next }) => {
+        await this.#copyCollection(this.#shared(copy, collection, from), async ({ next }) => {
           if (next !== null) await keep(next);
           return true;
         });

@@ -14,7 +14,8 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { waitForCatchUp, markNow, parkedPair } from '../verify/catch-up.pg.ts';
+import { drain, lagText } from '../drain/drain.ts';
+import { logsOf } from '../drain/log-replica.pg.ts';
 import { CollectionPass } from '../verify/collection-pass.pg.ts';
 import { emptyReport, kindsText } from '../verify/report.ts';
 
@@ -30,7 +31,7 @@ const withinMs = 30_000;
 
 const connection = { application: 'pgquorum membership', answerWithinMs: 60_000 };
 
-const namesOf = async (client: pg.Client): Promise<string[]> =>
+export const collectionNames = async (client: pg.Client): Promise<string[]> =>
   (await listCollections(client)).map(({ name }) => name);
 
 /**
@@ -44,23 +45,9 @@ export async function hasApplied(
 ): Promise<void> {
   await using sessions = new Sessions([node, ...others], connection);
   const [origin, ...targets] = await sessions.onAll();
-  const collections = await namesOf(origin!.client);
-  const marks = await markNow([origin!]);
-  // Without collections, only the log itself has to be applied.
-  for (const collection of collections.length === 0 ? [''] : collections) {
-    const missing = await waitForCatchUp(marks, targets, { collection, withinMs, signal });
-    if (missing.length > 0)
-      throw new PgquorumError(
-        'not_ready',
-        missing
-          .map(([from, to]) =>
-            from === parkedPair
-              ? `changes of ${collection} are parked on ${to}`
-              : `${to} has not yet applied all changes of ${from}`,
-          )
-          .join(', '),
-      );
-  }
+  const collections = await collectionNames(origin!.client);
+  const lags = await drain(logsOf([origin!]), logsOf(targets), { collections, withinMs, signal });
+  if (lags.length > 0) throw new PgquorumError('not_ready', lags.map(lagText).join(', '));
 }
 
 const everyMs = 100;
@@ -113,7 +100,7 @@ export interface TopicApplied {
 /**
  * Resolves when these nodes have applied the topic of a removed node up to these positions. If a node has lost its
  * position in the topic, nobody can say what it lacks. Then this does not wait for the node, and the later comparison
- * copies what it lacks.
+ * copies what it lacks. Nodes without an open edge from it do not read the topic.
  */
 export async function hasAppliedTopic(
   node: Pick<ClusterNode, 'name' | 'number'>,
@@ -123,6 +110,8 @@ export async function hasAppliedTopic(
   await using sessions = new Sessions(others, connection);
   await settled(
     (await sessions.onAll()).map(async ({ name, client }) => {
+      const isReadSql = `select from pgquorum.source s where s.origin = $1 and s.state <> 'creating'`;
+      if ((await client.query(isReadSql, [node.number])).rowCount === 0) return;
       let isReported = false;
       const stands = { at: '', polls: 0 };
       const isApplied = async (): Promise<boolean> => {
@@ -170,7 +159,7 @@ async function shareRecords({ nodes, signal }: HandOverOptions): Promise<void> {
  */
 export async function compareAll(options: HandOverOptions): Promise<void> {
   const { nodes, logger } = options;
-  for (const collection of await withConnection(nodes[0]!.address, connection, namesOf)) {
+  for (const collection of await withConnection(nodes[0]!.address, connection, collectionNames)) {
     const report = emptyReport();
     await using pass = await CollectionPass.open(
       { ...options, collection, deep: false, repair: { kind: 'merge' } },

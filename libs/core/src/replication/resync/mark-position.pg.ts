@@ -6,11 +6,13 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/loops.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
 import type { SlotWait } from '../../changelog/wal/create-slot.pg.ts';
 import { edgeSlot } from '../../model/names.ts';
+import { decidedEdgeSql } from '../apply/reached.ts';
 import { recreateSlot, waitForRunningTransactions } from './recreate-slot.pg.ts';
 import type { MarkedPosition, SourceState } from '../../changelog/resync-state.pg.ts';
 
@@ -46,6 +48,7 @@ export async function markSlotPosition(
   return onOrigin(origin, signal, async (client) => {
     await requireConfirmedOn(client, origin, signal);
     await refuseRemoved(client, target);
+    await requireDecided(client, { origin, target }, source.since, signal);
     const made = await recreateSlot(client, slot, { node: origin.address, signal, onWaiting });
     return {
       slot,
@@ -64,6 +67,25 @@ async function refuseRemoved(client: pg.Client, target: Place): Promise<void> {
     [target.number],
   );
   if (rows.length > 0) throw new PgquorumError('node_removed', `node ${target.name}`);
+}
+
+const decidedWithinMs = 5000;
+
+/** The origin drops the slots of edges that its topology lacks, so it must know the edge. */
+async function requireDecided(
+  client: pg.Client,
+  { origin, target }: Omit<EdgePlaces, 'cluster'>,
+  since: number,
+  signal: AbortSignal,
+): Promise<void> {
+  const sql = `select where (${decidedEdgeSql('$1::text')} ->> 'since')::bigint = $2`;
+  const isKnown = async (): Promise<boolean> =>
+    (await client.query(sql, [target.name, since])).rowCount === 1;
+  if (!(await until(isKnown, { everyMs: 100, withinMs: decidedWithinMs, signal })))
+    throw new PgquorumError(
+      'not_ready',
+      `the topology of ${origin.name} does not have this edge to ${target.name}`,
+    );
 }
 
 /** Returns the end of a topic, after everything in the topic up to there is visible on the origin. */

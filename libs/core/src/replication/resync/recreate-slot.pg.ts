@@ -7,7 +7,11 @@
  * synchronous standby. So this waits for all transactions that were running when the slot was created.
  */
 import type pg from 'pg';
-import { publicationOptions, publishMissing } from '../../changelog/wal/publication.pg.ts';
+import {
+  publicationOptions,
+  publishMissing,
+  readPublicationsId,
+} from '../../changelog/wal/publication.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
@@ -21,7 +25,7 @@ import {
   type NewSlot,
   type SlotWait,
 } from '../../changelog/wal/create-slot.pg.ts';
-import { ownPublishedTables, publicationName } from '../../model/names.ts';
+import { ownPublishedTables, publicationNames } from '../../model/names.ts';
 
 export interface RecreatedSlot extends NewSlot {
   readonly publication: number;
@@ -37,21 +41,18 @@ export async function recreateSlot(
   slot: string,
   wait: SlotWait & { readonly signal: AbortSignal },
 ): Promise<RecreatedSlot> {
-  await completePublication(client);
+  await completePublications(client);
   await client.query(
     'select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = $1 and not active and ' +
       'database = current_database()',
     [slot],
   );
   const made = await create(client, slot, wait);
-  const publication = await client.query<{ oid: string }>(
-    'select oid::text as oid from pg_publication where pubname = $1',
-    [publicationName],
-  );
-  if (publication.rows.length === 0)
-    throw new PgquorumError('not_ready', `the publication ${publicationName} was dropped again`);
+  const publication = await readPublicationsId(client);
+  if (publication === null)
+    throw new PgquorumError('not_ready', 'a publication of pgquorum was dropped again');
   await waitForRunningTransactions(client, wait.signal, wait);
-  return { ...made, publication: Number(publication.rows[0]!.oid) };
+  return { ...made, publication };
 }
 
 async function create(client: pg.Client, slot: string, wait: SlotWait): Promise<NewSlot> {
@@ -69,36 +70,42 @@ async function create(client: pg.Client, slot: string, wait: SlotWait): Promise<
   }
 }
 
-/** Creates the publication if it is missing, and adds missing tables. */
-async function completePublication(client: pg.Client): Promise<void> {
+/** Creates the publications if they are missing, and adds missing tables. */
+async function completePublications(client: pg.Client): Promise<void> {
   await transaction(client, async () => {
     // Several edges may do this at the same time.
     await lockCollections(client);
-    const found = await client.query<{ whole: boolean }>(
-      'select pubinsert and pubupdate and pubviaroot as whole from pg_publication where pubname = $1',
-      [publicationName],
-    );
-    const created = found.rows.length === 0;
-    if (created)
-      await client.query(
-        `create publication ${publicationName} for table ${withFilters(ownTables)}
-          with ${publicationOptions}`,
-      );
-    else if (!found.rows[0]!.whole)
-      await client.query(`alter publication ${publicationName} set ${publicationOptions}`);
-    const { rows } = await client.query<{ missing: string }>(
-      `select t.name as missing from unnest($2::text[]) t(name)
-        where not exists (select from pg_publication_rel r join pg_publication p on p.oid = r.prpubid
-         where p.pubname = $1 and r.prrelid = t.name::regclass)`,
-      [publicationName, ownTables],
-    );
-    if (rows.length > 0)
-      await client.query(
-        `alter publication ${publicationName} add table ${withFilters(rows.map(({ missing }) => missing))}`,
-      );
-    // If the publication is new, no existing slot was made for it, and all readers of slots will copy everything.
+    let created = false;
+    for (const name of publicationNames) created = (await completePublication(client, name)) || created;
+    // If a publication is new, no existing slot was made for it, and all readers of slots will copy everything.
     await publishMissing(client, { emitsEvent: !created });
   });
+}
+
+/** Gives it the tables of pgquorum itself. Returns whether it was missing. */
+async function completePublication(client: pg.Client, name: string): Promise<boolean> {
+  const found = await client.query<{ whole: boolean }>(
+    'select pubinsert and pubupdate and pubviaroot as whole from pg_publication where pubname = $1',
+    [name],
+  );
+  const created = found.rows.length === 0;
+  if (created)
+    await client.query(
+      `create publication ${name} for table ${withFilters(ownTables)}
+          with ${publicationOptions}`,
+    );
+  else if (!found.rows[0]!.whole) await client.query(`alter publication ${name} set ${publicationOptions}`);
+  const { rows } = await client.query<{ missing: string }>(
+    `select t.name as missing from unnest($2::text[]) t(name)
+        where not exists (select from pg_publication_rel r join pg_publication p on p.oid = r.prpubid
+         where p.pubname = $1 and r.prrelid = t.name::regclass)`,
+    [name, ownTables],
+  );
+  if (rows.length > 0)
+    await client.query(
+      `alter publication ${name} add table ${withFilters(rows.map(({ missing }) => missing))}`,
+    );
+  return created;
 }
 
 /** Appends the current wait to a stored reason. If `what` is null, only the reason remains. */

@@ -2,22 +2,29 @@
  * An edge that resyncs automatically. If its position is lost, it marks a new one and continues from there, while the
  * copier (copier.pg.ts) copies what was missed. Both merge, so their order does not matter.
  */
-import type pg from 'pg';
+import { copyRecords } from '../../changelog/request-records.pg.ts';
+import { listCollections, lockBriefly, lockCollections } from '../../collections/catalog.pg.ts';
+import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';
+import type { EdgeKind } from '../../model/names.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
+import { EdgeSession } from '../apply/lanes/edge-session.pg.ts';
 import { runEdge, type EdgeOptions } from '../apply/lanes/edge.pg.ts';
 import { setProblem } from '../../changelog/progress.pg.ts';
-import { hasCode } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
-import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { recordMissed } from '../apply/parking/parking.pg.ts';
 import type { MarkOptions } from './mark-position.pg.ts';
 import {
   beginResync,
-  saveMarkedPosition,
   readSourceState,
+  saveMarkedPosition,
+  storePosition,
   type MarkedPosition,
   type SourceId,
   type SourceState,
 } from '../../changelog/resync-state.pg.ts';
+import { prepareEdge, type EdgeEnds, type EdgeSource, type HeldShards } from './prepare-edge.ts';
 
 export interface ResyncedEdgeOptions extends EdgeOptions {
   /** Finds a position to continue from. Everything that the origin commits later arrives by the log. */
@@ -29,10 +36,15 @@ export interface ResyncedEdgeOptions extends EdgeOptions {
 /** Runs the edge like runEdge, and begins a resync if its position is lost. */
 export async function runResyncedEdge(options: ResyncedEdgeOptions, signal: AbortSignal): Promise<void> {
   const id = { origin: options.origin.number, log: options.log };
-  const synced = await markIfLost(options, id, signal);
-  if (signal.aborted) return;
+  let synced: string | null = null;
+  const prepare = async (control: EdgeSession, stop: AbortSignal): Promise<void> => {
+    await prepareEdge(new PostgresEdgeEnds(options, control, stop));
+    const now = await readSourceState(control, id);
+    options.onResync?.(now?.state === 'resync');
+    synced = now?.synced ?? null;
+  };
   try {
-    await runEdge(options, signal);
+    await runEdge({ ...options, prepare }, signal);
   } catch (cause) {
     if (!signal.aborted && hasCode(cause, 'position_lost'))
       await begin(options, { ...id, synced, reason: cause.detail });
@@ -56,50 +68,85 @@ async function begin(
   });
 }
 
-/**
- * Returns `synced`, which identifies the position that the edge continues from. Null if the origin is not registered as
- * a source yet.
- */
-async function markIfLost(
-  options: ResyncedEdgeOptions,
-  id: SourceId,
-  signal: AbortSignal,
-): Promise<string | null> {
-  return withConnection(options.target.address, connection(options), async (control) => {
-    const found = await readSourceState(control, id);
-    if (found?.resync?.phase === 'noting') await markUnderLock(options, id, control, signal);
-    const now = await readSourceState(control, id);
-    options.onResync?.(now?.state === 'resync');
-    return now?.synced ?? null;
-  });
-}
+class PostgresEdgeEnds implements EdgeEnds<MarkedPosition> {
+  readonly #options: ResyncedEdgeOptions;
+  readonly #id: SourceId;
+  readonly #control: EdgeSession;
+  readonly #signal: AbortSignal;
+  #source: SourceState | null = null;
 
-/** Only one process marks a position, so that it does not replace a slot that another process has just created. */
-async function markUnderLock(
-  options: ResyncedEdgeOptions,
-  id: SourceId,
-  control: pg.Client,
-  signal: AbortSignal,
-): Promise<void> {
-  const lock = await NodeLock.take(options.target.address, `note ${id.log} ${id.origin}`, signal);
-  if (lock === null) return;
-  try {
-    const source = await readSourceState(control, id);
-    if (source?.resync?.phase !== 'noting') return;
+  constructor(options: ResyncedEdgeOptions, control: EdgeSession, signal: AbortSignal) {
+    this.#options = options;
+    this.#id = { origin: options.origin.number, log: options.log };
+    this.#control = control;
+    this.#signal = signal;
+  }
+
+  async source(): Promise<EdgeSource | null> {
+    const found = (this.#source = await readSourceState(this.#control, this.#id));
+    const position =
+      found?.state === 'creating' ? 'new' : found?.resync?.phase === 'noting' ? 'lost' : 'valid';
+    return found && { ...found, position };
+  }
+
+  async markPosition(): Promise<MarkedPosition> {
     const onWaiting = async (problem: string): Promise<void> => {
-      options.logger.warn(problem);
-      await setProblem(control, { ...id, problem }).catch(() => undefined); // at least it was logged
+      this.#options.logger.warn(problem);
+      await setProblem(this.#control, { ...this.#id, problem }).catch(() => undefined); // at least it was logged
     };
-    const noted = await options.markPosition(source, { signal, onWaiting });
+    const position = await this.#options.markPosition(this.#source!, { signal: this.#signal, onWaiting });
+    // The new peer may get shards, and must then know the requests that were answered for them.
+    if (this.#source!.state === 'creating')
+      await withConnection(this.#options.origin.address, connection(this.#options), (origin) =>
+        copyRecords(origin, this.#control, this.#signal),
+      );
+    return position;
+  }
+
+  async resumeAfterLoss(position: MarkedPosition): Promise<void> {
     failpoint('resync-slot-noted');
-    await lock.check();
-    await saveMarkedPosition(control, id, noted);
+    await this.#control.use((client) => saveMarkedPosition(client, this.#id, position));
     failpoint('resync-position-kept');
-    options.logger.info(
-      { generation: noted.generation },
+    this.#options.logger.info(
+      { generation: position.generation },
       'recorded the position from which changes are read after the resync: copying the missed changes',
     );
-  } finally {
-    await lock.release();
+  }
+
+  async foundOnOrigin(held: readonly HeldShards[], brought: 'thin' | null): Promise<string[]> {
+    const { origin, log } = this.#options;
+    // A topic has all changes, whatever the kind of the edge is.
+    if (held.length === 0 || (log === 'kafka' && brought === 'thin')) return [];
+    return withConnection(origin.address, connection(this.#options), async (client) => {
+      const found: string[] = [];
+      for (const { name, table, map } of await listCollections(client)) {
+        const { shards = [] } = held.find(({ collection }) => collection === name) ?? {};
+        if (shards.length === 0 || (brought === 'thin' && map === undefined)) continue;
+        if ((await filledShards(client, table)).some((shard) => shards.includes(shard))) found.push(name);
+      }
+      return found;
+    });
+  }
+
+  begin(
+    { position, kind }: { readonly position: MarkedPosition | null; readonly kind: EdgeKind },
+    findMissed: (held: readonly HeldShards[]) => Promise<string[]>,
+  ): Promise<void> {
+    const { origin, log } = this.#id;
+    const reason = `the edge from ${this.#options.origin.name} has opened after rows were written`;
+    return this.#control.use((client) =>
+      transaction(client, async () => {
+        await lockBriefly(client, () => lockCollections(client));
+        const missed = await findMissed(await appliedShards(client));
+        const { rowCount } = await client.query(
+          `update pgquorum.source set read_kind = $4, state = case when $5 and state = 'creating' then 'ready' else state end
+            where origin = $1 and log = $2 and since = $3`,
+          [origin, log, this.#source!.since, kind, position !== null],
+        );
+        if (rowCount === 0) throw new PgquorumError('not_ready', 'the edge was closed meanwhile');
+        if (position !== null) await storePosition(client, this.#id, position);
+        for (const collection of missed) await recordMissed(client, { collection, origin, reason });
+      }),
+    );
   }
 }

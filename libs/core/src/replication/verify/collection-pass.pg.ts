@@ -13,7 +13,8 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { emptyClock, join, sameClock, type Clock } from '../../model/clocks/clock.ts';
-import { heardWithin, waitForCatchUp, markNow } from './catch-up.pg.ts';
+import { drain } from '../drain/drain.ts';
+import { heardWithin, logsOf } from '../drain/log-replica.pg.ts';
 import {
   differenceOf,
   differingBuckets,
@@ -421,11 +422,11 @@ export class CollectionPass implements AsyncDisposable {
   /** Whether everything committed until now is applied everywhere. Parked changes count only for these keys. */
   async #caughtUp(keys: readonly string[]): Promise<boolean> {
     const { collection, signal, catchUpMs = catchUpMsDefault } = this.#options;
-    const marks = await markNow(this.nodes);
+    const logs = logsOf(this.nodes);
     const withinMs = this.#lagging ? Math.min(laggingMs, catchUpMs) : catchUpMs;
     const away = [...this.#unreachable];
-    const missing = await waitForCatchUp(marks, this.nodes, { collection, keys, away, withinMs, signal });
-    for (const [origin, target] of missing) note(this.#report.behind, `${origin} -> ${target}`);
+    const missing = await drain(logs, logs, { collections: [collection], keys, away, withinMs, signal });
+    for (const { origin, target } of missing) note(this.#report.behind, `${origin ?? 'parked'} -> ${target}`);
     this.#lagging = missing.length > 0;
     return missing.length === 0;
   }

@@ -13,12 +13,13 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { settled } from '../../postgres/settled.ts';
+import { drain, type Lag } from '../drain/drain.ts';
+import { logsOf } from '../drain/log-replica.pg.ts';
 import { readCommittedCounter, deleteTombstones, raiseHorizon, readHorizon } from '../purging/horizon.pg.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
 import { nextRound, type HolderReport, type PurgeRounds } from '../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import { waitForCatchUp, markNow, parkedPair } from './catch-up.pg.ts';
 import { saveRounds, readRounds } from './verified.pg.ts';
 import type { VerifyNode } from './verify-node.pg.ts';
 
@@ -82,8 +83,8 @@ export class Purger {
       };
     const merged = await readCounters(nodes, signal);
     if ('waits' in merged) return merged;
-    const behind = await waitForCatchUp(await markNow(nodes), nodes, {
-      collection,
+    const behind = await drain(logsOf(nodes), logsOf(nodes), {
+      collections: [collection],
       withinMs: catchUpMs,
       signal,
     });
@@ -207,16 +208,13 @@ async function areAllMembers({ home, nodes }: PurgerOptions): Promise<boolean> {
   return true;
 }
 
-/** Explains why these pairs [origin, target] have not reached the marks. */
-async function reasonOf(
-  nodes: readonly VerifyNode[],
-  behind: readonly (readonly [string, string])[],
-): Promise<PurgeBlocker> {
-  const parked = behind.filter(([origin]) => origin === parkedPair).map(([, target]) => target);
+/** Explains why these nodes are behind. */
+async function reasonOf(nodes: readonly VerifyNode[], behind: readonly Lag[]): Promise<PurgeBlocker> {
+  const parked = behind.filter(({ origin }) => origin === null).map(({ target }) => target);
   if (parked.length > 0)
     return { waits: 'parked', detail: `changes are parked on ${parked.toSorted().join(', ')}` };
-  const edges = behind.map(([origin, target]) => `${origin} to ${target}`);
-  for (const [origin, target] of behind) {
+  const edges = behind.map(({ origin, target }) => `${origin} to ${target}`);
+  for (const { origin, target } of behind) {
     const from = nodes.find(({ name }) => name === origin)!;
     const { rows } = await nodes
       .find(({ name }) => name === target)!

@@ -13,13 +13,14 @@
  * while there are open conflicts, unless the request names a table in which to keep them.
  */
 import type pg from 'pg';
+import { tableNameOf } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { isConnectionError, isKind } from '../../postgres/classify.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
+import { type CollectionRequest, changing } from '../create/change.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { lockCollectionsSql } from '../../collections/catalog.pg.ts';
@@ -27,7 +28,7 @@ import type { DecidedCollection } from '../../cluster/topology/topology.ts';
 import { finishDetachSql } from '../create/reconcile-collection.pg.ts';
 import { lockOutWriters } from './attach.pg.ts';
 import { detachWaitMsDefault, type DetachRequest } from './attach-request.ts';
-import { detachRefused, Drain } from './drain.pg.ts';
+import { Behind, detachRefused, Drain, type Closing } from './drain.pg.ts';
 import { buildDeferredIfEmpty } from '../indexes/deferred.pg.ts';
 import { countOpen } from '../tables/losers-table.pg.ts';
 
@@ -57,7 +58,7 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
     if (force) {
       await drain.trySettling(waitMs);
       await drain.wait(waitMs, { parked: true });
-      return void (await detachIf({ ...options, epoch, open }, (change) => lockAll(change).then(() => true)));
+      return void (await detachIf({ ...options, epoch, open }, ({ lock, commit }) => lock().then(commit)));
     }
     await drain.requireApplied(waitMs);
     await refuseOpen(open, options);
@@ -69,7 +70,7 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
       const tookMs = monotonicMs() - beganMs;
       const leastMs = spreadTimeoutMs(nodes, 'catchUp', closed.leastMs);
       const withinMs = Math.min(closed.mostMs, Math.max(leastMs, closed.factor * tookMs));
-      if (await detachIf({ ...options, epoch, open }, (change) => close(change, { drain, writer, withinMs })))
+      if (await detachIf({ ...options, epoch, open }, (steps) => drain.close({ ...steps, writer, withinMs })))
         return;
     }
   } catch (cause) {
@@ -82,13 +83,10 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
   );
 }
 
-/**
- * Detaches the table if `isClosed` has locked out its writers and returns true. Otherwise its locks are released, and
- * nothing is changed.
- */
+/** Returns false if `close` finds a node behind. Its locks are then released, and nothing is changed. */
 async function detachIf(
   options: DetachOptions & { readonly epoch: number; readonly open: readonly Session[] },
-  isClosed: (change: OpenChange) => Promise<boolean>,
+  close: (steps: Pick<Closing, 'lock' | 'commit'>) => Promise<void>,
 ): Promise<boolean> {
   const { name, losers = null, epoch, open } = options;
   const decided = await changing({ ...options, needsAll }, async (change) => {
@@ -96,18 +94,23 @@ async function detachIf(
     if (change.decided.epoch !== epoch)
       throw new PgquorumError('not_ready', `another request has just attached ${name} again: try again`);
     await change.dropEarlier();
-    if (!(await isClosed(change))) {
-      change.discard();
-      return null;
-    }
-    await settled([
-      refuseOpen(change.open, options),
-      change.onEach(({ client }) =>
-        buildDeferredIfEmpty(client, { schema: table.schema, name: table.table }),
-      ),
-    ]);
-    await change.detach(losers);
+    const lock = (node?: string): Promise<void> =>
+      change.onEach(
+        (one) => lockAttached(one, name),
+        change.open.filter((one) => one.name === (node ?? one.name)),
+      );
+    const commit = async (): Promise<void> => {
+      await settled([
+        refuseOpen(change.open, options),
+        change.onEach(({ client }) => buildDeferredIfEmpty(client, tableNameOf(table))),
+      ]);
+      await change.detach(losers);
+    };
+    await close({ lock, commit });
     return change.decided;
+  }).catch((cause: unknown) => {
+    if (cause instanceof Behind) return null;
+    throw cause;
   });
   if (decided === null) return false;
   await settled(open.map(({ client }) => dropTriggers(client, decided)));
@@ -124,32 +127,6 @@ async function dropTriggers(client: pg.Client, decided: DecidedCollection): Prom
     if (!isKind(cause, 'lock-timeout', 'deadlock', 'connection-lost', 'unwritable')) throw cause;
   }
 }
-
-interface Closing {
-  readonly drain: Drain;
-  /** The name of the node that is closed first. */
-  readonly writer: string;
-  readonly withinMs: number;
-}
-
-/**
- * Returns true if the table is closed on all nodes, and each has applied all changes. A closed table takes no
- * replicated changes either. So the node that is being written is closed first, and the others when they have its
- * changes.
- */
-async function close(change: OpenChange, { drain, writer, withinMs }: Closing): Promise<boolean> {
-  const { name } = change.decided;
-  const first = change.open.find((one) => one.name === writer)!;
-  await lockAttached(first, name);
-  if ((await drain.wait(withinMs, { parked: false, origin: writer })).length > 0) return false;
-  await lockAll(change);
-  if ((await drain.wait(withinMs, { parked: true })).length > 0) return false;
-  await drain.requireNoDeadLetters();
-  return true;
-}
-
-const lockAll = (change: OpenChange): Promise<void> =>
-  change.onEach((one) => lockAttached(one, change.decided.name));
 
 async function lockAttached(one: Session<NodeAddress>, name: string): Promise<void> {
   const target = await attachedHere(one.client, name);

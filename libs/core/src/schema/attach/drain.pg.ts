@@ -1,19 +1,22 @@
 /**
  * Finds out for a detach or an uninstall whether every node has all rows of a collection. Each check throws a refusal
- * with what is in the way. The sessions are in no transaction, because a mark needs a heartbeat that commits.
+ * with what is in the way. The sessions are in no transaction, because a barrier needs a heartbeat that commits.
  */
+import type pg from 'pg';
+import { cutover, lastingFence } from '../../cluster/edges/cutover.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { actions } from '../../platform/errors/actions.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { createLogger } from '../../platform/observability/logger.ts';
-import type { FoundNode } from '../../model/node-numbers.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { deadlineIn, within } from '../../postgres/deadline.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { settled } from '../../postgres/settled.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { waitForCatchUp, markNow, parkedPair, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import { drain, type Lag } from '../../replication/drain/drain.ts';
+import { logsOf, reachedOn } from '../../replication/drain/log-replica.pg.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
 import { emptyReport, kindsText } from '../../replication/verify/report.ts';
 import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
@@ -48,14 +51,31 @@ interface WaitOptions {
   readonly origin?: string;
 }
 
+export interface Closing {
+  /** The name of the node that is closed first. */
+  readonly writer: string;
+  readonly withinMs: number;
+  /** Locks out the writers of one node, or of all. The caller releases the locks. */
+  readonly lock: (node?: string) => Promise<void>;
+  readonly commit: () => Promise<void>;
+}
+
+/** The last changes have not arrived while the table was closed. */
+export class Behind extends Error {}
+
 export class Drain {
   readonly #table: CollectionTable;
   readonly #cluster: string;
-  readonly #nodes: readonly Reached[];
+  readonly #nodes: readonly Session<ClusterNode>[];
   readonly #code: Refusal['code'];
   readonly #refused: typeof detachRefused;
 
-  private constructor(table: CollectionTable, cluster: string, nodes: readonly Reached[], refusal: Refusal) {
+  private constructor(
+    table: CollectionTable,
+    cluster: string,
+    nodes: readonly Session<ClusterNode>[],
+    refusal: Refusal,
+  ) {
     this.#code = refusal.code;
     this.#refused = refusing(refusal);
     this.#table = table;
@@ -68,28 +88,52 @@ export class Drain {
     table: CollectionTable,
     refusal = ofDetach,
   ): Promise<Drain> {
-    const found = await settled(
-      sessions.map(async ({ client, node: address }) => {
-        const { rows } = await client.query<FoundNode & { cluster: string }>(
-          'select n.cluster, n.name, n.number, n.spare from pgquorum.node n',
-        );
-        const { cluster, ...node } = rows[0]!;
-        return { cluster, client, node: { ...node, address } };
-      }),
-    );
+    const found = await reachedOn(sessions);
     return new Drain(table, found[0]!.cluster, found, refusal);
   }
 
   /**
-   * Waits until the other nodes have received what `origin`, or every node, has committed until now. Returns the pairs
-   * of `waitForCatchUp` that are still behind. With `parked`, changes that a node could not apply yet count too.
-   *
-   * Throws if a statement hangs, because the table may be closed meanwhile. The sessions cannot be used after that.
+   * Waits until the other nodes have received what `origin`, or every node, has committed until now. Returns who is
+   * still behind. With `parked`, changes that a node could not apply yet count too.
    */
-  async wait(withinMs: number, options: WaitOptions): Promise<[string, string][]> {
+  wait(withinMs: number, { parked, origin }: WaitOptions): Promise<Lag[]> {
+    const logs = logsOf(this.#nodes);
+    const origins = logs.filter(({ name }) => origin === undefined || name === origin);
+    const collections = parked ? [this.#table.collection] : [];
+    return this.#unlessHanging(withinMs, drain(origins, logs, { collections, withinMs }));
+  }
+
+  /**
+   * Closes the table by `lock`, and drains the last changes. Throws `Behind` if they do not arrive in time. A closed
+   * table takes no replicated changes either. So the node that is being written is closed first, and the others when
+   * they have its changes.
+   */
+  close({ writer, withinMs, lock, commit }: Closing): Promise<void> {
+    const query = (client: pg.Client) =>
+      ((text: string, values?: unknown[]) =>
+        this.#unlessHanging(withinMs, client.query(text, values))) as pg.Client['query'];
+    const logs = logsOf(this.#nodes.map(({ node, client }) => ({ node, client: { query: query(client) } })));
+    return cutover({
+      origins: logs,
+      targets: logs,
+      collections: [this.#table.collection],
+      drainMs: withinMs,
+      refuse: () => new Behind(),
+      fence: lastingFence(async () => {
+        await lock(writer);
+        if ((await this.wait(withinMs, { parked: false, origin: writer })).length > 0) throw new Behind();
+        await lock();
+      }),
+      compare: () => this.requireNoDeadLetters(),
+      commit,
+    });
+  }
+
+  /** Throws if a statement hangs, because the table may be closed meanwhile. The sessions cannot be used after that. */
+  async #unlessHanging<T>(withinMs: number, work: Promise<T>): Promise<T> {
     const moreMs = Math.max(...this.#nodes.map(({ node }) => sessionTimeoutMs(node.address, statementsMs)));
     try {
-      return await within(deadlineIn(withinMs + moreMs), this.#wait(withinMs, options));
+      return await within(deadlineIn(withinMs + moreMs), work);
     } catch (cause) {
       if (!hasCode(cause, 'timeout')) throw cause;
       throw new PgquorumError(
@@ -99,19 +143,6 @@ export class Drain {
         { cause, extra: { reason: 'behind' } },
       );
     }
-  }
-
-  async #wait(withinMs: number, { parked, origin }: WaitOptions): Promise<[string, string][]> {
-    const marks = await markNow(
-      this.#nodes.filter(({ node }) => origin === undefined || node.name === origin),
-    );
-    const ignored = parked ? {} : { keys: [], away: this.#nodes.map(({ node }) => node.number) };
-    return waitForCatchUp(marks, this.#nodes, {
-      collection: this.#table.collection,
-      withinMs,
-      signal,
-      ...ignored,
-    });
   }
 
   /** For a caller that does not refuse. A transaction that stays prepared still keeps it from locking the table. */
@@ -134,11 +165,11 @@ export class Drain {
   /** Everything that is committed now must be applied on all nodes within this time. */
   async requireApplied(withinMs: number): Promise<void> {
     await this.requireSettled(withinMs);
-    const [pair] = await this.wait(withinMs, { parked: true });
-    if (pair === undefined) return this.requireNoDeadLetters();
-    const [origin, target] = pair;
+    const [lag] = await this.wait(withinMs, { parked: true });
+    if (lag === undefined) return this.requireNoDeadLetters();
+    const { origin, target } = lag;
     const { collection } = this.#table;
-    if (origin !== parkedPair)
+    if (origin !== null)
       throw this.#refused(
         'behind',
         `changes of ${origin} have not reached ${target} within ${withinMs} ms: check with pgquorum status ` +
@@ -213,7 +244,7 @@ export class Drain {
     );
   }
 
-  async #readable(): Promise<Reached['node'][]> {
+  async #readable(): Promise<ClusterNode[]> {
     const found = await this.#ask(
       `select from pgquorum.collection c where c.name = $1 and not exists (
         select from pgquorum.changed_table t where t.collection = c.name and t.change <> 'triggers')`,

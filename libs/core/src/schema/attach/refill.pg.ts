@@ -95,7 +95,11 @@ async function copy(options: RefillOptions, sources: readonly number[], target: 
         copied: true,
       });
       const after = from.length === 1 ? progress.at.after : null;
-      for await (const { read, next } of copying.from(table.collection, { shard, after }, shard))
+      for await (const { read, next } of copying.from(
+        table.collection,
+        { shard, after },
+        { lastShard: shard },
+      ))
         await progress.note({ node: target, shard, after: next?.after ?? null }, { done: read });
     }
     await progress.note({ node: target, shard: shard + 1, after: null });

@@ -10,8 +10,8 @@
  * committed by then. If the command is killed, the node's replicator does this.
  */
 import type pg from 'pg';
+import { cutover } from '../../cluster/edges/cutover.ts';
 import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
-import type { FoundNode } from '../../model/node-numbers.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, until } from '../../platform/loops.ts';
@@ -27,7 +27,8 @@ import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
-import { markNow, waitForCatchUp, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import { drain } from '../../replication/drain/drain.ts';
+import { logsOf, reachedOn } from '../../replication/drain/log-replica.pg.ts';
 import { placeWaitTriggers } from './place.pg.ts';
 import { refused, SchemaCluster } from './switch.pg.ts';
 
@@ -50,6 +51,8 @@ export interface Quiet {
   readonly signal: AbortSignal;
   readonly remainingMs: number;
 }
+
+type Permit = Pick<Quiet, 'signal' | 'remainingMs'>;
 
 export interface KeylessTable extends TableName {
   /** `schema.table`, quoted where SQL needs it. */
@@ -86,24 +89,38 @@ export async function whileQuiet<T>(
   const { schemas } = schemaChangesOf(cluster.topology)!;
   const before = new Set((await readKeyless(origin, schemas)).map(({ table }) => table));
   const id = randomId();
-  const run = async (permit: Pick<Quiet, 'signal' | 'remainingMs'>): Promise<T> => {
-    await settled([origin, ...peers].map((one) => excludeBackups(one, options.waitMs)));
-    await settled(peers.map((peer) => close(peer, id, options.waitMs)));
-    await drain([origin, ...peers], options.waitMs);
+  const permitted = async (permit: Permit): Promise<T> => {
     await noteLocalRows(id, { origin, peers, schemas });
     const absent = cluster.names.filter((name) => ![origin, ...peers].some((one) => one.name === name));
-    const permitted = await origin.client.query(
+    const { rowCount } = await origin.client.query(
       `update pgquorum.quiet set state = 'quiet', absent = nullif($2, ''), merge = $3,
         positions = pgquorum.sequence_positions(), highest = (${highestSql('$4')}) where id = $1`,
       [id, absent.join(', '), options.merge, JSON.stringify(await readPositions([origin, ...peers]))],
     );
-    if (permitted.rowCount === 0) throw lost();
+    if (rowCount === 0) throw lost();
     return work(Object.assign(permit, { schemaNode: origin.name, closed: peers.map(({ name }) => name) }));
   };
   let result: T;
   let end: { stillClosed: string[]; keyless: KeylessTable[] };
   try {
-    result = await withPermit(origin, id, run);
+    const logs = logsOf(await reachedOn([origin, ...peers]));
+    result = await cutover({
+      origins: logs,
+      targets: logs,
+      drainMs: options.waitMs,
+      refuse: ([lag]) =>
+        refused(
+          `changes of ${lag!.origin} have not reached ${lag!.target} in time: pgquorum status says why`,
+        ),
+      fence: (inside: (permit: Permit) => Promise<T>) =>
+        withPermit(origin, id, async (permit) => {
+          await settled([origin, ...peers].map((one) => excludeBackups(one, options.waitMs)));
+          await settled(peers.map((peer) => close(peer, id, options.waitMs)));
+          return inside(permit);
+        }),
+      compare: () => requireApplied([origin, ...peers], options.waitMs),
+      commit: permitted,
+    });
   } finally {
     end = await endQuiet(cluster, { id, origin, peers, ...options });
   }
@@ -223,11 +240,7 @@ async function takingPart(
 }
 
 /** The permit has a session of its own, so that no wait of the others delays its renewal. */
-const withPermit = <T>(
-  origin: NodeSession,
-  id: string,
-  work: (permit: Pick<Quiet, 'signal' | 'remainingMs'>) => Promise<T>,
-): Promise<T> =>
+const withPermit = <T>(origin: NodeSession, id: string, work: (permit: Permit) => Promise<T>): Promise<T> =>
   withConnection(origin.node, { application: 'pgquorum migration permit' }, async (client) => {
     // A node that joined meanwhile would not be closed.
     const noJoinSql = `select where pg_try_advisory_lock_shared(${locks.joining})
@@ -304,24 +317,6 @@ async function close({ name, client }: NodeSession, id: string, waitMs: number):
   }
 }
 
-async function reached({ client, node: address }: NodeSession): Promise<Reached> {
-  const { rows } = await client.query<FoundNode>('select n.name, n.number, n.spare from pgquorum.node n');
-  return { client, node: { ...rows[0]!, address } };
-}
-
-/** All waits have a time limit. */
-const signal = new AbortController().signal;
-
-/** Returns the pairs [origin, target] where the target has not received all that the origin has committed until now. */
-async function catchUp(
-  origins: readonly NodeSession[],
-  targets: readonly NodeSession[],
-  withinMs: number,
-): Promise<[string, string][]> {
-  const marks = await markNow(await settled(origins.map(reached)));
-  return waitForCatchUp(marks, await settled(targets.map(reached)), { collection: '', withinMs, signal });
-}
-
 const inReplicatedSql = `in (select c.name from pgquorum.collection c
   join pgquorum_ddl.replicated_schema s on s.name = c.table_schema)`;
 
@@ -336,10 +331,7 @@ async function unapplied({ client }: NodeSession, tables: readonly string[]): Pr
   return rows.map(({ collection }) => collection);
 }
 
-async function drain(sessions: readonly NodeSession[], withinMs: number): Promise<void> {
-  const [pair] = await catchUp(sessions, sessions, withinMs);
-  if (pair !== undefined)
-    throw refused(`changes of ${pair[0]} have not reached ${pair[1]} in time: pgquorum status says why`);
+async function requireApplied(sessions: readonly NodeSession[], withinMs: number): Promise<void> {
   for (const session of sessions) {
     let found: string[] = [];
     const isApplied = async (): Promise<boolean> =>
@@ -366,7 +358,8 @@ async function open(
   if ((await client.query('select from pgquorum.quiet where id = $1', [id])).rowCount === 0) return true;
   if (origin !== null) {
     const last = await readSchemaNumber(origin.client);
-    if ((await catchUp([origin], [peer], waitMs)).length > 0) return false;
+    const [from, to] = logsOf(await reachedOn([origin, peer]));
+    if ((await drain([from!], [to!], { withinMs: waitMs })).length > 0) return false;
     if (
       !(await until(async () => (await readSchemaNumber(client)) >= last, { everyMs: 50, withinMs: waitMs }))
     )

@@ -7,6 +7,8 @@
  */
 import type pg from 'pg';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
+import { edgesOn } from '../../cluster/edges/cluster.pg.ts';
+import { edgesFor, openEdges } from '../../cluster/edges/edges.ts';
 import {
   schemaChangesOf,
   schemaChangesRevision,
@@ -47,10 +49,12 @@ export class SchemaCluster implements AsyncDisposable {
   readonly names: readonly string[];
   topology: Topology;
   readonly #store: TopologyStore;
+  readonly #nodes: readonly NodeAddress[];
 
   private constructor(store: TopologyStore, topology: Topology, listed: readonly NodeAddress[]) {
     const nodes = nodeAddresses(topology, listed).filter(({ name }) => nodeNamed(topology, name));
     this.#store = store;
+    this.#nodes = nodes;
     this.topology = topology;
     this.names = nodes.map(({ name }) => name);
     this.sessions = new Sessions(nodes, { application: 'pgquorum schema changes' });
@@ -72,6 +76,14 @@ export class SchemaCluster implements AsyncDisposable {
       { kind: 'set', name: schemaChangesSetting, revision, value },
       by,
     );
+  }
+
+  /** Schema changes travel only by edges. Unlike rows, an edge that opens late would not find them. */
+  async connectAll(value: SchemaChanges, by: string | undefined): Promise<void> {
+    const revision = schemaChangesRevision(this.topology);
+    const needed = edgesFor(this.topology, { kind: 'set', name: schemaChangesSetting, revision, value });
+    if (!(await openEdges(edgesOn(this.#nodes), needed, { withinMs: waitMs, by })))
+      throw refused('the edges between all nodes have not opened in time: pgquorum status says why');
   }
 
   /** The replicators do the same, but the caller wants it done when the call returns. */
@@ -135,6 +147,7 @@ export async function replicateSchema(
   const schemas = [...(before?.schemas ?? []), ...added].toSorted();
   if (schemas.length === 0) throw invalid('schemas: name at least one');
   if (added.length > 0) await requireFit(cluster, added);
+  if (before === null) await cluster.connectAll({ schemas, node }, wanted.by);
   const live = (await cluster.sessions.onLive()).map(({ client }) => client);
   await shareSigningKeys(await cluster.sessions.on(node), live);
   if (before?.node !== node) await takeRole(cluster, { before, node, by: wanted.by });

@@ -8,6 +8,8 @@
  * statements, those of the decision, and one for the commit. A gateway lends its open connections to far nodes.
  */
 import type pg from 'pg';
+import { edgesOn } from '../../cluster/edges/cluster.pg.ts';
+import { edgesFor, openEdges } from '../../cluster/edges/edges.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isConnectionError, isKind, isLockConflict } from '../../postgres/classify.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
@@ -69,14 +71,14 @@ export type DefinitionCheck = (client: pg.Client, definition: CollectionDefiniti
 export interface CreateOptions extends CollectionRequest {
   readonly definition: CollectionDefinition;
   readonly check?: DefinitionCheck | undefined;
-  /** The replicas of each shard. Required if the definition has a replication factor. */
-  readonly replicas?: readonly (readonly string[])[] | undefined;
+  /** Chooses the replicas of each shard. Required if the definition has a replication factor. */
+  readonly place?: ((topology: Topology) => readonly (readonly string[])[]) | undefined;
 }
 
 /** `created` is false if the collection exists with this definition. */
 export function createCollection(options: CreateOptions): Promise<{ created: boolean }> {
-  const { name, definition, check, replicas = [] } = options;
-  if (definition.replicationFactor !== undefined && replicas.length === 0)
+  const { name, definition, check, place } = options;
+  if (definition.replicationFactor !== undefined && place === undefined)
     throw new PgquorumError('internal', 'a collection with a replication factor needs a shard map');
   return changing(options, async (change) => {
     const { live } = change.decided;
@@ -88,6 +90,7 @@ export function createCollection(options: CreateOptions): Promise<{ created: boo
     await change.catchUp();
     if (live !== null) return { created: false };
     await change.onEach(async ({ client }) => check?.(client, definition));
+    const replicas = place?.(change.topology) ?? [];
     await change.make({ kind: 'create-collection', table: ownTable(name, definition), definition, replicas });
     return { created: true };
   });
@@ -95,6 +98,8 @@ export function createCollection(options: CreateOptions): Promise<{ created: boo
 
 export interface ChangeOptions extends ChangingOptions {
   readonly change: (before: CollectionDefinition) => CollectionDefinition;
+  /** Required for a change that gives a collection its first replication factor: all nodes, for each shard. */
+  readonly order?: ((definition: CollectionDefinition) => readonly (readonly string[])[]) | undefined;
   readonly check?: DefinitionCheck | undefined;
 }
 
@@ -110,7 +115,9 @@ export function changeCollection(options: ChangeOptions): Promise<void> {
         await refuseLeasedPartitions(client, options.name);
       await options.check?.(client, definition);
     });
-    await change.make({ kind: 'change-collection', definition });
+    const getsMap = before.replicationFactor === undefined && definition.replicationFactor !== undefined;
+    const replicas = getsMap && { replicas: options.order?.(definition) ?? [] };
+    await change.make({ kind: 'change-collection', definition, ...replicas });
   });
 }
 
@@ -133,6 +140,18 @@ export interface ChangingOptions extends CollectionRequest {
 }
 
 const transientTries = 5;
+/** After this time the change is made anyway. The edges then copy what they have missed. */
+const edgesWithinMs = 10_000;
+
+/** A slot is created only when the open transactions have ended. So those of the change are rolled back first. */
+class EdgesNeeded extends Error {
+  readonly needed: ReturnType<typeof edgesFor>;
+
+  constructor(needed: EdgesNeeded['needed']) {
+    super('edges must be opened first');
+    this.needed = needed;
+  }
+}
 
 /**
  * Runs `work` with an open transaction on the nodes, and commits them afterwards. After a transient error, such as a
@@ -145,13 +164,13 @@ export async function changing<T>(
   const { nodes, name, needsAll } = options;
   const { lend, onCommitted }: Partial<CollectionRequest> = needsAll === undefined ? options : {};
   const connection = { application: `pgquorum change ${name}`, patience: 'brief', pipeline: true } as const;
-  const attempt = async (): Promise<T> => {
+  const attempt = async (opensEdges: boolean): Promise<T> => {
     // When these connections close, the servers roll back all transactions that were not committed.
     const sessions = new Sessions(inLockOrder(nodes), connection, lend);
     const store = new TopologyStore(nodes);
     let isCommitted = false;
     try {
-      const change = await OpenChange.begin(options, store, sessions);
+      const change = await OpenChange.begin({ ...options, opensEdges }, store, sessions);
       const result = await work(change);
       const closing = store.release();
       const [committed] = await settled([change.commit(), closing]);
@@ -173,10 +192,17 @@ export async function changing<T>(
       if (!isCommitted) await closed;
     }
   };
-  return retry(attempt, { on: (cause) => isKind(cause, 'deadlock'), attempts: transientTries });
+  const run = (opensEdges: boolean): Promise<T> =>
+    retry(() => attempt(opensEdges), { on: (cause) => isKind(cause, 'deadlock'), attempts: transientTries });
+  return run(true).catch(async (cause: unknown) => {
+    if (!(cause instanceof EdgesNeeded)) throw cause;
+    await openEdges(edgesOn(nodes), cause.needed, { withinMs: edgesWithinMs, by: options.by });
+    return run(false);
+  });
 }
 
 type Open = Session<NodeAddress>;
+type Attempt = ChangingOptions & { readonly opensEdges: boolean };
 
 /** How long to wait for other changes of collections, and then for the transactions of users. */
 const collectionsLockWithinMs = 10_000;
@@ -196,7 +222,7 @@ interface Locked {
 export class OpenChange {
   /** The nodes that still take part. */
   open: readonly Open[] = [];
-  readonly #options: ChangingOptions;
+  readonly #options: Attempt;
   readonly #store: TopologyStore;
   readonly #locked = new Map<Open, Locked>();
   /** The states of the nodes whose collection this has not changed yet. */
@@ -207,13 +233,13 @@ export class OpenChange {
   /** The topology before the decision. */
   #before: Topology | undefined;
 
-  private constructor(options: ChangingOptions, store: TopologyStore) {
+  private constructor(options: Attempt, store: TopologyStore) {
     this.#options = options;
     this.#store = store;
   }
 
   static async begin(
-    options: ChangingOptions,
+    options: Attempt,
     store: TopologyStore,
     sessions: Sessions<NodeAddress>,
   ): Promise<OpenChange> {
@@ -283,6 +309,10 @@ export class OpenChange {
       if (!this.open.some((one) => one.name === name))
         throw new PgquorumError('not_ready', `node ${name} has just joined the cluster: try again`);
     }
+  }
+
+  get topology(): Topology {
+    return this.#topology;
   }
 
   /** The collection as it is decided now. */
@@ -426,6 +456,10 @@ export class OpenChange {
   }
 
   async #proposeAfter(command: Command, work: (one: Open) => Promise<void>): Promise<void> {
+    if (this.#options.opensEdges && command.kind !== 'drop-collection') {
+      const needed = edgesFor(this.#topology, command);
+      if (needed.edges.length > 0) throw new EdgesNeeded(needed);
+    }
     await settled([this.onEach(work), this.#store.prepare()]);
     this.#before = this.#topology;
     this.#topology = await this.#store.propose(command, this.#options.by);

@@ -10,6 +10,7 @@
 import type pg from 'pg';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import {
+  definedInTable,
   sameDefinition,
   type CollectionDefinition,
   type CollectionTable,
@@ -25,9 +26,12 @@ import {
   createTableStatements,
 } from '../../collections/install.ts';
 import { forgetStatements, resetStatements } from '../../collections/forget.ts';
-import { guardFunctionName } from '../../collections/guard-trigger.ts';
+import { guardFunction, guardFunctionName } from '../../collections/guard-trigger.ts';
 import { replaceTriggerFunctions } from '../../collections/renew-triggers.pg.ts';
-import { putMap } from '../../collections/shard-map.pg.ts';
+import { putEntry, putMap } from '../../collections/shard-map.pg.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { thinPublicationName } from '../../model/names.ts';
+import { roleAfter } from '../../model/shards/entry.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlStateOf, isCondition, hasCondition, type Condition } from '../../postgres/sqlstate.ts';
@@ -127,7 +131,7 @@ export async function reconcileCollection(
     ran = await create(client, { ...decided, live }, { ...context, state });
     if (ran === live.statements.length) return;
   } else if (!sameDefinition(here.definition, live.definition))
-    await redefine(client, here, live.definition, state);
+    await redefine(client, here, live, { node: context.node, state });
   const missed = live.statements.slice(ran);
   if (missed.length > 0 && here !== null && !state.hasItsTable) throw tableChanged(name, context.node);
   await runAll(client, [...missed.map(({ sql }) => sql), markReconciledSql(decided)]);
@@ -198,12 +202,27 @@ const hasItsTable = async (client: pg.Client, name: string): Promise<boolean> =>
 async function redefine(
   client: pg.Client,
   here: CollectionRow,
-  definition: CollectionDefinition,
-  { hasItsTable: isOurs }: CollectionState,
+  { definition, map }: LiveCollection,
+  { node, state: { hasItsTable: isOurs, role } }: { readonly node: string; readonly state: CollectionState },
 ): Promise<void> {
+  const table = { ...here.table, ...definedInTable(definition) };
+  const refusesMore =
+    (definition.readOnly === true && here.definition.readOnly !== true) ||
+    table.nonHostWrites !== here.table.nonHostWrites;
   // Waits for the transactions that have written or locked rows. Those that begin later find the new triggers.
-  if (isOurs && definition.readOnly === true && here.definition.readOnly !== true)
-    await client.query(`lock table ${targetOf(here)} in exclusive mode`);
+  if (isOurs && refusesMore) await client.query(`lock table ${targetOf(here)} in exclusive mode`);
+  if (here.map === undefined && map.length > 0) {
+    await runAll(client, [
+      // Waits for the requests that count on all nodes (pgquorum.check_members).
+      'lock table pgquorum.member_lock in exclusive mode',
+      `alter publication ${thinPublicationName} drop table ${targetOf(here)}, ${versionTable(table)}`,
+      guardFunction(table, role),
+    ]);
+    // The node has held every shard, whatever has moved since.
+    await settled(
+      map.map((entry) => putEntry(client, entry, roleAfter(node, { role: 'replica', epoch: 0 }, entry))),
+    );
+  }
   await settled([
     checkTextSearch(client, here.table, definition),
     client.query('update pgquorum.collection set definition = $2 where name = $1', [
@@ -398,8 +417,7 @@ const refusedText = (cause: unknown, { textSearch }: CollectionDefinition): unkn
  */
 export async function takesCollections(client: pg.Client): Promise<boolean> {
   const { rows } = await client.query(
-    `select from pgquorum.node n where n.joining_since is null
-      or exists (select from pgquorum.source s where s.log <> 'capture')`,
+    'select from pgquorum.node n where n.joining_since is null or n.edges_index >= 0',
   );
   return rows.length > 0;
 }

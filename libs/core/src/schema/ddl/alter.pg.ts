@@ -21,9 +21,10 @@ import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { retry, until } from '../../platform/loops.ts';
 import { jittered, monotonicMs } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
+import { drain } from '../../replication/drain/drain.ts';
+import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { waitForCatchUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { keepAwake } from '../../postgres/keep-awake.pg.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
@@ -84,7 +85,7 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
   if (!additive) {
     const patience = { withinMs: catchUpWithinMs, signal: job.signal };
     // Do not wait for parked keys. They may be parked until the statement has run.
-    await waitForCatchUp(await markNow(open), open, { collection: name, keys: [], ...patience });
+    await drain(logsOf(open), logsOf(open), { collections: [name], keys: [], ...patience });
   }
   // Some nodes may have to rewrite the table for hours after others are done.
   using _awake = keepAwake(

@@ -8,9 +8,9 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { newestMaps } from './change.pg.ts';
 import { cleanShard, shardsToClean } from '../../replication/purging/cleaner.pg.ts';
 import { adoptEntries } from '../../collections/shard-map.pg.ts';
+import { newestMaps } from './shards.pg.ts';
 
 const withinMs = 30_000;
 const everyMs = 200;

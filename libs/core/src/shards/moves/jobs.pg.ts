@@ -5,10 +5,12 @@
 import { decideOn, newestTopology } from '../../cluster/control/store.pg.ts';
 import { shardMaps, type Topology } from '../../cluster/topology/topology.ts';
 import { defineJob, jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
+import { sum } from '../../model/placement/parts.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { sleep } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { sum, type Measure } from '../plan/plan.ts';
+import { type Measure } from '../plan/plan.ts';
 import {
   isStepDone,
   movingEntries,
@@ -17,8 +19,9 @@ import {
   type ShardChange,
 } from '../plan/planner.ts';
 import { modeOf, revisionOf, stored, storing, type RebalanceSettings } from '../plan/state.ts';
-import { awaitCleaning } from './move.pg.ts';
+import { awaitCleaning } from './move.ts';
 import { copyKey, Mover, type CopyPlaces, type MoverSettings } from './mover.pg.ts';
+import { shardsOn } from './shards.pg.ts';
 
 export type ShardJobSettings = MoverSettings & RebalanceSettings;
 
@@ -63,21 +66,21 @@ export const moveWork =
     await mover.run(goal, { copies, onCopied: report });
     // The cleaning waits for every replica, so other shards may move in the meantime.
     await mover.release();
-    await awaitCleaning({ nodes, move, signal, onPhase: report });
+    await awaitCleaning({ shards: shardsOn(nodes), move, signal, onPhase: report });
     return move;
   };
 
 // take-shards
 // -----------------------------------------------------------------------------
 
-interface TakeShardsJob {
-  readonly arguments: { readonly node: string };
+export interface TakeShardsJob {
+  readonly arguments: { readonly nodes: readonly string[] };
   readonly unit: 'shards';
-  /** The node had `heldBefore` shards when the job began. */
+  /** The nodes had `heldBefore` replicas when the job began. */
   readonly checkpoint: { readonly copies: CopyPlaces; readonly taken: number; readonly heldBefore: number };
-  readonly result: { readonly node: string; readonly shards: number };
+  readonly result: { readonly nodes: readonly string[]; readonly shards: number };
 }
-/** A new node gets the shards that placement assigns to it. The job runs on that node. */
+/** New nodes get the shards that placement assigns to them. */
 export const takeShardsJob = defineJob<TakeShardsJob>({
   kind: 'take-shards',
   unit: 'shards',
@@ -87,8 +90,8 @@ export const takeShardsJob = defineJob<TakeShardsJob>({
 export const takeShardsWork =
   (settings: ShardJobSettings): JobWork<TakeShardsJob> =>
   async (job, { nodes }) => {
-    const { node } = job.arguments;
-    const goal = { kind: 'join', node } as const;
+    const { nodes: joined } = job.arguments;
+    const goal = { kind: 'join', nodes: joined } as const;
     const copies = job.checkpoint?.copies ?? {};
     let taken = job.checkpoint?.taken ?? 0;
     let heldBefore = job.checkpoint?.heldBefore;
@@ -109,7 +112,7 @@ export const takeShardsWork =
       const onRound = (topology: Topology): Promise<void> => {
         const held = [...shardMaps(topology).values()]
           .flat()
-          .filter(({ replicas }) => replicas.includes(node));
+          .flatMap(({ replicas }) => replicas.filter((name) => joined.includes(name)));
         heldBefore ??= held.length;
         taken = Math.max(taken, held.length - heldBefore);
         return report();
@@ -121,7 +124,50 @@ export const takeShardsWork =
       };
       await mover.run(goal, { copies, onRound, onCopied: report, onSwitched }).catch(waitIfNodeDown);
     }
-    return { node, shards: taken };
+    return { nodes: joined, shards: taken };
+  };
+
+// change-factor
+// -----------------------------------------------------------------------------
+
+interface ChangeFactorJob {
+  readonly arguments: { readonly collection: string };
+  readonly unit: 'moves';
+  readonly checkpoint: { readonly copies: CopyPlaces; readonly moves: number };
+  readonly result: { readonly collection: string; readonly moves: number };
+}
+
+/** Gives the shards of a collection the replicas of its new factor. If it is cancelled, the request can be repeated. */
+export const changeFactorJob = defineJob<ChangeFactorJob>({
+  kind: 'change-factor',
+  unit: 'moves',
+  rollsBack: true,
+});
+
+/** A gateway may read any node by the former definition for a second (data/collections/directory.pg.ts). */
+const formerDefinitionMs = 3000;
+
+export const changeFactorWork =
+  (settings: MoverSettings): JobWork<ChangeFactorJob> =>
+  async (job, { nodes }) => {
+    const { collection } = job.arguments;
+    const { signal } = job;
+    const goal = { kind: 'factor', collection } as const;
+    const copies = job.checkpoint?.copies ?? {};
+    let moves = job.checkpoint?.moves ?? 0;
+    let total: number | undefined;
+    const report = (): Promise<void> => job.report({ done: moves, total, unit: 'moves' }, { copies, moves });
+    const onSwitched = (_: ShardChange, left: number): Promise<void> => {
+      total = (moves += 1) + left;
+      return report();
+    };
+    await using mover = new Mover({ ...settings, task: 'change-factor', owner: job.id, nodes, signal });
+    if (job.isRollback) await mover.rollBack(goal);
+    else {
+      if (job.checkpoint === null) await sleep(formerDefinitionMs, signal);
+      await mover.run(goal, { copies, onCopied: report, onSwitched }).catch(waitIfNodeDown);
+    }
+    return { collection, moves };
   };
 
 // rebalance

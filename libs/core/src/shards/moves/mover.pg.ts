@@ -6,7 +6,7 @@
  * The moves of the former holder then stay in the map, and it continues them when it has the lease again.
  *
  * The lease keeps tasks from working against each other. The safety of the data does not depend on it: each change of
- * the map names the epoch on which it is based (change.pg.ts). So a rollback needs no lease.
+ * the map names the epoch on which it is based (change.ts). So a rollback needs no lease.
  */
 import { TopologyStore, newestTopology } from '../../cluster/control/store.pg.ts';
 import { ownLeases } from '../../cluster/leases/own.pg.ts';
@@ -27,11 +27,14 @@ import {
   type ClusterFacts,
   type EntryUpdate,
   type Goal,
+  type Round,
   type ShardChange,
 } from '../plan/planner.ts';
-import { changeEntry } from './change.pg.ts';
-import type { CopyPlace } from './copy-shard.pg.ts';
-import { cancelMove, switchShard } from './move.pg.ts';
+import { changeEntry } from './change.ts';
+import type { CopyPlace } from './copy-shard.ts';
+import { cancelMove, switchShard } from './move.ts';
+import type { ShardCluster } from './port.ts';
+import { shardCopier, shardsOn } from './shards.pg.ts';
 
 export const moverLease = 'pgquorum:shard-mover';
 
@@ -41,6 +44,7 @@ const tasks = [
   'leaving-node',
   'move-shard',
   'take-shards',
+  'change-factor',
   'repair',
   'rebalance',
   'planning',
@@ -75,7 +79,7 @@ export interface MoveTracker {
   readonly copies?: CopyPlaces;
   readonly onRound?: (topology: Topology) => Promise<void>;
   readonly onCopied?: () => Promise<void>;
-  /** `left` counts the moves of this round that are not switched yet. */
+  /** `left` counts the shards that have a further move ahead, as far as that is planned. */
   readonly onSwitched?: (move: ShardChange, left: number) => Promise<void>;
 }
 
@@ -86,6 +90,7 @@ const ttlMs = 15_000;
 
 export class Mover implements AsyncDisposable {
   readonly #options: MoverOptions;
+  readonly #shards: ShardCluster;
   readonly #leases: LeaseStore;
   #held: {
     readonly lease: WriterLease;
@@ -95,6 +100,7 @@ export class Mover implements AsyncDisposable {
 
   constructor(options: MoverOptions) {
     this.#options = options;
+    this.#shards = shardsOn(options.nodes);
     this.#leases = ownLeases({ ...options, node: { name: `${options.task} ${options.owner}` }, ttlMs });
   }
 
@@ -106,11 +112,12 @@ export class Mover implements AsyncDisposable {
     for (;;) {
       const facts = await this.#readFacts();
       await tracker.onRound?.(facts.topology);
-      const { updates, moves } = planRound(goal, facts);
+      const round = planRound(goal, facts);
+      const { updates, moves } = round;
       if (updates.length + moves.length === 0) return;
       if (this.#held === null) await this.acquire();
       else if (updates.length > 0) await this.update(updates);
-      else await this.#moveAll(goal, moves, tracker);
+      else await this.#moveAll(goal, round, tracker);
     }
   }
 
@@ -167,7 +174,7 @@ export class Mover implements AsyncDisposable {
     // A new replica must have heard of its switch before its shard changes again (`roleAfter`).
     if (this.#held !== null) await store.reconcileNodes();
     const reachable = (await store.members()).map(({ name }) => name);
-    return { topology: await store.read(), nodes, reachable, placement, nowMs: wallClockMs() };
+    return { topology: await store.read(), reachable, placement, nowMs: wallClockMs() };
   }
 
   /** Asks the nodes, because the signal of the lease aborts only some seconds after it was taken away. */
@@ -178,20 +185,22 @@ export class Mover implements AsyncDisposable {
   }
 
   async #updateEntry({ entry, replicas }: EntryUpdate, signal?: AbortSignal): Promise<void> {
-    await changeEntry({ nodes: this.#options.nodes, from: entry, to: { replicas, next: null }, signal });
+    await changeEntry(this.#shards, { from: entry, to: { replicas, next: null }, signal });
   }
 
-  async #moveAll(goal: Goal, moves: readonly ShardChange[], tracker: MoveTracker): Promise<void> {
+  async #moveAll(goal: Goal, { moves, later = 0 }: Round, tracker: MoveTracker): Promise<void> {
     const { signal } = this.#held!;
     const { copies = {} } = tracker;
     const waiting = [...moves];
     const failures: unknown[] = [];
-    let left = moves.length;
+    let left = moves.length + later;
     const moveOne = async (move: ShardChange): Promise<void> => {
       const key = copyKey(move);
       await this.#checkLease();
       await switchShard({
-        ...this.#options,
+        shards: this.#shards,
+        copier: shardCopier({ ...this.#options, signal }),
+        by: this.#options.by,
         signal,
         move,
         copied: copies[key] ?? null,
@@ -234,13 +243,15 @@ export class Mover implements AsyncDisposable {
     if (!isPgquorumError(cause) || cause.entry.retry) return cause;
     if (cause.code === 'membership_busy' && goal.kind !== 'move')
       return new PgquorumError('not_ready', `${cause.message}: another node will be chosen`, { cause });
+    // Edges of earlier moves close in a moment. Otherwise an operator must raise the setting.
+    if (cause.code === 'too_few_slots' && goal.kind !== 'move') return jobWaits(cause.detail, cause);
     if (cause.code === 'collection_not_found')
       return shardMaps(await newestTopology(nodes)).has(move.collection)
         ? new PgquorumError('not_ready', `${cause.message}: the collection is being created or dropped`, {
             cause,
           })
         : null;
-    await cancelMove({ nodes, move });
+    await cancelMove({ shards: this.#shards, move });
     return cause;
   }
 }

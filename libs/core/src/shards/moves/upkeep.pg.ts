@@ -1,6 +1,6 @@
 /**
  * The loop `shards` of a replicator makes one node agree with the shard map. Only one process runs it for a node.
- * - It deletes the data of shards that the node does not hold.
+ * - It deletes the data of shards that the node does not hold, and then has it released as their holder (holders.ts).
  * - The map may name the node as a replica of a shard that it has never copied, because a change of the map was
  *   interrupted, or because the node was restored to an earlier state. The node then gives up its place at once.
  *   Otherwise others would ask it for data that it does not have. The other replicas serve the shard, until the leader
@@ -9,6 +9,8 @@
  *   entry gets a new epoch, which rules that out and opens the shard.
  */
 import type pg from 'pg';
+import { readTopology } from '../../cluster/control/tables.pg.ts';
+import type { Topology } from '../../cluster/topology/topology.ts';
 import { sealedShards } from '../../cluster/transactions/gate.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { peerConnection, shardConnection } from '../../collections/shard-map.pg.ts';
@@ -23,9 +25,11 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { cleanShard, shardsToClean, type CleanResult } from '../../replication/purging/cleaner.pg.ts';
-import { changeEntry } from './change.pg.ts';
-import { copyLeftovers } from './copy-shard.pg.ts';
+import { changeEntry } from './change.ts';
+import { copyLeftovers } from './copy-shard.ts';
+import { isFormerHolder, reconcileHolder } from './holders.ts';
 import type { MoverSettings } from './mover.pg.ts';
+import { PostgresShardReplica, shardCopier, shardsOn } from './shards.pg.ts';
 
 export interface ShardUpkeepOptions extends MoverSettings {
   readonly node: ClusterNode;
@@ -33,8 +37,18 @@ export interface ShardUpkeepOptions extends MoverSettings {
   readonly nodes: readonly ClusterNode[];
 }
 
-/** The pause while no collection has a shard map, because every node holds all shards. */
-const noMapMs = 2000;
+/** The pause while there is nothing to do. */
+const idleMs = 2000;
+/** Rows that no role announces are looked for this often. They may have come with a copy that was cancelled. */
+const strayEveryMs = 60_000;
+/** Each release is a decision, so the shards of this time are released together. */
+const releaseEveryMs = 2000;
+
+/** SQL: the index of the topology, or -1 if the node has something to do anyway, or null if no collection has a map. */
+const dueSql = `(select case when exists (select from pgquorum.shard_role r where r.role in ('joining', 'leaving'))
+    or exists (select from pgquorum.collection c where c.definition ? 'nonHostWrites')
+    or exists (select from pgquorum.transaction_gate g where g.sealed_epoch is not null) then -1
+  else t.reconciled end::float8 from pgquorum.topology t where exists (select from pgquorum.shard_map))`;
 
 /** Runs until the signal aborts or an error occurs. */
 export async function runShardUpkeep(options: ShardUpkeepOptions, schedule: Schedule): Promise<void> {
@@ -66,32 +80,76 @@ async function keepUp(
     trouble: 'could not copy the rest of a shard without replicas',
   });
   const opening = new Background({ logger, signal, trouble: 'could not open a shard to transactions again' });
+  const releasing = new Background({
+    logger,
+    signal,
+    trouble: 'could not have this node released from its shards',
+  });
+  /** Nothing was left to do at this index of the topology. */
+  let done = { index: NaN, untilMs: 0 };
+  let releaseAtMs = 0;
   try {
     await every(schedule, async () => {
-      // Usually no collection has a map.
-      if (!(await checks.isAny('exists (select from pgquorum.shard_map)'))) {
-        await sessions.close();
-        return noMapMs;
+      const index = await checks.ask<number | null>(dueSql);
+      if (index === null || (index === done.index && monotonicMs() < done.untilMs)) {
+        await Promise.all([sessions.close(), cleaning.rest()]);
+        return idleMs;
       }
       await lock.check();
       const client = await sessions.on(options.node.name);
       const mapped = (await listCollections(client)).filter(({ map }) => map !== undefined);
-      await cleaning.poll(client, mapped);
+      const isClean = await cleaning.poll(client, mapped);
       const { shared, sole } = await uncopiedShards(client, options.node.name, mapped);
       resigning.begin(shared.map((entry) => ({ entry, work: () => resign(options, entry) })));
       recovering.begin(sole.map((entry) => ({ entry, work: (stop) => recover(options, entry, stop) })));
       const sealed = new Set((await sealedShards(client)).map(shardText));
       const entries = mapped.flatMap(({ map = [] }) => map).filter((entry) => sealed.has(shardText(entry)));
       opening.begin(entries.map((entry) => ({ entry, work: (stop) => renew(options, entry, stop) })));
+      if (monotonicMs() < releaseAtMs || releasing.isBusy) return schedule.everyMs;
+      const topology = await reconciledTopology(client);
+      if (topology === null) return schedule.everyMs;
+      if (isClean && index >= 0 && !isFormerHolder(topology, options.node.name))
+        done = { index, untilMs: monotonicMs() + strayEveryMs };
+      else {
+        releaseAtMs = monotonicMs() + releaseEveryMs;
+        releasing.begin([{ work: (stop) => release(options, topology, stop) }]);
+      }
       return schedule.everyMs;
     });
   } finally {
-    await Promise.all([resigning.end(), recovering.end(), opening.end(), cleaning.end()]);
+    await Promise.all([resigning.end(), recovering.end(), opening.end(), releasing.end(), cleaning.end()]);
   }
 }
 
+/** Returns the topology of the node without the collections that are not reconciled with it. Null if none is. */
+async function reconciledTopology(client: pg.Client): Promise<Topology | null> {
+  const topology = await readTopology(client);
+  const { rows } = await client.query<{ collection: string; revision: number }>(
+    'select o.collection, o.revision from pgquorum.reconciled o, pgquorum.topology t where t.placed >= $1',
+    [topology.index],
+  );
+  const collections = [...topology.collections].filter(([name, { revision }]) =>
+    rows.some((row) => row.collection === name && row.revision === revision),
+  );
+  return collections.length === 0 ? null : { ...topology, collections: new Map(collections) };
+}
+
+async function release(
+  { node, nodes }: ShardUpkeepOptions,
+  topology: Topology,
+  signal: AbortSignal,
+): Promise<void> {
+  await withConnection(node.address, shardConnection, (client) =>
+    reconcileHolder(shardsOn(nodes), {
+      own: new PostgresShardReplica({ name: node.name, node, client }),
+      topology,
+      signal,
+    }),
+  );
+}
+
 async function renew({ nodes }: ShardUpkeepOptions, entry: ShardEntry, signal: AbortSignal): Promise<void> {
-  await changeEntry({ nodes, from: entry, to: entry, signal });
+  await changeEntry(shardsOn(nodes), { from: entry, to: entry, signal });
 }
 
 // Shards that the node should have, but has not copied
@@ -123,14 +181,15 @@ async function resign({ node, nodes, logger }: ShardUpkeepOptions, entry: ShardE
     'the shard map lists this node as a replica, but it does not have the rows: removing it from the list',
   );
   const replicas = entry.replicas.filter((name) => name !== node.name);
-  await changeEntry({ nodes, from: entry, to: { replicas, next: null } });
+  await changeEntry(shardsOn(nodes), { from: entry, to: { replicas, next: null } });
 }
 
 /** No other node is a replica of the shard. The rows that other nodes still have of it are all that is left. */
 async function recover(options: ShardUpkeepOptions, entry: ShardEntry, signal: AbortSignal): Promise<void> {
-  const { collection, shard, epoch, replicas } = entry;
-  const { node } = options;
-  await copyLeftovers({ ...options, signal, place: entry, epoch, target: node, sources: [] });
+  const { collection, shard, replicas } = entry;
+  const { node, nodes } = options;
+  const copier = shardCopier({ ...options, signal });
+  await copyLeftovers({ shards: shardsOn(nodes), copier, entry, target: node.name, signal });
   await withConnection(node.address, shardConnection, (client) =>
     client.query(
       `update pgquorum.shard_role r set role = 'replica' from pgquorum.shard_map m
@@ -165,12 +224,15 @@ class Cleaning {
     });
   }
 
-  async poll(client: pg.Client, collections: readonly CollectionRow[]): Promise<void> {
-    if (this.#work.isBusy) return;
+  /** Returns true if the node has nothing to delete. */
+  async poll(client: pg.Client, collections: readonly CollectionRow[]): Promise<boolean> {
+    if (this.#work.isBusy) return false;
+    let isClean = true;
     const tasks: Task[] = [];
     for (const collection of collections) {
       const wanted = Math.min(collection.definition.replicationFactor ?? 0, this.#options.nodes.length);
       for (const shard of await shardsToClean(client, collection.table)) {
+        isClean = false;
         const entry = collection.map!.find((one) => one.shard === shard);
         if (entry === undefined || this.#isResting(entry)) continue;
         // The shard has too few replicas, and may need the copy that is here. It gets another replica first.
@@ -179,6 +241,11 @@ class Cleaning {
       }
     }
     this.#work.begin(tasks);
+    return isClean;
+  }
+
+  async rest(): Promise<void> {
+    if (!this.#work.isBusy) await this.#peers.close();
   }
 
   #isResting(entry: ShardEntry): boolean {
@@ -223,7 +290,7 @@ class Cleaning {
 // -----------------------------------------------------------------------------
 
 interface Task {
-  readonly entry: ShardEntry;
+  readonly entry?: ShardEntry;
   readonly work: (signal: AbortSignal) => Promise<void>;
 }
 
@@ -263,7 +330,7 @@ class Background {
       } catch (cause) {
         if (this.#signal.aborted) return;
         failed = true;
-        const { collection, shard } = entry;
+        const { collection, shard } = entry ?? {};
         this.#logger.warn({ err: cause, collection, shard }, `${this.#trouble}, and will retry`);
       }
     }

@@ -1,7 +1,8 @@
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { measures, sum, type PlanNode, type RebalancePlan } from './plan.ts';
-import { partsOf, planRebalance, replicasAfter, type PlanShard } from './balance.ts';
+import { nodeParts, sum } from '../../model/placement/parts.ts';
+import { measures, type PlanNode, type RebalancePlan } from './plan.ts';
+import { planRebalance, replicasAfter, type PlanShard } from './balance.ts';
 
 const node = (name: string, more: Partial<PlanNode> = {}): PlanNode => ({
   name,
@@ -141,7 +142,7 @@ describe('what a plan moves', () => {
 
 test('shares follow the weights, but no node holds a shard twice, and a lone node holds all of its zone', () => {
   const parts = (nodes: PlanNode[], replicas: number): number[] =>
-    [...partsOf(nodes, replicas).values()].map((part) => Number(part.toFixed(3)));
+    [...nodeParts(nodes, replicas).values()].map((part) => Number(part.toFixed(3)));
   expect(parts([node('a'), node('b', { weight: 3 })], 1)).toEqual([0.25, 0.75]);
   expect(parts([node('a'), node('b'), node('c', { weight: 10 })], 2)).toEqual([0.5, 0.5, 1]);
   expect(parts([node('a'), node('b'), node('c'), node('d', { zone: 'y' })], 2)).toEqual([
@@ -195,4 +196,41 @@ test('a failed node is replaced where half of the replicas are up, and the plan 
     'd is away: it keeps 1 shard, and gets none',
     'other jobs are moving 1 shard',
   ]);
+});
+
+describe('with replica sets', () => {
+  const sets = [
+    { name: 's1', nodes: ['a1', 'b1', 'c1'], weight: 1 },
+    { name: 's2', nodes: ['a2', 'b2', 'c2'], weight: 1 },
+    { name: 's3', nodes: ['a3', 'b3', 'c3'], weight: 1 },
+  ];
+  function planned(placed: readonly string[], failed?: string): Record<string, number> {
+    const nodes = sets
+      .flatMap((set) => set.nodes)
+      .map(
+        (name) => ({ name, zone: name[0]!, weight: 1, state: name === failed ? 'failed' : 'up' }) as const,
+      );
+    const sizes = { collection: 'docs', rows: 1, bytes: 1, writesPerSecond: 0, readsPerSecond: 0, sets };
+    const shards = placed.map((names, shard) => ({ ...sizes, shard, replicas: names.split(' ') }));
+    for (const step of planRebalance({ by: 'count', nodes, shards, repairsOnly: failed !== undefined })
+      .steps) {
+      expect(step.to[0]).toBe(step.from[0]);
+      shards[step.shard]!.replicas = replicasAfter(shards[step.shard]!.replicas, step);
+    }
+    return Object.fromEntries(
+      [...Map.groupBy(shards, ({ replicas }) => replicas.join(' '))].map(([names, same]) => [
+        names,
+        same.length,
+      ]),
+    );
+  }
+
+  test('shards move to another set as a whole, also those that lie in several', () => {
+    const placed = [...Array<string>(7).fill('a1 b1 c1'), 'a1 b2 c2', 'a3 b2 c1'];
+    expect(planned(placed)).toEqual({ 'a1 b1 c1': 3, 'a2 b2 c2': 3, 'a3 b3 c3': 3 });
+  });
+
+  test('a failed node is replaced from the next set only', () => {
+    expect(planned(Array<string>(6).fill('a1 b1 c1'), 'b1')).toEqual({ 'a1 b2 c1': 6 });
+  });
 });

@@ -1,22 +1,23 @@
 /**
  * Computes the steps of a rebalance, which the planner (planner.ts) then follows. It first replaces the replicas of
  * failed nodes, and spreads replicas that share a zone without need. Then it takes from nodes that have more than their
- * share, and gives to nodes that have less. Pure.
+ * share, and gives to nodes that have less. A shard stays within its replica set, or moves to another set as a whole.
+ * The sets are balanced in the same way as nodes are. Pure.
  *
  * Invariants: no step spreads a shard over fewer zones, unless it replaces a failed node. No replica moves twice. The
  * steps move at most 1.2 times what is needed.
  */
-import { replaced } from '../../model/shards/entry.ts';
+import { nodeParts, sum } from '../../model/placement/parts.ts';
+import { lenderOf, type ReplicaSet } from '../../model/placement/sets.ts';
+import { replaced, shardText } from '../../model/shards/entry.ts';
 import {
   amountText,
   rounded,
-  sum,
   type Holdings,
   type Measure,
   type PlanNode,
   type PlanStep,
   type RebalancePlan,
-  type WeightedNode,
 } from './plan.ts';
 
 export interface PlanShard {
@@ -30,6 +31,8 @@ export interface PlanShard {
   readonly readsPerSecond: number;
   /** Another job moves it. It counts, but gets no step. */
   readonly isMoving?: boolean;
+  /** The replica sets of its collection. Default: all nodes are one set. */
+  readonly sets?: readonly ReplicaSet[];
 }
 
 export interface PlanInput {
@@ -44,7 +47,15 @@ interface Placed extends PlanShard {
   replicas: readonly string[];
   /** The nodes that a step has named. They take part in no further step for this shard. */
   readonly used: Set<string>;
+  /** The nodes of the set in which it should be, of the set that lends to it, and of all sets. */
+  readonly circles: Circles;
 }
+
+type Circles = readonly [own: readonly string[], lenders: readonly string[], all: readonly string[]];
+
+/** 0 for a node of the shard's set. 3 for a node that takes no shards. */
+const distance = ({ circles }: Placed, name: string): number =>
+  [...circles, [name]].findIndex((circle) => circle.includes(name));
 
 type Pair = Pick<PlanStep, 'kind' | 'from' | 'to'>;
 
@@ -82,8 +93,9 @@ class Balancer {
     this.#input = input;
     this.#nodes = new Map(nodes.map((node) => [node.name, node]));
     this.#up = nodes.filter(({ state }) => state === 'up').map(({ name }) => name);
-    this.#shards = shards.map((shard) => ({ ...shard, used: new Set() }));
-    this.#shares = sharesOf(input);
+    const circles = circlesOf(input);
+    this.#shards = shards.map((shard) => ({ ...shard, used: new Set(), circles: circles.get(shard)! }));
+    this.#shares = sharesOf(input, this.#shards);
     for (const [name, share] of this.#shares)
       this.#over.set(name, sum(heldBy(shards, name), (shard) => amountOn(shard, name, by)) - share);
   }
@@ -98,6 +110,7 @@ class Balancer {
     for (const shard of free) this.#replaceFailed(shard);
     const whole = free.filter(({ replicas }) => replicas.every((name) => this.#up.includes(name)));
     for (const shard of whole) this.#spreadOverZones(shard);
+    if (!repairsOnly) for (const shard of whole.toSorted(byRoute)) this.#gather(shard);
     const needed = Math.max(lacking, this.#moved);
     if (!repairsOnly && by === 'load') this.#balance('prefer', whole, Infinity);
     if (!repairsOnly) this.#balance('move', whole, movedMax * needed);
@@ -146,13 +159,30 @@ class Balancer {
     }
   }
 
-  /** The node that lacks most, in a zone that has the fewest of these replicas. */
+  /** Brings the replicas of a shard into its set, as far as the zones allow. */
+  #gather(shard: Placed): void {
+    for (const from of shard.replicas.toReversed()) {
+      if (shard.used.has(from)) continue;
+      const to = this.#bestTaker(
+        shard,
+        shard.replicas.filter((name) => name !== from),
+      );
+      if (to === undefined || distance(shard, to) >= distance(shard, from)) continue;
+      const pair = { kind: 'move', from, to } as const;
+      if (this.#keepsZones(shard, pair))
+        this.#add(shard, pair, 'sets', `its replica set is ${shard.circles[0].join(', ')}`);
+    }
+  }
+
+  /** The node that lacks most, as near to the shard's set as possible, in a zone with the fewest of these replicas. */
   #bestTaker(shard: Placed, replicas: readonly string[]): string | undefined {
     return this.#up
-      .filter((name) => !shard.replicas.includes(name) && !shard.used.has(name))
+      .filter((name) => !shard.replicas.includes(name) && !shard.used.has(name) && distance(shard, name) < 3)
       .toSorted(
         (a, b) =>
-          this.#inZone(replicas, a) - this.#inZone(replicas, b) || this.#over.get(a)! - this.#over.get(b)!,
+          this.#inZone(replicas, a) - this.#inZone(replicas, b) ||
+          distance(shard, a) - distance(shard, b) ||
+          this.#over.get(a)! - this.#over.get(b)!,
       )[0];
   }
 
@@ -214,9 +244,14 @@ class Balancer {
     return best;
   }
 
-  #isAllowed({ replicas, used }: Placed, { kind, from, to }: Pair): boolean {
+  #isAllowed(shard: Placed, pair: Pair): boolean {
+    const [{ replicas, used }, { kind, from, to }] = [shard, pair];
     if (kind === 'prefer') return used.size === 0 && replicas[0] === from && replicas.includes(to);
     if (used.has(from) || used.has(to) || replicas.includes(to)) return false;
+    return distance(shard, to) <= distance(shard, from) && this.#keepsZones(shard, pair);
+  }
+
+  #keepsZones({ replicas }: Placed, { from, to }: Pair): boolean {
     return (
       this.#zoneOf(from) === this.#zoneOf(to) || this.#inZone(replicas, to) < this.#inZone(replicas, from)
     );
@@ -291,22 +326,74 @@ class Balancer {
 export const replicasAfter = (replicas: readonly string[], { kind, from, to }: Pair): string[] =>
   kind === 'move' ? replaced(replicas, from, to) : [to, ...replicas.filter((name) => name !== to)];
 
-function sharesOf({ nodes, shards, by }: PlanInput): Map<string, number> {
-  const staying = nodes.filter(({ state }) => state !== 'failed');
-  const shares = new Map(nodes.map(({ name }) => [name, 0]));
-  const give = (amount: number, replicas: number): void => {
-    for (const [name, part] of partsOf(staying, replicas))
-      shares.set(name, shares.get(name)! + part * amount);
-  };
-  for (const [replicas, same] of Map.groupBy(shards, (shard) => shard.replicas.length))
-    give(
-      sum(same, (shard) => ofReplica(shard, by)),
-      replicas,
+/** Moves between two sets connect all their nodes. So one pair of sets comes after the other. */
+function byRoute(a: Placed, b: Placed): number {
+  const routeOf = ({ circles, replicas }: Placed): string =>
+    `${circles[0].join()} ${replicas.toSorted().join()}`;
+  return routeOf(a).localeCompare(routeOf(b), 'en');
+}
+
+/** Chooses the set of each shard: the one that has most of it, unless the sets are uneven. */
+function circlesOf({ nodes, shards, by, repairsOnly = false }: PlanInput): Map<PlanShard, Circles> {
+  const names = nodes.map(({ name }) => name);
+  const whole = [{ name: '', nodes: names, weight: 1 }];
+  const found = new Map<PlanShard, Circles>();
+  for (const [sets, same] of Map.groupBy(shards, (shard) => (shard.sets?.length ? shard.sets : whole))) {
+    const all = sets.flatMap((set) => set.nodes);
+    const circles = new Map(
+      sets.map((set) => [set.name, [set.nodes, lenderOf(sets, set).nodes, all] as const]),
     );
-  give(
-    sum(shards, (shard) => ofPrimary(shard, by)),
-    1,
-  );
+    const fit = ({ nodes: own }: ReplicaSet, { replicas }: PlanShard): number =>
+      replicas.filter((name) => own.includes(name)).length / Math.min(own.length, replicas.length);
+    const inSets = same.map(({ sets: _, ...shard }) => ({
+      ...shard,
+      replicas: [sets.reduce((a, b) => (fit(b, shard) > fit(a, shard) ? b : a)).name],
+    }));
+    const isUp = (name: string): boolean => nodes.some((node) => node.name === name && node.state === 'up');
+    const asNodes = sets.map(({ name, weight, nodes: own }): PlanNode => ({
+      name,
+      weight,
+      zone: '',
+      state: own.every(isUp) ? 'up' : 'away',
+    }));
+    const steps =
+      repairsOnly || sets.length === 1 ? [] : planRebalance({ by, nodes: asNodes, shards: inSets }).steps;
+    const moved = new Map(steps.map((step) => [shardText(step), step.to]));
+    for (const [at, shard] of same.entries())
+      found.set(shard, circles.get(moved.get(shardText(shard)) ?? inSets[at]!.replicas[0]!)!);
+  }
+  return found;
+}
+
+function sharesOf({ nodes, by }: PlanInput, shards: readonly Placed[]): Map<string, number> {
+  const shares = new Map(nodes.map(({ name }) => [name, 0]));
+  /** What the set has too few nodes for goes to the next circle. */
+  const give = (circles: Circles, amount: number, replicas: number): void => {
+    let left = replicas;
+    for (const [at, circle] of circles.entries()) {
+      const isNearer = (name: string): boolean =>
+        circles.slice(0, at).some((nearer) => nearer.includes(name));
+      const takers = nodes.filter(
+        ({ name, state }) => state !== 'failed' && circle.includes(name) && !isNearer(name),
+      );
+      if (left <= 0) return;
+      for (const [name, part] of nodeParts(takers, left)) shares.set(name, shares.get(name)! + part * amount);
+      left -= takers.length;
+    }
+  };
+  for (const [circles, inSet] of Map.groupBy(shards, (shard) => shard.circles)) {
+    for (const [replicas, same] of Map.groupBy(inSet, (shard) => shard.replicas.length))
+      give(
+        circles,
+        sum(same, (shard) => ofReplica(shard, by)),
+        replicas,
+      );
+    give(
+      circles,
+      sum(inSet, (shard) => ofPrimary(shard, by)),
+      1,
+    );
+  }
   return shares;
 }
 
@@ -318,53 +405,4 @@ function holdingsOf(shards: readonly PlanShard[], name: string): Holdings {
     bytes: sum(held, ({ bytes }) => bytes),
     load: rounded(sum(held, (shard) => amountOn(shard, name, 'load'))),
   };
-}
-
-// Shares
-// -----------------------------------------------------------------------------
-
-interface Claim {
-  readonly weight: number;
-  readonly min: number;
-  readonly max: number;
-}
-
-/**
- * Computes which part of the shards each node should hold: a number from 0 to 1. Together they are `replicas`, if there
- * are that many nodes. The parts follow the weights, as far as two rules allow: a node holds at most one replica of a
- * shard, and the replicas of a shard are spread evenly over the zones.
- */
-export function partsOf(nodes: readonly WeightedNode[], replicas: number): Map<string, number> {
-  const zones = [...Map.groupBy(nodes, ({ zone }) => zone).values()];
-  // Every zone has `level` replicas of each shard, or one more.
-  let level = 0;
-  while (level < replicas && sum(zones, ({ length }) => Math.min(level + 1, length)) <= replicas) level += 1;
-  const ofZones = divide(
-    replicas,
-    zones.map((zone) => ({
-      weight: sum(zone, ({ weight }) => weight),
-      min: Math.min(level, zone.length),
-      max: Math.min(level + 1, zone.length),
-    })),
-  );
-  return new Map(
-    zones.flatMap((zone, at) => {
-      const claims = zone.map(({ weight }) => ({ weight, min: 0, max: 1 }));
-      return divide(ofZones[at]!, claims).map((part, place) => [zone[place]!.name, part] as const);
-    }),
-  );
-}
-
-/** Divides by weight, within the limits of each claim. */
-function divide(total: number, claims: readonly Claim[]): number[] {
-  const at = (rate: number): number[] =>
-    claims.map(({ weight, min, max }) => Math.min(max, Math.max(min, rate * weight)));
-  let low = 0;
-  let high = Math.max(0, ...claims.map(({ weight, max }) => max / weight));
-  for (let halved = 0; halved < 100; halved += 1) {
-    const middle = (low + high) / 2;
-    if (sum(at(middle), (part) => part) < total) low = middle;
-    else high = middle;
-  }
-  return at(high);
 }

@@ -1,5 +1,6 @@
 /** Measures how often shards are read, and finds the shards that get far more requests than the others. Pure. */
-import { rounded, sum } from './plan.ts';
+import { sum } from '../../model/placement/parts.ts';
+import { rounded } from './plan.ts';
 
 /** A read that was counted this long ago has a third of the weight of a new one. */
 const memoryMs = 60_000;

@@ -1,10 +1,5 @@
 /** The steps of a rebalance, and their reasons. Users see this as the answer of a dry run. Pure. */
-
-export interface WeightedNode {
-  readonly name: string;
-  readonly zone: string;
-  readonly weight: number;
-}
+import type { WeightedNode } from '../../model/placement/parts.ts';
 
 export const measures = ['count', 'bytes', 'load'] as const;
 export type Measure = (typeof measures)[number];
@@ -26,7 +21,7 @@ export interface PlanStep {
   /** The rows and bytes that this step copies. */
   readonly rows: number;
   readonly bytes: number;
-  readonly cause: 'failure' | 'zones' | 'balance';
+  readonly cause: 'failure' | 'zones' | 'sets' | 'balance';
   readonly reason: string;
 }
 
@@ -56,9 +51,6 @@ export interface RebalancePlan {
   /** Each note names something that the plan leaves as it is, and says why. */
   readonly notes: readonly string[];
 }
-
-export const sum = <T>(items: Iterable<T>, of: (item: T) => number): number =>
-  [...items].reduce((total, item) => total + of(item), 0);
 
 export const rounded = (amount: number): number => Math.round(amount * 100) / 100;
 

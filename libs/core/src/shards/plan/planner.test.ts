@@ -1,12 +1,26 @@
 import { describe, expect, test } from '@jest/globals';
+import { shardTakers } from '../../cluster/topology/replica-sets.ts';
+import {
+  afterCommands,
+  creation,
+  joining,
+  removal,
+  testPlacement,
+  topologyIn,
+  zonesOf,
+} from '../../cluster/topology/topology.testing.ts';
 import { placementKinds } from '../../platform/config/placement-kinds.ts';
-import { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
 import { newNode } from '../../cluster/topology/node-commands.ts';
-import { noTopology, type LiveCollection, type Topology } from '../../cluster/topology/topology.ts';
+import {
+  nodeNamed,
+  noTopology,
+  type LiveCollection,
+  type Topology,
+} from '../../cluster/topology/topology.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { replaced, type ShardMap } from '../../model/shards/entry.ts';
-import { inTheWay, movesFrom, movesTo, planRollback, planRound, type ShardChange } from './planner.ts';
+import { planRollback, planRound, type Goal, type ShardChange } from './planner.ts';
 
 const planMap = (shards: number, replicasOf: (shard: ShardNumber) => readonly string[]): ShardMap =>
   Array.from({ length: shards }, (_, at) => {
@@ -21,82 +35,137 @@ const nodesOf = (count: number, zones: number) =>
     address: { zone: `z${at % zones}`, weight: 1 },
   }));
 
-const after = (map: ShardMap, changes: readonly ShardChange[]): ShardMap =>
-  map.map((entry) => {
-    const change = changes.find(({ shard }) => shard === entry.shard);
-    return change === undefined
-      ? entry
-      : { ...entry, replicas: replaced(entry.replicas, change.from, change.to) };
+const mapOf = (topology: Topology): ShardMap => topology.collections.get('docs')!.live!.map;
+const groupsOf = (topology: Topology): string[] =>
+  [...new Set(mapOf(topology).map(({ replicas }) => replicas.toSorted().join(' ')))].toSorted();
+
+describe.each(placementKinds)('%s', (kind) => {
+  const placement = { placement: kind, virtualNodes: 150 };
+
+  /** Makes the moves of all rounds. */
+  function reach(
+    goal: Goal,
+    before: Topology,
+  ): { topology: Topology; moves: ShardChange[]; zonesMin: number } {
+    const [done, { live, ...decided }] = [[] as ShardChange[], before.collections.get('docs')!];
+    let [topology, zonesMin] = [before, Infinity];
+    for (;;) {
+      const { moves } = planRound(goal, { topology, placement, reachable: [], nowMs: 0 });
+      if (moves.length === 0) return { topology, moves: done, zonesMin };
+      const map = [...mapOf(topology)];
+      for (const { shard, from, to } of moves) {
+        const replicas = replaced(map[shard]!.replicas, from, to);
+        expect(new Set(replicas).size).toBe(replicas.length);
+        zonesMin = Math.min(zonesMin, new Set(replicas.map((name) => nodeNamed(before, name)?.zone)).size);
+        map[shard] = { ...map[shard]!, replicas };
+      }
+      done.push(...moves);
+      topology = { ...topology, collections: new Map([['docs', { ...decided, live: { ...live!, map } }]]) };
+    }
+  }
+
+  function clusterOf(count: number, zones: number, replicationFactor: number, shards = 240): Topology {
+    const empty = topologyIn(zonesOf(count, zones));
+    return afterCommands(empty, [creation(empty, 'docs', { replicationFactor, shards }, placement)]);
+  }
+
+  function grown(before: Topology, numbers: readonly number[], zones: number) {
+    const nodes = numbers.map((number) => `n${number}`);
+    const joined = afterCommands(before, [
+      ...numbers.flatMap((number) => joining(`n${number}`, `z${(number - 1) % zones}`, 'joining')),
+      { kind: 'place-nodes', names: nodes, from: 'joining', to: null },
+    ]);
+    return reach({ kind: 'join', nodes }, joined);
+  }
+
+  function shrunk(before: Topology, nodes: readonly string[]) {
+    const marked = afterCommands(before, [{ kind: 'place-nodes', names: nodes, from: null, to: 'leaving' }]);
+    const left = reach(
+      { kind: 'leave', nodes, successors: shardTakers(marked).map(({ name }) => name) },
+      marked,
+    );
+    return {
+      ...left,
+      topology: afterCommands(
+        left.topology,
+        nodes.flatMap((name) => removal(name, false)),
+      ),
+    };
+  }
+
+  const expectAbout = (found: number, wanted: number) =>
+    expect(Math.abs(found - wanted)).toBeLessThan(wanted / 3);
+
+  test('three nodes become six, nine and six, each row moves once, and every step keeps all zones', () => {
+    const six = grown(clusterOf(3, 3, 3), [4, 5, 6], 3);
+    expect(groupsOf(six.topology)).toEqual(['n1 n2 n3', 'n4 n5 n6']);
+    expectAbout(six.moves.length, (240 * 3) / 2);
+    const nine = grown(six.topology, [7, 8, 9], 3);
+    expect(groupsOf(nine.topology)).toEqual(['n1 n2 n3', 'n4 n5 n6', 'n7 n8 n9']);
+    expectAbout(nine.moves.length, 240);
+    const again = shrunk(nine.topology, ['n7', 'n8', 'n9']);
+    expect(groupsOf(again.topology)).toEqual(groupsOf(six.topology));
+    expect(again.moves).toHaveLength(nine.moves.length);
+    expect([six, nine, again].map(({ zonesMin }) => zonesMin)).toEqual([3, 3, 3]);
   });
 
-const sets = (map: ShardMap) => map.map(({ replicas }) => replicas.toSorted());
+  test('shards move between one pair of sets after the other', () => {
+    const { moves } = grown(clusterOf(9, 3, 3), [10, 11, 12], 3);
+    const sources = moves.map(({ from }) => Math.ceil(Number(from!.slice(1)) / 3));
+    expect(sources).toEqual(sources.toSorted());
+  });
 
-describe.each(placementKinds)('%s', (placement) => {
-  const settings = { placement, virtualNodes: 150 };
-  const place = (count: number, zones: number) => {
-    const placed = new ShardPlacement(nodesOf(count, zones), settings);
-    return ({ shard }: Pick<ShardMap[number], 'shard'>) => placed.nodesOf('docs', shard);
-  };
-  const mapOf = (count: number, given: { zones: number; shards: number; factor: number }) => {
-    const preference = place(count, given.zones);
-    return planMap(given.shards, (shard) => preference({ shard }).slice(0, given.factor));
-  };
+  test('only the replicas of a node that leaves move, and those move again when its place is taken', () => {
+    const six = clusterOf(6, 3, 3);
+    const five = shrunk(six, ['n5']);
+    expect(new Set(five.moves.map(({ from, to }) => `${from} ${to}`))).toEqual(new Set(['n5 n2']));
+    const again = grown(five.topology, [8], 3);
+    expect(groupsOf(again.topology)).toEqual(['n1 n2 n3', 'n4 n6 n8']);
+    expect(again.moves).toHaveLength(five.moves.length);
+  });
 
-  test.each([2, 5])('a node that joins %i others takes its share, and nothing else moves', (count) => {
-    const factor = 2;
-    const shards = 1024;
-    const before = mapOf(count, { zones: 1, shards, factor });
-    const moves = movesTo(`n${count + 1}`, { map: before, replicationFactor: factor }, place(count + 1, 1));
-    const now = after(before, moves);
-    const wanted = sets(mapOf(count + 1, { zones: 1, shards, factor }));
-    // The new node gets all that placement assigns to it. With jump hashing, placement may also change for the other
-    // nodes, but nothing moves for that.
-    const name = `n${count + 1}`;
-    const has = (all: readonly (readonly string[])[]) => all.map((replicas) => replicas.includes(name));
-    expect(has(sets(now))).toEqual(has(wanted));
-    if (placement !== 'jump') expect(sets(now)).toEqual(wanted);
-    const least = (shards * factor) / (count + 1);
-    expect(Math.abs(moves.length - least)).toBeLessThan(least / 3);
+  test('a node that joins a set takes its share, and nothing else moves', () => {
+    const { moves } = grown(clusterOf(3, 1, 3), [4], 1);
+    expect(moves.every(({ to }) => to === 'n4')).toBe(true);
+    expectAbout(moves.length, (240 * 3) / 4);
+  });
+
+  test('a collection that was on all nodes only drops replicas when it gets a factor', () => {
+    const empty = topologyIn(zonesOf(6, 3));
+    const whole = afterCommands(empty, [creation(empty, 'docs', { shards: 16 })]);
+    const definition = { ...whole.collections.get('docs')!.live!.definition, replicationFactor: 3 };
+    const replicas = Array.from({ length: 16 }, () => shardTakers(whole).map(({ name }) => name));
+    const changed = afterCommands(whole, [
+      { kind: 'change-collection', name: 'docs', revision: 1, definition, replicas },
+    ]);
+    const { topology, moves } = reach({ kind: 'factor', collection: 'docs' }, changed);
+    expect(groupsOf(topology)).toEqual(['n1 n2 n3', 'n4 n5 n6']);
+    expect(moves.map(({ to }) => to)).toEqual(Array(48).fill(null));
   });
 
   test.each([1, 2, 3])(
-    'no shard loses a replica or has one twice, with %i zones, and a node that has left holds nothing',
+    'with %i zones, nodes join and leave one by one, and no shard lacks a replica',
     (zones) => {
-      for (const count of [1, 2, 4])
-        for (const factor of [1, 2, 3]) {
-          const before = mapOf(count, { zones, shards: 32, factor });
-          const name = `n${count + 1}`;
-          const come = movesTo(name, { map: before, replicationFactor: factor }, place(count + 1, zones));
-          const grown = after(before, come);
-          for (const { replicas } of grown) {
-            expect(new Set(replicas).size).toBe(replicas.length);
-            expect(replicas.length).toBeLessThanOrEqual(factor);
-          }
-          expect(come.every(({ to }) => to === name)).toBe(true);
-          const gone = movesFrom(name, { map: grown }, place(count, zones));
-          for (const [at, { replicas }] of after(grown, gone).entries()) {
-            expect(replicas).not.toContain(name);
-            expect(new Set(replicas).size).toBe(replicas.length);
-            expect(replicas.length).toBe(Math.min(grown[at]!.replicas.length, count));
-          }
-          // Only the shards that it had were touched.
-          expect(gone).toHaveLength(come.length);
+      for (const factor of [1, 2, 3]) {
+        let topology = clusterOf(1, zones, factor, 24);
+        const expectComplete = (): void => {
+          const names = shardTakers(topology).map(({ name }) => name);
+          for (const { replicas } of mapOf(topology))
+            expect(replicas.map((name) => names.includes(name))).toEqual(
+              Array(Math.min(factor, names.length)).fill(true),
+            );
+        };
+        for (const number of [2, 3, 4, 5, 6, 7]) {
+          ({ topology } = grown(topology, [number], zones));
+          expectComplete();
         }
+        for (const number of [2, 7, 1, 5, 4, 6]) {
+          ({ topology } = shrunk(topology, [`n${number}`]));
+          expectComplete();
+        }
+      }
     },
   );
-});
-
-test('a move that has begun continues, and a move for another goal is in the way', () => {
-  const [entry] = planMap(1, () => ['a', 'b']);
-  const moving = (next: string[]): ShardMap => [{ ...entry!, next }];
-  const goes = { collection: 'docs', shard: 0, from: 'a', to: 'c' };
-  expect(movesFrom('a', { map: moving(['c', 'b']) }, () => ['d'])).toEqual([goes]);
-  expect(movesTo('c', { map: moving(['c', 'b']), replicationFactor: 2 }, () => ['a', 'b'])).toEqual([goes]);
-  expect(inTheWay(moving(['c', 'b']), 'a', [goes])).toEqual([]);
-  expect(inTheWay(moving(['a', 'd']), 'a', [goes])).toHaveLength(1);
-  // Nothing is to be done about the node, and somebody gives it the shard.
-  expect(inTheWay(moving(['c', 'b']), 'c', [])).toHaveLength(1);
-  expect(inTheWay(moving(['d', 'b']), 'c', [])).toEqual([]);
 });
 
 describe('on the nodes n1 to n3, of which n3 was declared down at time 0', () => {
@@ -116,10 +185,7 @@ describe('on the nodes n1 to n3, of which n3 was declared down at time 0', () =>
   };
   const repair = (topology: Topology, { reachable = ['n1', 'n2', 'n3'], nowMs = 0 } = {}) => {
     const placement = { placement: 'rendezvous', virtualNodes: 150 } as const;
-    const { updates, moves } = planRound(
-      { kind: 'repair' },
-      { topology, nodes, placement, reachable, nowMs },
-    );
+    const { updates, moves } = planRound({ kind: 'repair' }, { topology, placement, reachable, nowMs });
     return [
       ...updates.map(({ replicas }) => `back to ${replicas.join()}`),
       ...moves.map(({ from, to }) => `${from} > ${to}`),
@@ -142,12 +208,34 @@ describe('on the nodes n1 to n3, of which n3 was declared down at time 0', () =>
     expect(repair(begun, { reachable, nowMs: 120_000 })).toEqual(['back to n1']);
   });
 
+  test('a move that has begun continues, and a move for another goal is in the way', () => {
+    const planned = (goal: Goal, next: string[]) => {
+      const facts = {
+        topology: topologyWith(['n1', 'n2'], next),
+        placement: testPlacement,
+        reachable: [],
+        nowMs: 0,
+      };
+      const { updates, moves } = planRound(goal, facts);
+      return updates.length > 0 ? 'rolled back' : moves.map(({ from, to }) => `${from} > ${to}`).join();
+    };
+    const leave = (node: string): Goal => ({
+      kind: 'leave',
+      nodes: [node],
+      successors: ['n1', 'n2', 'n3'].filter((one) => one !== node),
+    });
+    expect(planned(leave('n1'), ['n3', 'n2'])).toBe('n1 > n3');
+    expect(planned({ kind: 'join', nodes: ['n3'] }, ['n3', 'n2'])).toBe('n1 > n3');
+    expect(planned(leave('n1'), ['n1', 'n3'])).toBe('rolled back');
+    expect(planned(leave('n3'), ['n3', 'n2'])).toBe('rolled back');
+  });
+
   test('a rollback leaves the moves of other goals alone', () => {
     const topology = topologyWith(['n1', 'n2'], ['n3', 'n2']);
     const count = (goal: Parameters<typeof planRollback>[0]) => planRollback(goal, topology).length;
     const names = ['n1', 'n2', 'n3'];
-    expect(names.map((node) => count({ kind: 'join', node }))).toEqual([0, 0, 1]);
-    expect(names.map((node) => count({ kind: 'leave', node, successors: [] }))).toEqual([1, 0, 0]);
+    expect(names.map((node) => count({ kind: 'join', nodes: [node] }))).toEqual([0, 0, 1]);
+    expect(names.map((node) => count({ kind: 'leave', nodes: [node], successors: [] }))).toEqual([1, 0, 0]);
     const move = { collection: 'docs', shard: 0, to: 'n3' };
     expect(names.map((from) => count({ kind: 'move', move: { ...move, from } }))).toEqual([1, 0, 0]);
   });

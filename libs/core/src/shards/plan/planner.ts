@@ -3,11 +3,8 @@
  * the moves that have begun. So any process can continue after an interruption. The mover (moves/mover.pg.ts) calls it
  * before each round, until nothing is left. Pure.
  */
-import {
-  ShardPlacement,
-  type PlacedNode,
-  type PlacementSettings,
-} from '../../cluster/topology/shard-placement.ts';
+import { SetPlacement, shardTakers } from '../../cluster/topology/replica-sets.ts';
+import { type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import {
   collectionNamed,
   downNodes,
@@ -19,6 +16,7 @@ import {
 import { entryOf } from '../../cluster/topology/collection-commands.ts';
 import { replaced, shardText, type ShardEntry, type ShardMap } from '../../model/shards/entry.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { replicasAfter } from './balance.ts';
 import type { PlanStep } from './plan.ts';
 import { failedNodes, isUp } from './state.ts';
@@ -35,10 +33,12 @@ export interface ShardChange {
 export type RebalanceStep = Omit<PlanStep, 'reason'>;
 
 export type Goal =
-  /** A new node gets the shards that placement assigns to it. No other shards move. */
-  | { readonly kind: 'join'; readonly node: string }
-  /** A node that leaves or is lost gives each of its shards to the most preferred of `successors`. */
-  | { readonly kind: 'leave'; readonly node: string; readonly successors: readonly string[] }
+  /** New nodes get the shards that placement assigns to them. */
+  | { readonly kind: 'join'; readonly nodes: readonly string[] }
+  /** Nodes that leave or are lost give each of their shards to `successors`. */
+  | { readonly kind: 'leave'; readonly nodes: readonly string[]; readonly successors: readonly string[] }
+  /** The shards of a collection go to the sets of its new replication factor. */
+  | { readonly kind: 'factor'; readonly collection: string }
   /** Each shard has as many replicas as its collection asks for. */
   | { readonly kind: 'repair' }
   | { readonly kind: 'move'; readonly move: ShardChange }
@@ -51,7 +51,6 @@ export type Goal =
 
 export interface ClusterFacts {
   readonly topology: Topology;
-  readonly nodes: readonly PlacedNode[];
   /** The names of the nodes that have just answered. */
   readonly reachable: readonly string[];
   readonly placement: PlacementSettings;
@@ -68,22 +67,17 @@ export interface EntryUpdate {
 export interface Round {
   readonly updates: readonly EntryUpdate[];
   readonly moves: readonly ShardChange[];
+  /** The number of further shards that will move in later rounds. */
+  readonly later?: number;
 }
 
 export function planRound(goal: Goal, facts: ClusterFacts): Round {
   const { topology } = facts;
   switch (goal.kind) {
-    case 'join': {
-      const preference = preferenceOf(facts, [...activeNodes(topology), goal.node]);
-      const moves = mappedCollections(topology).flatMap((one) => movesTo(goal.node, one, preference));
-      return { updates: inTheWay(allEntries(topology), goal.node, moves).map(rollbackOf), moves };
-    }
-    case 'leave': {
-      const map = allEntries(topology);
-      const successors = goal.successors.filter((name) => nodeNamed(topology, name)?.change === null);
-      const moves = movesFrom(goal.node, { map }, preferenceOf(facts, successors));
-      return { updates: inTheWay(map, goal.node, moves).map(rollbackOf), moves };
-    }
+    case 'join':
+    case 'leave':
+    case 'factor':
+      return planPlacing(goal, facts);
     case 'repair':
       return planRepair(facts);
     case 'move': {
@@ -101,9 +95,11 @@ export function planRollback(goal: Exclude<Goal, { kind: 'repair' }>, topology: 
   const isOfGoal = (entry: ShardEntry): boolean => {
     switch (goal.kind) {
       case 'join':
-        return addedBy(entry) === goal.node;
+        return goal.nodes.some((name) => entry.next!.includes(name) && !entry.replicas.includes(name));
       case 'leave':
-        return entry.replicas.includes(goal.node) && !entry.next!.includes(goal.node);
+        return goal.nodes.some((name) => entry.replicas.includes(name) && !entry.next!.includes(name));
+      case 'factor':
+        return entry.collection === goal.collection;
       case 'move':
         return hasBegun(entry, goal.move);
       case 'rebalance':
@@ -154,73 +150,101 @@ const mappedCollections = ({ collections }: Topology): MappedCollection[] =>
     return replicationFactor === undefined ? [] : [{ map: live!.map, replicationFactor }];
   });
 
-/** The names of the nodes with data that neither join nor leave. */
-const activeNodes = (topology: Topology): string[] =>
-  presentNodes(topology)
-    .filter(({ role, joining, change }) => role !== 'witness' && joining === null && change === null)
-    .map(({ name }) => name);
-
-/** Returns the names of the nodes that may hold a shard, the preferred one first. */
-type Preference = (entry: ShardEntry) => readonly string[];
-
-function preferenceOf({ nodes, placement }: ClusterFacts, names: readonly string[]): Preference {
-  const usable = nodes.filter(({ name }) => names.includes(name));
-  if (usable.length === 0) return () => [];
-  const placed = new ShardPlacement(usable, placement);
-  return ({ collection, shard }) => placed.nodesOf(collection, shard);
-}
-
-// A node joins or leaves
+// Nodes join or leave, or a collection gets another factor
 // -----------------------------------------------------------------------------
 
-/**
- * Returns the moves to a new node. It replaces a replica that placement does not choose any more. Or it becomes an
- * additional replica, if there were too few nodes before.
- */
-export function movesTo(
-  node: string,
-  { map, replicationFactor }: MappedCollection,
-  preference: Preference,
-): ShardChange[] {
-  return map.flatMap((entry) => {
-    const { replicas, next } = entry;
-    if (addedBy(entry) === node)
-      return [changeOf(entry, replicas.find((name) => !next!.includes(name)) ?? null, node)];
-    const wanted = preference(entry).slice(0, replicationFactor);
-    if (!wanted.includes(node) || replicas.includes(node)) return [];
-    if (replicas.length < replicationFactor) return [changeOf(entry, null, node)];
-    const from = replicas.findLast((name) => !wanted.includes(name));
-    return from === undefined ? [] : [changeOf(entry, from, node)];
-  });
+type PlacingGoal = Extract<Goal, { kind: 'join' | 'leave' | 'factor' }>;
+
+interface Placing {
+  readonly placed: SetPlacement;
+  /** These nodes get their share. */
+  readonly joined: readonly string[];
+  /** These nodes keep nothing. */
+  readonly leaving: readonly string[];
 }
 
 /**
- * Returns the moves away from a leaving node. `preference` must not name that node. If there are too few other nodes,
- * the shard will have fewer replicas.
+ * A shard moves if a new node should have it, if it has a node that leaves, or if its replicas lie in several sets. It
+ * stays in its set if it can.
  */
-export function movesFrom(
-  node: string,
-  { map }: Pick<MappedCollection, 'map'>,
-  preference: Preference,
-): ShardChange[] {
-  return map.flatMap((entry) => {
-    const { replicas, next } = entry;
-    if (!replicas.includes(node)) return [];
-    if (next !== null && !next.includes(node)) return [changeOf(entry, node, addedBy(entry) ?? null)];
-    return [changeOf(entry, node, preference(entry).find((name) => !replicas.includes(name)) ?? null)];
+function planPlacing(goal: PlacingGoal, { topology, placement }: ClusterFacts): Round {
+  const joined = goal.kind === 'join' ? goal.nodes : [];
+  const leaving = goal.kind === 'leave' ? goal.nodes : [];
+  const usable = goal.kind === 'leave' ? goal.successors : undefined;
+  const takers = shardTakers(topology, joined).map(({ name }) => name);
+  const planned = mappedCollections(topology).flatMap(({ map, replicationFactor: factor }) => {
+    if (goal.kind === 'factor' && map[0]!.collection !== goal.collection) return [];
+    const placing = {
+      placed: new SetPlacement(topology, { ...placement, factor, joined, usable }),
+      joined,
+      leaving,
+    };
+    return map.map((entry) => {
+      // The other nodes outside the sets have their own jobs, or got their shards by hand.
+      const isOthers = entry.replicas.some((name) => !takers.includes(name) && !leaving.includes(name));
+      const isOwn =
+        !isOthers || goal.kind !== 'leave' || entry.replicas.some((name) => leaving.includes(name));
+      return { entry, ...(isOwn ? nextStep(entry, placing) : { move: null, route: '' }) };
+    });
   });
+  const inTheWay = planned.filter(({ entry, move }) =>
+    move === null
+      ? [...joined, ...leaving].some((name) => name === addedBy(entry))
+      : entry.next !== null && !hasBegun(entry, move),
+  );
+  // Moves between two sets connect all their nodes. So one pair of sets comes after the other.
+  const [route] = planned.flatMap((one) => (one.move === null ? [] : one.route)).toSorted();
+  return {
+    updates: inTheWay.map(({ entry }) => rollbackOf(entry)),
+    moves: planned.flatMap((one) => (one.route === route ? (one.move ?? []) : [])),
+    later: planned.filter((one) => one.move !== null && one.route !== route).length,
+  };
 }
 
-/**
- * Returns the entries whose current move conflicts with `moves`: it is another move of the same shard, or it moves a
- * shard to `node` that is not in `moves`.
- */
-export function inTheWay(map: ShardMap, node: string, moves: readonly ShardChange[]): ShardEntry[] {
-  const byShard = new Map(moves.map((move) => [shardText(move), move]));
-  return map.filter((entry) => {
-    const move = byShard.get(shardText(entry));
-    return move === undefined ? addedBy(entry) === node : entry.next !== null && !hasBegun(entry, move);
-  });
+function nextStep(
+  entry: ShardEntry,
+  { placed, joined, leaving }: Placing,
+): { move: ShardChange | null; route: string } {
+  const { replicas, next } = entry;
+  const staying = replicas.filter((name) => !leaving.includes(name));
+  const hashed = placed.setOf(entry);
+  const wanted =
+    joined.length === 0 ? [] : placed.replicasOf(entry, hashed).filter((name) => joined.includes(name));
+  const home = placed.homeOf(entry, staying);
+  const isInPlace =
+    home !== undefined && staying.length === replicas.length && replicas.length === placed.count;
+  const set = wanted.length > 0 ? hashed : (home ?? hashed);
+  const target =
+    isInPlace && wanted.every((name) => replicas.includes(name))
+      ? replicas
+      : placed.replicasOf(entry, set, wanted, staying);
+  const [added, dropped] = [
+    addedBy(entry) ?? null,
+    replicas.find((name) => next?.includes(name) === false) ?? null,
+  ];
+  const continues = joined.some((name) => name === added) || leaving.some((name) => name === dropped);
+  const move = continues ? changeOf(entry, dropped, added) : stepTowards(entry, target, { placed, leaving });
+  const source = placed.sets.find(({ nodes }) => nodes.some((name) => name === move?.from));
+  return { move, route: `${source === set ? '' : (source?.name ?? '')} ${set?.name}` };
+}
+
+/** Replicas change one at a time. A node is replaced by one of its zone, so that no step crowds a zone. */
+function stepTowards(
+  entry: ShardEntry,
+  target: readonly string[],
+  { placed, leaving }: Omit<Placing, 'joined'>,
+): ShardChange | null {
+  const { replicas } = entry;
+  const lacking = target.filter((name) => !replicas.includes(name)).toSorted();
+  const surplus = replicas.filter((name) => !target.includes(name));
+  // The primary goes last, unless it leaves.
+  const from = surplus.find((name) => leaving.includes(name)) ?? surplus.at(-1);
+  if (from === undefined) return lacking.length === 0 ? null : changeOf(entry, null, lacking[0]!);
+  if (target.length === 0) throw new PgquorumError('last_node', `no other node takes the shards of ${from}`);
+  if (lacking.length === 0) return changeOf(entry, from, null);
+  const others = replicas.filter((name) => name !== from).map((name) => placed.zoneOf(name));
+  const crowding = (name: string): number => others.filter((zone) => zone === placed.zoneOf(name)).length;
+  return changeOf(entry, from, lacking.toSorted((a, b) => crowding(a) - crowding(b))[0]!);
 }
 
 // Shards with too few replicas
@@ -231,7 +255,7 @@ const downForLongMs = 120_000;
 /** A replica that is not a node of the cluster any more does not count. */
 export function underReplicated(topology: Topology): ShardEntry[] {
   const present = presentNodes(topology).map(({ name }) => name);
-  const active = activeNodes(topology).length;
+  const active = shardTakers(topology).length;
   return mappedCollections(topology).flatMap(({ map, replicationFactor }) =>
     map.filter(
       ({ replicas }) =>
@@ -241,26 +265,35 @@ export function underReplicated(topology: Topology): ShardEntry[] {
 }
 
 /**
- * A copy costs more while a node is down (moves/copy-shard.pg.ts), so none begins then. A move to a node that stays
+ * A copy costs more while a node is down (moves/copy-shard.ts), so none begins then. A move to a node that stays
  * down is rolled back, because writes to a moving shard also go to its new replicas.
  */
 function planRepair(facts: ClusterFacts): Round {
-  const { topology, reachable, nowMs } = facts;
+  const { topology, reachable, placement, nowMs } = facts;
   const isGone = (name: string): boolean => nodeNamed(topology, name) === undefined;
   const down = downNodes(topology, nowMs - downForLongMs).filter((name) => !reachable.includes(name));
   const entries = underReplicated(topology);
   const stuck = entries.filter(({ replicas, next }) =>
     next?.some((name) => !replicas.includes(name) && (down.includes(name) || isGone(name))),
   );
-  const active = activeNodes(topology);
-  const preference = preferenceOf(facts, active);
+  const placements = new Map(
+    mappedCollections(topology).map(({ map, replicationFactor: factor }) => [
+      map[0]!.collection,
+      new SetPlacement(topology, { ...placement, factor }),
+    ]),
+  );
+  const preference = (entry: ShardEntry): string[] => {
+    const placed = placements.get(entry.collection)!;
+    const present = entry.replicas.filter((name) => !isGone(name));
+    return placed.replicasOf(entry, placed.homeOf(entry, present) ?? placed.setOf(entry), present);
+  };
   const moves = entries.flatMap((entry) => {
     const to = addedBy(entry) ?? preference(entry).find((name) => !entry.replicas.includes(name));
     if (to === undefined) return [];
     const move = changeOf(entry, entry.replicas.find(isGone) ?? null, to);
     return entry.next === null || hasBegun(entry, move) ? [move] : [];
   });
-  const areAllUp = active.every((name) => reachable.includes(name));
+  const areAllUp = shardTakers(topology).every(({ name }) => reachable.includes(name));
   return { updates: stuck.map(rollbackOf), moves: areAllUp ? moves : [] };
 }
 

@@ -1,10 +1,13 @@
 /**
- * The loop `rebalance` of a replicator. It works only while its node leads, and has two duties:
+ * The loop `rebalance` of a replicator. It works only while its node leads, and has three duties:
+ * - It closes the edges that nothing needs any more.
  * - It lets the mover add replicas to shards that have too few, in every mode.
  * - It plans a rebalance once for each change of the situation: a node has joined or left, has been down for long, or
  *   is back. So a job that an operator cancels does not start again. The topology has the last situation, so the next
  *   leader continues from there.
  */
+import { closeEdges } from '../../cluster/edges/edges.ts';
+import { surplusEdges } from '../../cluster/topology/edges.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
@@ -20,8 +23,9 @@ import { isPgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
 import type { ShardJobSettings } from '../moves/jobs.pg.ts';
 import { Mover, type CopyPlaces } from '../moves/mover.pg.ts';
+import { shardsOn } from '../moves/shards.pg.ts';
 import { underReplicated, type ShardChange } from '../plan/planner.ts';
-import { occasionOf, situationOf, stored, storing, type Occasion } from '../plan/state.ts';
+import { isUp, occasionOf, situationOf, stored, storing, type Occasion } from '../plan/state.ts';
 import { RebalanceSurvey } from './survey.pg.ts';
 
 export interface AutomaticOptions extends ShardJobSettings {
@@ -45,11 +49,19 @@ export async function runAutomaticRebalance(options: AutomaticOptions, schedule:
   const copies: CopyPlaces = {};
   let repairAtMs = 0;
   let topology = noTopology;
+  let surplus = new Set<string>();
   await every(schedule, async () => {
     if (!(await checks.isAny(hasWorkSql))) return own.close();
     const client = await own.on(node.name);
     const newer = await client.query('select from pgquorum.topology t where t.index > $1', [topology.index]);
     if (newer.rowCount === 1) topology = await readTopology(client);
+    // The next move may need an edge again. So it is closed only if it was not needed in the round before either.
+    const [before, unneeded] = [surplus, surplusEdges(topology, wallClockMs())];
+    surplus = new Set(unneeded.map(({ nodes }) => nodes.join()));
+    const due = unneeded.filter(
+      ({ nodes }) => before.has(nodes.join()) && nodes.every((name) => isUp(topology, name)),
+    );
+    if (due.length > 0) await closeEdges(shardsOn(options.nodes), due, signal);
     if (monotonicMs() >= repairAtMs && underReplicated(topology).length > 0) {
       const pauseMs = await repair(options, copies, signal);
       repairAtMs = monotonicMs() + pauseMs;

@@ -9,7 +9,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { removeReplicaJob } from '../../cluster/topology/replica-request.ts';
+import { removeReplicaJob, resizeJob } from '../../cluster/topology/replica-request.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -50,7 +50,7 @@ export class RebalanceSurvey {
     const [rebalancing] = this.#jobsOf(rebalanceJob);
     if (rebalancing !== undefined)
       return new PgquorumError('rebalance_running', `job ${rebalancing.id} has not ended`);
-    return this.#jobsOf(takeShardsJob, removeReplicaJob).length > 0
+    return this.#jobsOf(takeShardsJob, removeReplicaJob, resizeJob).length > 0
       ? new PgquorumError('membership_busy', 'shards are moving because a node joins or leaves')
       : null;
   }
@@ -102,7 +102,7 @@ export class RebalanceSurvey {
 
   /** Leaves out the shards of nodes that join or leave. Their own jobs take care of those. */
   #shards(
-    { map }: LiveCollection,
+    { map, definition }: LiveCollection,
     measured: readonly ShardMeasure[],
     nodes: readonly PlanNode[],
     { readsPerSecond }: PlanRequest,
@@ -123,6 +123,7 @@ export class RebalanceSurvey {
         replicas: isMoving ? next : replicas,
         readsPerSecond: readsPerSecond?.(collection, shard) ?? 0,
         isMoving,
+        sets: this.topology.sets.get(String(definition.replicationFactor))!,
       };
     });
   }
@@ -148,7 +149,7 @@ const reportSql = `select n.joining_since is not null as "isJoining",
   from pgquorum.node n`;
 
 async function reportOf(node: ClusterNode): Promise<NodeReport> {
-  const kinds = [rebalanceJob, takeShardsJob, removeReplicaJob].map(({ kind }) => kind);
+  const kinds = [rebalanceJob, takeShardsJob, removeReplicaJob, resizeJob].map(({ kind }) => kind);
   try {
     const { rows } = await withConnection(node.address, shardConnection, (client) =>
       client.query<Pick<NodeReport, 'isJoining' | 'jobs'>>(reportSql, [kinds]),

@@ -13,6 +13,7 @@
  * compares its keys with a majority (data/writes/catch-up.ts).
  */
 import type pg from 'pg';
+import { cutover, lastingFence } from '../../cluster/edges/cutover.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -23,8 +24,7 @@ import { locks } from '../../postgres/locks.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { settled } from '../../postgres/settled.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { expediteProgress } from '../../replication/apply/lanes/edge.pg.ts';
-import { waitForCatchUp, markNow, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
 import { emptyReport } from '../../replication/verify/report.ts';
 import type { Topology } from '../../cluster/topology/topology.ts';
@@ -158,20 +158,32 @@ export async function handOver(
   held: readonly HeldShard[],
   target: ClusterNode,
 ): Promise<void> {
-  const { node, group } = context;
+  const { node, nodes, group, signal } = context;
   const shards = held.map(({ shard }) => shard);
   // The change log of this node does not have what it has merged from nodes that are down now.
   if (group.kind === 'writes') await gather(context, { target, sources: [node], shards });
+  const withTravel = (ms: number): number => spreadTimeoutMs([node.address, target.address], 'catchUp', ms);
   await onNode(context, node, (own) =>
-    onNode(context, target, async (there) => {
-      const edge = { from: { node, client: own }, to: { node: target, client: there } };
-      await catchUp(context, edge, catchUpMs.open);
+    onNode(context, target, (there) => {
+      const from = { node, client: own };
       // The turn of the writers is that of the whole collection, so transactions on all shards are in the way.
-      const gates = { nodes: [edge.from], collections: [group.name], signal: context.yields };
-      await whileClosed(gates, () => closeShards(own, group.name, shards));
-      await catchUp(context, edge, catchUpMs.closed);
+      const gates = { nodes: [from], collections: [group.name], signal: context.yields };
+      return cutover({
+        origins: logsOf([from]),
+        targets: logsOf([{ node: target, client: there }]),
+        collections: group.collections,
+        away: nodes.flatMap(({ number }) => (number === node.number ? [] : number)),
+        catchUpMs: withTravel(catchUpMs.open),
+        drainMs: withTravel(catchUpMs.closed),
+        signal,
+        fence: lastingFence(() => whileClosed(gates, () => closeShards(own, group.name, shards))),
+        commit: () => transfer(held, target),
+      });
     }),
   );
+}
+
+async function transfer(held: readonly HeldShard[], target: ClusterNode): Promise<void> {
   await settled(
     held.map(({ own }) =>
       own.transfer(target.name).catch((cause: unknown) => {
@@ -181,26 +193,6 @@ export async function handOver(
       }),
     ),
   );
-}
-
-async function catchUp(
-  { group, nodes, signal }: WriterContext,
-  { from, to }: { readonly from: Reached; readonly to: Reached },
-  withinMs: number,
-): Promise<void> {
-  const away = nodes.flatMap(({ number }) => (number === from.node.number ? [] : number));
-  const [marks] = await settled([markNow([from]), expediteProgress(to.client, from.node)]);
-  const behind = await waitForCatchUp(marks, [to], {
-    collection: group.collections,
-    away,
-    withinMs: spreadTimeoutMs([from.node.address, to.node.address], 'catchUp', withinMs),
-    signal,
-  });
-  if (behind.length > 0)
-    throw new PgquorumError(
-      'not_ready',
-      `node ${to.node.name} has not applied the changes of ${from.node.name} in time`,
-    );
 }
 
 /** Waits for the transactions that write the collection. Later ones find the shards closed. */

@@ -10,7 +10,6 @@
  * An idle edge has no session of its own. It sends its regular statements on the session that holds its lock, which the
  * edges of a process into one target share.
  */
-import type pg from 'pg';
 import type { ChangeLogReader } from '../../../changelog/port.ts';
 import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
 import { resyncForGap } from '../../../changelog/resync-state.pg.ts';
@@ -39,6 +38,8 @@ export interface EdgeOptions {
   readonly origin: ClusterNode;
   readonly target: ClusterNode;
   readonly log: 'wal' | 'kafka';
+  /** Runs under the lock of the edge, before its position is read. */
+  readonly prepare?: (control: EdgeSession, signal: AbortSignal) => Promise<void>;
   readonly openReader: (start: EdgeStart, control: Querying) => Promise<ChangeLogReader>;
   readonly lanes: number;
   readonly batchSize: number;
@@ -62,15 +63,8 @@ export interface EdgeOptions {
 /** How long the lanes may take to empty the queue when the edge ends. */
 const drainMs = 10_000;
 
-const expediteChannel = 'pgquorum_progress';
-
-/** Asks the edge from this origin into the node of the client to write its progress without the usual pause. */
-export async function expediteProgress(
-  target: Pick<pg.ClientBase, 'query'>,
-  origin: ClusterNode,
-): Promise<void> {
-  await target.query('select pg_notify($1, $2)', [expediteChannel, origin.name]);
-}
+/** The payload names an origin whose edge should store its progress without the usual pause. */
+export const expediteChannel = 'pgquorum_progress';
 
 /** Runs the edge once: until the signal aborts or something breaks. The caller starts it again. */
 export async function runEdge(options: EdgeOptions, signal: AbortSignal): Promise<void> {
@@ -96,6 +90,9 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
   const hard = new AbortController();
   let reader: ChangeLogReader | null = null;
   try {
+    const preparing = options.prepare?.(control, AbortSignal.any([signal, hard.signal]));
+    preparing?.catch(() => undefined); // a lost lock ends the edge first; ignore this error then
+    await Promise.race([preparing, lock.whenLost()]);
     const start = await control.use((client) => readStart(client, { origin: origin.number, log }));
     reader = await options.openReader(start, control);
     const confirmed = reader;

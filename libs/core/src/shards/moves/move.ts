@@ -4,64 +4,66 @@
  *
  * The state of a move is read from the shard map itself. So any process can continue after a kill at any step, and two
  * processes that do the same do no harm:
- * - planned: the entry names the old replicas, and the new ones in `next`. The target gets the role `joining` before
- *   anything is copied (copy-shard.pg.ts explains the rule).
+ * - planned: the entry names the old replicas, and the new ones in `next`. The edges of the target open first. It
+ *   gets the role `joining` before anything is copied (copy-shard.ts explains the rule).
  * - switching: the target becomes a replica, and the old replica becomes `leaving`. From then on, the old replica
  *   refuses gateways because of the epoch, and they go to the new one.
- * - cleaning: the replicator of the old replica deletes what all replicas have (replication/purging/cleaner.pg.ts). If
- *   users still write there, these are normal writes, and they are deleted there in the same way.
+ * - cleaning: the replicator of the old replica deletes what all replicas have (replication/purging/cleaner.pg.ts). It
+ *   keeps its edges until it is released (holders.ts).
  *
  * If the move is cancelled before the switch, the map becomes as it was before, and what the target has copied is
  * deleted there. After the switch there is nothing to cancel.
  */
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import { edgesFor, openEdges } from '../../cluster/edges/edges.ts';
+import { entryOf } from '../../cluster/topology/collection-commands.ts';
+import type { Topology } from '../../cluster/topology/topology.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import type { Logger } from '../../platform/observability/logger.ts';
 import { until } from '../../platform/loops.ts';
-import { shardConnection } from '../../collections/shard-map.pg.ts';
-import { withConnection } from '../../postgres/connect.pg.ts';
-import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import { changeEntry, newestEntry, type ShardPlace, requireAdopted } from './change.pg.ts';
+import { changeEntry, requireAdopted } from './change.ts';
 import { hasBegun, isSwitched, type ShardChange } from '../plan/planner.ts';
-import { replaced, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
-import { copyLeftovers, copyShard, verifyShard, type CopyPlace } from './copy-shard.pg.ts';
+import { replaced, type ShardEntry } from '../../model/shards/entry.ts';
+import {
+  copyLeftovers,
+  copyShard,
+  sourcesOf,
+  verifyShard,
+  type CopyPlace,
+  type ShardCopyOptions,
+} from './copy-shard.ts';
+import type { ShardCluster, ShardCopier, ShardPlace } from './port.ts';
 
 export type MovePhase = 'planned' | 'copying' | 'verifying' | 'switching' | 'cleaning' | 'done';
 
 export interface MoveOptions {
-  readonly cluster: string;
-  /** All members. */
-  readonly nodes: readonly ClusterNode[];
+  readonly shards: ShardCluster;
+  readonly copier: ShardCopier;
   readonly move: ShardChange;
   readonly by?: string | undefined;
-  readonly logger: Logger;
   readonly signal: AbortSignal;
-  readonly keysPerSecond?: number;
-  readonly paces?: Paces | undefined;
   /** The position of an earlier run in the copy. */
   readonly copied: CopyPlace | null;
   readonly onPhase: (phase: MovePhase, copied: CopyPlace | null) => Promise<void>;
 }
 
 const pollEveryMs = 200;
+const edgesWithinMs = 30_000;
 
 /** Resolves when the new node is a replica and the old one is not any more. Returns the new entry. */
 export async function switchShard(options: MoveOptions): Promise<ShardEntry> {
-  const { move, onPhase, signal } = options;
-  const place = placeOf(move);
-  let entry = await newestEntry(options.nodes, place);
+  const { shards, move, onPhase, signal } = options;
+  const topology = await shards.topology();
+  let entry = entryOf(topology, placeOf(move));
   if (isSwitched(entry, move)) return entry;
   await onPhase('planned', options.copied);
-  entry = await plan(options, entry);
-  await requireAdopted(options.nodes, entry);
-  if (move.to !== null) await copyTo(options, { place, entry, to: move.to });
+  entry = await plan(options, topology, entry);
+  await requireAdopted(shards, entry);
+  if (move.to !== null) await copyTo({ ...options, entry, target: move.to });
   signal.throwIfAborted();
   await onPhase('switching', null);
   failpoint('shard-verified');
-  return changeEntry({
+  return changeEntry(shards, {
     ...options,
     from: entry,
     to: { replicas: entry.next!, next: null },
@@ -74,15 +76,10 @@ const placeOf = ({ collection, shard }: ShardChange): ShardPlace => ({
   shard: shard as ShardNumber,
 });
 
-const nodeOf = (nodes: readonly ClusterNode[], name: string): ClusterNode => {
-  const found = nodes.find((node) => node.name === name);
-  if (found === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
-  return found;
-};
-
-async function plan(options: MoveOptions, entry: ShardEntry): Promise<ShardEntry> {
-  const { move, nodes } = options;
-  if (move.to !== null) nodeOf(nodes, move.to);
+async function plan(options: MoveOptions, topology: Topology, entry: ShardEntry): Promise<ShardEntry> {
+  const { shards, move, by, signal } = options;
+  if (move.to !== null && !shards.nodes.some(({ name }) => name === move.to))
+    throw new PgquorumError('node_not_found', `node ${move.to}`);
   const next = replaced(entry.replicas, move.from, move.to);
   const misses =
     (move.from !== null && !entry.replicas.includes(move.from)) ||
@@ -96,8 +93,7 @@ async function plan(options: MoveOptions, entry: ShardEntry): Promise<ShardEntry
   if (entry.next !== null) {
     if (hasBegun(entry, move)) {
       // The run that planned it may have ended before it had told the nodes.
-      await using store = new TopologyStore(nodes);
-      await store.reconcileNodes();
+      await shards.reconcile();
       return entry;
     }
     throw new PgquorumError(
@@ -105,7 +101,14 @@ async function plan(options: MoveOptions, entry: ShardEntry): Promise<ShardEntry
       `shard ${move.shard} of ${move.collection} is already being moved`,
     );
   }
-  const planned = await changeEntry({
+  const { collection, shard, epoch, replicas } = entry;
+  const needed = edgesFor(topology, { kind: 'change-shard', collection, shard, epoch, replicas, next });
+  if (!(await openEdges(shards, needed, { withinMs: edgesWithinMs, signal, by })))
+    throw new PgquorumError(
+      'not_ready',
+      `the edges of ${move.to} have not opened yet: pgquorum status says why`,
+    );
+  const planned = await changeEntry(shards, {
     ...options,
     from: entry,
     to: { replicas: entry.replicas, next },
@@ -115,21 +118,11 @@ async function plan(options: MoveOptions, entry: ShardEntry): Promise<ShardEntry
   return planned;
 }
 
-async function copyTo(
-  options: MoveOptions,
-  { place, entry, to }: { readonly place: ShardPlace; readonly entry: ShardEntry; readonly to: string },
-): Promise<void> {
-  const { nodes, onPhase, copied } = options;
-  const copying = {
-    ...options,
-    place,
-    epoch: entry.epoch,
-    target: nodeOf(nodes, to),
-    sources: entry.replicas.flatMap((name) => nodes.find((node) => node.name === name) ?? []),
-  };
+async function copyTo(copying: MoveOptions & ShardCopyOptions): Promise<void> {
+  const { onPhase, copied } = copying;
   await onPhase('copying', copied);
   // All replicas are lost forever. What other nodes still have of the shard is all that is left.
-  if (copying.sources.length === 0) return copyLeftovers(copying);
+  if (sourcesOf(copying).length === 0) return copyLeftovers(copying);
   const all = await copyShard(copying, copied, (at) => onPhase('copying', at));
   await onPhase('verifying', all);
   await verifyShard(copying);
@@ -140,37 +133,30 @@ async function copyTo(
  * member any more has nothing to delete.
  */
 export async function awaitCleaning(
-  options: Pick<MoveOptions, 'nodes' | 'move' | 'signal' | 'onPhase'>,
+  options: Pick<MoveOptions, 'shards' | 'move' | 'signal' | 'onPhase'>,
 ): Promise<void> {
-  const { nodes, move, signal, onPhase } = options;
+  const { shards, move, signal, onPhase } = options;
   failpoint('shard-switched');
   await onPhase('cleaning', null);
-  const old = nodes.find((node) => node.name === move.from);
-  if (old !== undefined) await untilCleaned(old, await newestEntry(nodes, placeOf(move)), signal);
+  if (shards.nodes.some(({ name }) => name === move.from)) {
+    const entry = entryOf(await shards.topology(), placeOf(move));
+    await using reached = await shards.reach([move.from!]);
+    const [old] = reached.live;
+    if (old === undefined) throw new PgquorumError('node_unreachable', `node ${move.from}`);
+    // A node that was down during the switch still has the role of a replica.
+    const isCleaned = async (): Promise<boolean> => {
+      const now = await old.standing(entry);
+      // The collection was dropped, the data was deleted, or the node is a replica again.
+      return now === null || (now.epoch >= entry.epoch && now.role !== 'leaving' && now.role !== 'joining');
+    };
+    await until(isCleaned, { everyMs: pollEveryMs, signal });
+  }
   await onPhase('done', null);
 }
 
-/** Also waits for a node that was down during the switch and still has the role of a replica. */
-async function untilCleaned(old: ClusterNode, entry: ShardEntry, signal: AbortSignal): Promise<void> {
-  await withConnection(old.address, shardConnection, async (client) => {
-    const isCleaned = async (): Promise<boolean> => {
-      const { rows } = await client.query<{ role: ShardRole; known: boolean }>(
-        'select role, epoch >= $3::bigint as known from pgquorum.shard_role where collection = $1 and shard = $2',
-        [entry.collection, entry.shard, entry.epoch],
-      );
-      // The collection was dropped, the data was deleted, or the node is a replica again.
-      const [now] = rows;
-      return now === undefined || (now.known && now.role !== 'leaving' && now.role !== 'joining');
-    };
-    await until(isCleaned, { everyMs: pollEveryMs, signal });
-  });
-}
-
 /** Restores the map as it was before the move, unless the shard was already switched. */
-export async function cancelMove(options: Pick<MoveOptions, 'nodes' | 'move'>): Promise<void> {
-  const { move, nodes } = options;
-  const place = placeOf(move);
-  const entry = await newestEntry(nodes, place);
+export async function cancelMove({ shards, move }: Pick<MoveOptions, 'shards' | 'move'>): Promise<void> {
+  const entry = entryOf(await shards.topology(), placeOf(move));
   if (hasBegun(entry, move))
-    await changeEntry({ nodes, from: entry, to: { replicas: entry.replicas, next: null } });
+    await changeEntry(shards, { from: entry, to: { replicas: entry.replicas, next: null } });
 }

@@ -1,0 +1,99 @@
+/**
+ * Makes the sources and slots of one node follow the edges of the topology (topology/edges.ts). A new source has no
+ * position yet: its edge gets one when it starts (replication/resync/prepare-edge.ts).
+ */
+import type pg from 'pg';
+import { slotPrefix, type EdgeKind } from '../../model/names.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
+import { decidedEdgeSql } from '../../replication/apply/reached.ts';
+import type { Topology } from '../topology/topology.ts';
+
+const briefWait = { settings: { lock_timeout: '2s' } };
+
+const peersSql = `select m.number, p.kind, p.since from jsonb_to_recordset($1::jsonb) p(name text, kind text, since bigint)
+  join pgquorum.member m on m.name = p.name and not m.spare and not m.retired`;
+
+/** Parked changes stay, and so does their pause: they are applied without an edge. */
+const closeSql = `with closed as (
+    delete from pgquorum.source s where s.log <> 'capture'
+      and (s.origin, s.since) not in (select p.number, p.since from (${peersSql}) p) returning s.origin
+  ), positions as (
+    delete from pgquorum.progress g using closed c where g.origin = c.origin
+  ), resyncs as (
+    delete from pgquorum.resync r using closed c where r.origin = c.origin
+  )
+  delete from pgquorum.pause u using closed c where u.origin = c.origin and u.missed`;
+
+const openSql = `insert into pgquorum.source (origin, log, state, slot, generation, since, kind, read_kind)
+  select p.number, n.log, 'creating', case n.log when 'wal' then $2 || p.number || '_' || n.number end, '',
+    p.since, p.kind, p.kind
+  from (${peersSql}) p, pgquorum.node n
+  on conflict (origin, log) do update set kind = excluded.kind where source.kind <> excluded.kind`;
+
+/** A node that joins gets its first sources together with its collections (membership/founding/join.pg.ts). */
+export async function reconcileSources(client: pg.Client, topology: Topology, name: string): Promise<void> {
+  const { rowCount } = await client.query(
+    `select from pgquorum.node n where n.edges_index < $1 and (n.joining_since is null or n.edges_index >= 0)`,
+    [topology.edges.get(name)?.index ?? 0],
+  );
+  if (rowCount === 1) await transactionWith(client, briefWait, () => putSources(client, topology, name));
+}
+
+/** Call this in a transaction. The node must know the members of this topology. */
+export async function putSources(client: pg.Client, topology: Topology, name: string): Promise<void> {
+  const { index = 0, peers = {} } = topology.edges.get(name) ?? {};
+  const { rows } = await client.query<{ cluster: string }>(
+    'update pgquorum.node set edges_index = $1 where edges_index < $1 returning cluster',
+    [index],
+  );
+  if (rows[0] === undefined) return;
+  const given = JSON.stringify(Object.entries(peers).map(([peer, edge]) => ({ name: peer, ...edge })));
+  await client.query(closeSql, [given]);
+  await client.query(openSql, [given, slotPrefix(rows[0].cluster)]);
+}
+
+/** An edge starts again when any of this changes. */
+export interface WantedSource {
+  readonly origin: string;
+  readonly since: number;
+  readonly kind: EdgeKind;
+}
+
+const wantedSql = `(select coalesce(json_agg(json_build_object('origin', m.name, 'since', s.since, 'kind', s.kind)
+    order by m.name), '[]')::text
+  from pgquorum.source s join pgquorum.member m on m.number = s.origin where s.log <> 'capture')`;
+
+/** Calls `onChange` with the sources of the node, at first and after each change. */
+export async function watchSources(
+  node: NodeAddress,
+  onChange: (sources: readonly WantedSource[]) => void,
+  schedule: Schedule,
+): Promise<void> {
+  await using checks = WorkChecks.on(node);
+  let known = '';
+  await every(schedule, async () => {
+    const text = await checks.ask<string>(wantedSql);
+    if (text !== known) onChange(JSON.parse(text) as WantedSource[]);
+    known = text;
+  });
+}
+
+/** SQL: the slots of this node whose edge is closed, and which their reader has left. */
+export const closedSlotsSql = `select r.slot_name from pg_replication_slots r, pgquorum.node n, pgquorum.member m
+  where r.database = current_database() and not r.active
+    and r.slot_name ~ ('^pgquorum_' || replace(n.cluster, '-', '_') || '_[0-9]+_' || m.number || '$')
+    and m.name <> n.name and ${decidedEdgeSql('m.name')} is null and n.edges_index >= 0`;
+
+export async function dropClosedSlots(client: Querying): Promise<void> {
+  await client
+    .query(`select pg_drop_replication_slot(c.slot_name) from (${closedSlotsSql}) c`)
+    .catch((cause: unknown) => {
+      // Another process was first, or the reader has come back for a moment. The next call drops what is left.
+      if (!hasCondition(cause, 'undefined_object', 'object_in_use')) throw cause;
+    });
+}

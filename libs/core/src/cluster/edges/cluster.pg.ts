@@ -1,0 +1,63 @@
+/** The port of port.ts with Postgres. It holds no connection between its calls. */
+import { peerConnection } from '../../collections/shard-map.pg.ts';
+import type { EdgeKind } from '../../model/names.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
+import { PostgresLog, reachedOn } from '../../replication/drain/log-replica.pg.ts';
+import { dropClosedSlots } from '../control/sources.pg.ts';
+import { decideOn, newestTopology } from '../control/store.pg.ts';
+import type { Command } from '../topology/decide.ts';
+import type { Topology } from '../topology/topology.ts';
+import type { ClusterPort, EdgeReplica, Reach } from './port.ts';
+
+const openSourcesSql = `select m.name, s.read_kind as kind from pgquorum.source s
+  join pgquorum.member m on m.number = s.origin where s.log <> 'capture' and s.state <> 'creating'`;
+
+/** Without a free replication origin an edge still works, so that is left to `pgquorum doctor`. */
+const roomSql = `select format('its %s is %s, and %s are in use', l.setting, current_setting(l.setting), l.used) as problem
+  from pgquorum.node n, (values ('max_replication_slots', (select count(*) from pg_replication_slots)),
+    ('max_wal_senders', (select count(*) from pg_stat_replication))) l(setting, used)
+  where n.log = 'wal' and l.used + $1 > current_setting(l.setting)::integer`;
+
+export class PostgresEdges extends PostgresLog implements EdgeReplica {
+  async openSources(): Promise<ReadonlyMap<string, EdgeKind>> {
+    const { rows } = await this.client.query<{ name: string; kind: EdgeKind }>(openSourcesSql);
+    return new Map(rows.map(({ name, kind }) => [name, kind]));
+  }
+
+  async lacksRoomFor(peers: number): Promise<string | null> {
+    await dropClosedSlots(this.client);
+    return (await this.client.query<{ problem: string }>(roomSql, [peers])).rows[0]?.problem ?? null;
+  }
+}
+
+export class PostgresCluster<R extends EdgeReplica> implements ClusterPort<R> {
+  readonly #addresses: readonly NodeAddress[];
+  readonly #replicaOf: (session: Session<ClusterNode>) => R;
+
+  constructor(addresses: readonly NodeAddress[], replicaOf: (session: Session<ClusterNode>) => R) {
+    this.#addresses = addresses;
+    this.#replicaOf = replicaOf;
+  }
+
+  topology(): Promise<Topology> {
+    return newestTopology(this.#addresses);
+  }
+
+  decide(command: Command, by?: string): Promise<Topology> {
+    return decideOn(this.#addresses, command, by);
+  }
+
+  async reach(names: readonly string[]): Promise<Reach<R>> {
+    await using held = new AsyncDisposableStack();
+    const addresses = this.#addresses.filter(({ name }) => names.includes(name));
+    const sessions = held.use(new Sessions(addresses, peerConnection));
+    const live = (await reachedOn(await sessions.onLive())).map(this.#replicaOf);
+    const kept = held.move();
+    return { live, [Symbol.asyncDispose]: () => kept.disposeAsync() };
+  }
+}
+
+export const edgesOn = (addresses: readonly NodeAddress[]): ClusterPort =>
+  new PostgresCluster(addresses, (session) => new PostgresEdges(session));

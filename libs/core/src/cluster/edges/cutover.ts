@@ -1,0 +1,67 @@
+/**
+ * A cutover changes something that writers depend on, at a moment when all nodes concerned have the same writes:
+ *
+ *     catch up -> fence -> drain -> compare -> commit -> release
+ *
+ * Moving a shard, handing over its writer, removing a node, a migration, a detach and pg_upgrade all go this way. They
+ * differ in their fences: in whom a fence stops, and in what is left of it if the process dies.
+ *
+ * Invariant: `commit` runs only inside the fence, and only if the targets have applied all that the origins had
+ * committed when the fence stood.
+ */
+import { PgquorumError } from '../../platform/errors/error.ts';
+import {
+  awaitBarriers,
+  barriersOf,
+  lagText,
+  type Barrier,
+  type Lag,
+  type LogReplica,
+  type Unapplied,
+} from '../../replication/drain/drain.ts';
+
+export interface Cutover<T, Fenced> extends Partial<Unapplied> {
+  /** A function is called before each drain. */
+  readonly origins: readonly LogReplica[] | (() => Promise<readonly LogReplica[]>);
+  readonly targets: readonly LogReplica[];
+  /** The limit for catching up while writes go on, which keeps the fenced time short. Without it, that is left out. */
+  readonly catchUpMs?: number;
+  /** The limit for the drain, during which writers wait. */
+  readonly drainMs: number;
+  readonly signal?: AbortSignal | undefined;
+  /** Stops the writers, runs `inside`, and releases what need not stay. It may run `inside` again. */
+  readonly fence: (inside: (fenced: Fenced) => Promise<T>) => Promise<T>;
+  /** Throws if the nodes differ although the logs are applied. */
+  readonly compare?: () => Promise<void>;
+  readonly commit: (fenced: Fenced, barriers: readonly Barrier[]) => Promise<T>;
+  /** Makes the error for targets that are behind. Default: `not_ready`. */
+  readonly refuse?: (lags: readonly Lag[]) => Error;
+}
+
+export const notCaughtUp = (lags: readonly Lag[]): PgquorumError =>
+  new PgquorumError('not_ready', lags.map(lagText).join(', '));
+
+export async function cutover<T, Fenced = void>(steps: Cutover<T, Fenced>): Promise<T> {
+  const { origins, targets, collections = [], keys, away, signal, refuse = notCaughtUp } = steps;
+  const drainWithin = async (withinMs: number): Promise<Barrier[]> => {
+    const barriers = await barriersOf(typeof origins === 'function' ? await origins() : origins);
+    if (barriers.length === 0) return barriers;
+    const lags = await awaitBarriers(barriers, targets, { collections, keys, away, withinMs, signal });
+    if (lags.length > 0) throw refuse(lags);
+    return barriers;
+  };
+  if (steps.catchUpMs !== undefined) await drainWithin(steps.catchUpMs);
+  return steps.fence(async (fenced) => {
+    const barriers = await drainWithin(steps.drainMs);
+    await steps.compare?.();
+    return steps.commit(fenced, barriers);
+  });
+}
+
+/** A fence that stays, whatever happens afterwards. Its caller has another way to release it. */
+export const lastingFence =
+  (close: () => Promise<unknown>) =>
+  async <T>(inside: () => Promise<T>): Promise<T> => {
+    await close();
+    return inside();
+  };

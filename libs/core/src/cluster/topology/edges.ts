@@ -1,0 +1,161 @@
+/**
+ * Which nodes exchange changes. Two such nodes are peers, and have an edge in each direction. Pure.
+ *
+ * - A `full` edge brings all changes. It joins the holders of a shard.
+ * - A `thin` edge leaves out the sharded collections. It joins the other pairs, if every node holds some collection, or
+ *   if schema changes are replicated.
+ *
+ * Invariant: the topology has every edge that it needs, because each command adds what is missing. It may have more.
+ * A proposer opens edges ahead of the command that needs them, so that nothing has to be copied over them. The leader
+ * closes those that are no longer needed, after their logs are applied (cluster/edges/edges.ts).
+ */
+import { isDeepStrictEqual } from 'node:util';
+import type { EdgeKind } from '../../model/names.ts';
+import { everyHolder } from '../../model/shards/entry.ts';
+import { schemaChangesOf } from './schema-changes.ts';
+import {
+  presentNodes,
+  type DecidedEdge,
+  type NodeEdges,
+  type NodeTopology,
+  type Topology,
+} from './topology.ts';
+
+export interface PairEdge {
+  readonly nodes: readonly [string, string];
+  readonly kind: EdgeKind;
+}
+
+export type EdgeCommand =
+  | { readonly kind: 'open-edges'; readonly edges: readonly PairEdge[] }
+  /** Each is closed, or becomes thin, as far as it is not needed by then. */
+  | { readonly kind: 'close-edges'; readonly edges: readonly PairEdge[] };
+
+/** An edge that was opened ahead of its need stays for this time. */
+const reservedMs = 120_000;
+/** A cluster of this size is one replica set with the factor 3. Its first collection should not wait for slots. */
+const smallCluster = 5;
+
+const pairText = (a: string, b: string): string => (a < b ? `${a} ${b}` : `${b} ${a}`);
+
+export const edgeBetween = (
+  { edges }: Pick<Topology, 'edges'>,
+  a: string,
+  b: string,
+): DecidedEdge | undefined => {
+  const peers = edges.get(a)?.peers ?? {};
+  return Object.hasOwn(peers, b) ? peers[b] : undefined;
+};
+
+export const peersOf = ({ edges }: Pick<Topology, 'edges'>, name: string): string[] =>
+  Object.keys(edges.get(name)?.peers ?? {}).toSorted();
+
+/** Whether an edge of this kind brings all that one of the other kind does. */
+export const covers = (kind: EdgeKind | undefined, other: EdgeKind | undefined): boolean =>
+  kind === 'full' || kind === other || other === undefined;
+
+/** By `pairText`. */
+function neededEdges(topology: Topology): Map<string, PairEdge> {
+  const names = presentNodes(topology).flatMap(({ name, role }) => (role === 'witness' ? [] : name));
+  const lives = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
+  const sharded = lives.filter(({ map }) => map.length > 0);
+  const needed = new Map<string, PairEdge>();
+  const join = (group: readonly string[], kind: EdgeKind): void => {
+    const present = names.filter((name) => group.includes(name));
+    for (const [at, a] of present.entries())
+      for (const b of present.slice(at + 1)) needed.set(pairText(a, b), { nodes: [a, b], kind });
+  };
+  const joinsAll =
+    sharded.length < lives.length ||
+    schemaChangesOf(topology) !== null ||
+    (lives.length === 0 && names.length <= smallCluster);
+  if (joinsAll) join(names, sharded.length > 0 ? 'thin' : 'full');
+  const groups = sharded.flatMap(({ definition, map }) =>
+    definition.nonHostWrites === 'accept' ? [names] : map.map(everyHolder),
+  );
+  for (const group of new Map(groups.map((one) => [one.join(), one])).values()) join(group, 'full');
+  return needed;
+}
+
+function storedEdges({ edges }: Topology): Map<string, PairEdge & DecidedEdge> {
+  const stored = new Map<string, PairEdge & DecidedEdge>();
+  for (const [a, { peers }] of edges)
+    for (const [b, edge] of Object.entries(peers))
+      if (a < b) stored.set(pairText(a, b), { ...edge, nodes: [a, b] });
+  return stored;
+}
+
+/** Adds the edges that are needed, and removes those of removed nodes. `command` may open or close others. */
+export function withEdges(
+  topology: Topology,
+  index: number,
+  given?: { readonly command: EdgeCommand; readonly at: string },
+): Topology {
+  const needed = neededEdges(topology);
+  const edges = storedEdges(topology);
+  const raise = (text: string, { nodes, kind }: PairEdge, reservedUntilMs?: number): void => {
+    const before = edges.get(text);
+    const since = before?.since ?? index;
+    const reserved = reservedUntilMs === undefined ? {} : { reservedUntilMs };
+    edges.set(text, { nodes, since, kind: covers(before?.kind, kind) ? before!.kind : kind, ...reserved });
+  };
+  for (const edge of given?.command.edges ?? []) {
+    const [text, atMs] = [pairText(...edge.nodes), Date.parse(given!.at)];
+    const before = edges.get(text);
+    if (given!.command.kind === 'open-edges') raise(text, edge, atMs + reservedMs);
+    else if (before === undefined || (before.reservedUntilMs ?? 0) > atMs) continue;
+    else if (needed.has(text)) edges.set(text, { ...needed.get(text)!, since: before.since });
+    else edges.delete(text);
+  }
+  for (const [text, edge] of needed) if (covers(edge.kind, edges.get(text)?.kind)) raise(text, edge);
+
+  const peers = new Map(presentNodes(topology).map(({ name }) => [name, new Map<string, DecidedEdge>()]));
+  for (const { nodes, ...edge } of edges.values())
+    if (nodes.every((name) => peers.has(name)))
+      for (const [a, b] of [nodes, nodes.toReversed()]) peers.get(a)!.set(b!, edge);
+  const parts = [...peers].flatMap(([name, own]): [string, NodeEdges][] => {
+    const [before, after] = [topology.edges.get(name), Object.fromEntries(own)];
+    if (!isDeepStrictEqual(before?.peers ?? {}, after)) return [[name, { index, peers: after }]];
+    return before === undefined ? [] : [[name, before]];
+  });
+  return { ...topology, edges: new Map(parts) };
+}
+
+/** The edges that `next` needs, and that may not be open in `topology`: they are missing, or were opened just now. */
+export function edgesToOpen(topology: Topology, next: Topology): PairEdge[] {
+  return [...neededEdges(next).values()].filter(({ nodes, kind }) => {
+    const before = edgeBetween(topology, ...nodes);
+    return (
+      !covers(before?.kind, kind) || (before?.reservedUntilMs !== undefined && covers(kind, before.kind))
+    );
+  });
+}
+
+/** The edges that bring more than is needed. */
+export function surplusEdges(topology: Topology, nowMs: number): PairEdge[] {
+  const needed = neededEdges(topology);
+  return [...storedEdges(topology)].flatMap(([text, { nodes, kind, reservedUntilMs = 0 }]) =>
+    covers(needed.get(text)?.kind, kind) || reservedUntilMs > nowMs ? [] : [{ nodes, kind }],
+  );
+}
+
+const pairsShown = 6;
+
+export function describeEdgeCommand({ kind, edges }: EdgeCommand): string {
+  const pairs = edges.slice(0, pairsShown).map(({ nodes }) => nodes.join(' and '));
+  const more = edges.length > pairsShown ? `, and ${edges.length - pairsShown} more pairs` : '';
+  return `${kind === 'open-edges' ? 'open' : 'close or thin'} the edges between ${pairs.join(', ')}${more}`;
+}
+
+/** A node needs so many others that remember it, to learn after a restart whether it was restored. */
+const guardiansMin = 2;
+
+/** The nodes that get the identity tokens of this one: its peers, and the next nodes by age if these are too few. */
+export function guardiansOf(topology: NodeTopology, name: string): string[] {
+  const names = presentNodes(topology).flatMap((node) => (node.role === 'witness' ? [] : node.name));
+  const at = names.indexOf(name);
+  const guardians = new Set(peersOf(topology, name));
+  for (const next of [...names.slice(at + 1), ...names.slice(0, Math.max(0, at))])
+    if (guardians.size < guardiansMin) guardians.add(next);
+  return [...guardians];
+}

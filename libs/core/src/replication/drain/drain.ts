@@ -1,0 +1,104 @@
+/**
+ * Waits until some nodes have applied what others have committed, with any kind of log. Whatever waits for change logs
+ * does it here: cutovers, moves, verification, purging, backups.
+ *
+ * Invariant: exactly the pairs that the topology joins by an edge count. An edge that is decided, but not open yet, is
+ * behind. What a drain reports as applied is on disk.
+ */
+import { backoffMs } from '../../platform/backoff.ts';
+import { until } from '../../platform/loops.ts';
+import { settled } from '../../postgres/settled.ts';
+
+/** A position in the WAL of a node. Everything that was committed before the barrier was taken lies before it. */
+export interface Barrier {
+  readonly origin: { readonly name: string; readonly number: number };
+  readonly position: string;
+  /** The last decision that has changed the edges of the origin. A node that has not carried it out is behind. */
+  readonly index: number;
+}
+
+/** Changes that a node has received, but not applied, and changes that it has missed. */
+export interface Unapplied {
+  readonly collections: readonly string[];
+  /** Texts of keys. If omitted, the parked changes of all keys count. */
+  readonly keys?: readonly string[] | undefined;
+  /** Numbers of origins that cannot be reached. What a node has missed of them cannot be copied now. */
+  readonly away?: readonly number[] | undefined;
+}
+
+/** The port to the positions of one node. log-replica.pg.ts implements it. */
+export interface LogReplica {
+  readonly name: string;
+  readonly number: number;
+  /** Also writes a heartbeat, because on an idle node nothing else would move positions beyond the barrier. */
+  barrier(): Promise<Barrier>;
+  /** Returns those of the barriers that this node still has to reach. */
+  lacking(barriers: readonly Barrier[]): Promise<Barrier[]>;
+  /** Asks the edges from these origins to store their progress without the usual pause. */
+  expedite(origins: readonly string[]): Promise<void>;
+  hasUnapplied(which: Unapplied): Promise<boolean>;
+  /** Resolves when all that is committed is on disk. */
+  flush(): Promise<void>;
+}
+
+export interface DrainOptions extends Partial<Unapplied> {
+  readonly withinMs: number;
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface Lag {
+  /** Null: the target has reached all barriers, but has unapplied changes. */
+  readonly origin: string | null;
+  readonly target: string;
+}
+
+export const lagText = ({ origin, target }: Lag): string =>
+  origin === null
+    ? `${target} has changes that it cannot apply yet`
+    : `${target} has not yet applied all changes of ${origin}`;
+
+/** Usually the wait is short. Each unsuccessful check makes the next pause longer. */
+const pollBackoff = { firstMs: 10, maxMs: 200, growth: 1.3 };
+/** An edge is expedited for a second, so a longer wait asks again after so many checks. */
+const expediteEvery = 8;
+
+export const barriersOf = (origins: readonly LogReplica[]): Promise<Barrier[]> =>
+  settled(origins.map((origin) => origin.barrier()));
+
+/** Returns an empty list when the targets have applied all that the origins have committed until now. */
+export const drain = async (
+  origins: readonly LogReplica[],
+  targets: readonly LogReplica[],
+  options: DrainOptions,
+): Promise<Lag[]> => awaitBarriers(await barriersOf(origins), targets, options);
+
+/** Like `drain`. After the time limit, it returns who is behind. */
+export async function awaitBarriers(
+  barriers: readonly Barrier[],
+  targets: readonly LogReplica[],
+  { withinMs, signal, collections = [], ...unapplied }: DrainOptions,
+): Promise<Lag[]> {
+  let lags: Lag[] = [];
+  const lagsOf = async (target: LogReplica, isUrged: boolean): Promise<Lag[]> => {
+    const others = barriers.filter(({ origin }) => origin.number !== target.number);
+    const origins =
+      others.length === 0 ? [] : (await target.lacking(others)).map(({ origin }) => origin.name);
+    if (origins.length > 0 && isUrged) await target.expedite(origins);
+    return origins.map((origin) => ({ origin, target: target.name }));
+  };
+  const unappliedOn = async (target: LogReplica): Promise<Lag[]> =>
+    (await target.hasUnapplied({ collections, ...unapplied })) ? [{ origin: null, target: target.name }] : [];
+  const isDrained = async (pauses: number): Promise<boolean> => {
+    lags = (await settled(targets.map((one) => lagsOf(one, pauses % expediteEvery === 0)))).flat();
+    if (lags.length === 0 && collections.length > 0) lags = (await settled(targets.map(unappliedOn))).flat();
+    return lags.length === 0;
+  };
+  signal?.throwIfAborted();
+  const everyMs = (pauses: number): number => backoffMs(pollBackoff, pauses);
+  if (await until(isDrained, { everyMs, withinMs, stop: signal }))
+    // An edge does not wait for the disk when it commits (apply/lanes/early-commits.ts). Callers rely on the result to
+    // delete data elsewhere.
+    await settled(targets.map((target) => target.flush()));
+  else signal?.throwIfAborted();
+  return lags;
+}

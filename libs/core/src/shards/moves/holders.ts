@@ -1,0 +1,52 @@
+/**
+ * A node is a holder of a shard from the plan of a move to it until a decision releases it. So long it has edges to the
+ * replicas, whichever these are by then. Writes that it has taken while it was cut off therefore reach them.
+ *
+ * Invariant: a node is released only if it refuses writes to the shard, has deleted its rows, and its log is applied.
+ * It deletes a row only when all replicas have it (replication/purging/cleaner.pg.ts). A node that has rows again,
+ * because it was restored from a backup, becomes a holder again.
+ */
+import { collectionNamed, shardMaps, type Topology } from '../../cluster/topology/topology.ts';
+import { everyHolder, holdersOf, shardText, type ShardEntry } from '../../model/shards/entry.ts';
+import { drain } from '../../replication/drain/drain.ts';
+import type { ShardCluster, ShardReplica } from './port.ts';
+
+const drainMs = 5000;
+
+/** Whether the node is a former holder of any shard. */
+export const isFormerHolder = (topology: Topology, name: string): boolean =>
+  [...shardMaps(topology).values()].some((map) => map.some(({ former }) => former?.includes(name)));
+
+/** `topology` is the one that the node is reconciled with. So it has its roles, and the triggers that refuse writes. */
+export async function reconcileHolder(
+  cluster: ShardCluster,
+  {
+    own,
+    topology,
+    signal,
+  }: { readonly own: ShardReplica; readonly topology: Topology; readonly signal: AbortSignal },
+): Promise<void> {
+  const { name } = own;
+  const leftovers = new Map((await own.leftovers()).map((left) => [shardText(left), left]));
+  const entries = [...shardMaps(topology).values()].flat();
+  const strays = entries.filter(
+    (entry) =>
+      leftovers.get(shardText(entry))?.epoch === entry.epoch &&
+      !everyHolder(entry).includes(name) &&
+      collectionNamed(topology, entry.collection).live!.definition.nonHostWrites === undefined,
+  );
+  if (strays.length > 0) await cluster.decide({ kind: 'hold-shards', name, shards: strays.map(placeOf) });
+
+  const cleaned = entries.filter(
+    (entry) => entry.former?.includes(name) === true && !leftovers.has(shardText(entry)),
+  );
+  if (cleaned.length === 0) return;
+  await using reached = await cluster.reach(cleaned.flatMap(holdersOf));
+  const lags = await drain([own], reached.live, { withinMs: drainMs, signal });
+  const hasLog = (holder: string): boolean =>
+    reached.live.some((one) => one.name === holder) && !lags.some(({ target }) => target === holder);
+  const shards = cleaned.filter((entry) => holdersOf(entry).every(hasLog)).map(placeOf);
+  if (shards.length > 0) await cluster.decide({ kind: 'release-shards', name, shards });
+}
+
+const placeOf = ({ collection, shard, epoch }: ShardEntry) => ({ collection, shard, epoch });

@@ -1,0 +1,72 @@
+/**
+ * What a move asks of the cluster, beyond cluster/edges/port.ts. shards.pg.ts implements it with Postgres, and the
+ * simulation in memory.
+ */
+import type { ClusterPort, EdgeReplica } from '../../cluster/edges/port.ts';
+import type { KeyTexts } from '../../model/changes/change.ts';
+import type { ShardRole } from '../../model/shards/entry.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+
+export interface ShardPlace {
+  readonly collection: string;
+  readonly shard: ShardNumber;
+}
+
+/** The role of a node for a shard, and the epoch of the entry by which it got that role. */
+export interface ShardStanding {
+  readonly role: ShardRole;
+  readonly epoch: number;
+}
+
+export interface ShardReplica extends EdgeReplica {
+  /** Null if the node does not have the collection. */
+  standing(place: ShardPlace): Promise<ShardStanding | null>;
+  /** Like `standing`, at a moment when no writer has the shard. Returns `busy` if one holds it for long. */
+  standingAlone(place: ShardPlace): Promise<ShardStanding | null | 'busy'>;
+  /** The shards that the node does not hold, but has not finished cleaning. */
+  leftovers(): Promise<readonly (ShardPlace & { readonly epoch: number })[]>;
+  /** The node copies the collection from that origin when it can. */
+  recordMissed(missed: {
+    readonly collection: string;
+    readonly origin: number;
+    readonly reason: string;
+  }): Promise<void>;
+  /** Whether it has run transactions of gateways lately. */
+  hasTransactions(): Promise<boolean>;
+}
+
+export interface ShardCluster<R extends ShardReplica = ShardReplica> extends ClusterPort<R> {
+  /** The nodes that are not lost. */
+  readonly nodes: readonly { readonly name: string; readonly number: number }[];
+  /** Brings the newest topology to the nodes that can be reached. */
+  reconcile(): Promise<void>;
+  /** Adds the round trips between these nodes to a time limit. */
+  withTravel(nodes: readonly R[], ms: number): number;
+  /** Ends the transactions of the collection that are in doubt. */
+  settleTransactions(nodes: readonly R[], collection: string, signal?: AbortSignal): Promise<void>;
+  /** See cluster/transactions/gate.pg.ts. */
+  withoutTransactions<T>(
+    closed: {
+      readonly nodes: readonly R[];
+      readonly place: ShardPlace;
+      readonly signal: AbortSignal | undefined;
+    },
+    work: (seal: (epoch: number) => Promise<void>) => Promise<T>,
+  ): Promise<T>;
+}
+
+export interface ShardCopier {
+  /** Merges the states of a shard into the target. Each step is durable there, and `after` continues behind it. */
+  copy(
+    place: ShardPlace,
+    way: { readonly source: string; readonly target: string; readonly after: KeyTexts | null },
+  ): AsyncIterable<{ readonly keys: number; readonly after: KeyTexts | null | 'end' }>;
+  /**
+   * Compares the target with those sources that answer, and merges what differs. `compared` is their number, and 0 if
+   * the target does not answer.
+   */
+  compare(
+    place: ShardPlace,
+    nodes: { readonly sources: readonly string[]; readonly target: string },
+  ): Promise<{ readonly compared: number; readonly isEqual: boolean }>;
+}
