@@ -1,6 +1,7 @@
 /** How this process sees the cluster: which nodes are up, and the status of all nodes. All loops share it. */
 import type { ControlMember } from '#core/cluster/control/member.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { guardiansOf } from '#core/cluster/topology/edges.ts';
 import type { NodeTopology } from '#core/cluster/topology/topology.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
@@ -27,6 +28,11 @@ export class ClusterView {
       poolMax: 1,
       application: 'pgquorum watch',
       onlyWatches: true,
+      // A node is watched by its peers and by the leader.
+      watches: (name, known) =>
+        [...members].some(({ raft }) => raft.isLeader) ||
+        (settings.replicatorNodes?.some((own) => own === name || guardiansOf(known, own).includes(name)) ??
+          true),
       // The replicator probes each node once per heartbeat, but at intervals of one to four seconds.
       probeEveryMs: Math.max(1000, Math.min(4000, settings.heartbeatIntervalMs)),
       topology,

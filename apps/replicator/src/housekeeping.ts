@@ -24,6 +24,8 @@ import { withConnection } from '#core/postgres/connect.pg.ts';
 import type { Replication } from './tokens.ts';
 
 const forgetEveryMs = 60_000;
+/** The time between two rounds while the cluster is idle. */
+const restingMs = 20_000;
 const connection = { application: 'pgquorum housekeeping', answerWithinMs: 60_000 };
 const jobsKept = { keptMs: 7 * 86_400_000, keptMax: 10_000 };
 
@@ -32,9 +34,11 @@ export const runHousekeeping =
   (schedule: Schedule, { name, address }: ClusterNode): Promise<void> =>
     withConnection(address, connection, (client) => {
       const logger = r.logger.child({ node: name });
-      let forgotAt = -Infinity;
+      let [forgotAt, ranAt] = [-Infinity, -Infinity];
       schedule.healthy?.();
       return every(schedule, async () => {
+        if (r.view.board.isResting && monotonicMs() - ranAt < restingMs) return;
+        ranAt = monotonicMs();
         if (monotonicMs() - forgotAt >= forgetEveryMs) {
           await forget(r, client, logger);
           forgotAt = monotonicMs();

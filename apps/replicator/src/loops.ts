@@ -174,6 +174,8 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
         {
           node,
           board: r.view.board,
+          led: () =>
+            [...r.members].some(({ name, raft }) => name === node.name && raft.isLeader) ? r.nodes : [],
           lagExceededMs: r.settings.lagExceededMs,
           inDoubtMaxMs: r.settings.transactionInDoubtMaxMs,
           samplePeriodMs: samplePeriodMs(r.settings.heartbeatIntervalMs),

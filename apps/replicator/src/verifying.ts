@@ -25,7 +25,7 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
         const areAllUp = openedMs.size > 0 && r.view.nodes.live.length === nodes.length;
         const share = areAllUp
           ? { place: nodes.findIndex(({ name }) => name === me.name), of: nodes.length }
-          : { place: 0, of: 1 };
+          : null;
         if (!(await checks.isAny(anyDueSql(settings.verifyIntervalMs, share)))) return;
         await lock.check();
         await verifyDue(

@@ -80,11 +80,16 @@ export class StatusBoard {
     return this.#readNow();
   }
 
-  /** For loops: like `read`, but while an idle cluster has far nodes, a reading serves for longer. */
+  /** Nobody writes, all is well, and that has been so for a while. */
+  get isResting(): boolean {
+    return this.#isIdle && this.#nodes.all.some((node) => node.isResting);
+  }
+
+  /** For loops: like `read`, but while the cluster is idle, a reading serves for longer. */
   readRarely(): Promise<ClusterStatus> {
     const kept = this.#kept;
-    const rests = this.#isIdle && this.#nodes.all.some((node) => node.isResting);
-    const isGood = kept !== null && rests && monotonicMs() < kept.untilMs + (restingTimes - 1) * this.#keptMs;
+    const isGood =
+      kept !== null && this.isResting && monotonicMs() < kept.untilMs + (restingTimes - 1) * this.#keptMs;
     return isGood ? Promise.resolve(kept.status) : this.read();
   }
 
@@ -157,12 +162,14 @@ export class StatusBoard {
   async #readAll(): Promise<ClusterStatus> {
     this.#answered = [];
     const answers = await Promise.all(
-      this.#nodes.all.map(async (node) => {
-        if (!this.#readers.has(node)) this.#readers.set(node, new FactsReader());
-        const report = await reportOf(node, this.#readers.get(node)!);
-        this.#answered.push({ ...report, clockOffsetMs: null });
-        return report;
-      }),
+      this.#nodes.all
+        .filter((node) => !node.isDormant)
+        .map(async (node) => {
+          if (!this.#readers.has(node)) this.#readers.set(node, new FactsReader());
+          const report = await reportOf(node, this.#readers.get(node)!);
+          this.#answered.push({ ...report, clockOffsetMs: null });
+          return report;
+        }),
     );
     const topology = reportedTopology(answers);
     const read = answers.map((report) => ({

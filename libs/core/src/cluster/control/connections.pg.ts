@@ -4,6 +4,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
+import { monotonicMs } from '../../platform/runtime.ts';
 import { connect, closeClient } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { openAddress } from '../topology/sealed-address.ts';
@@ -17,9 +18,13 @@ const options = {
   byKey: true,
 } as const;
 
+/** After an election, a follower needs only its connection to the leader. */
+const unusedMs = 20_000;
+
 export class ControlConnections implements AsyncDisposable {
   readonly #listed: readonly NodeAddress[];
   readonly #opened = new Map<string, Promise<pg.Client>>();
+  readonly #usedAtMs = new Map<string, number>();
   /** The results of the promises above, and the addresses that they lead to. */
   readonly #ready = new WeakMap<Promise<pg.Client>, { readonly client: pg.Client; readonly url: string }>();
 
@@ -36,6 +41,7 @@ export class ControlConnections implements AsyncDisposable {
   /** Throws `node_unreachable`. */
   on(address: ClusterNode['address']): Promise<pg.Client> {
     const { name } = address;
+    this.#usedAtMs.set(name, monotonicMs());
     const open = this.#opened.get(name);
     if (open !== undefined) return open;
     // These connections do not count towards the limit of a gateway: a decision must not wait for other work.
@@ -53,7 +59,14 @@ export class ControlConnections implements AsyncDisposable {
   ifOpen({ name, url }: NodeAddress): pg.Client | undefined {
     const opening = this.#opened.get(name);
     const ready = opening && this.#ready.get(opening);
+    this.#usedAtMs.set(name, monotonicMs());
     return ready?.url === url ? ready.client : undefined;
+  }
+
+  async closeUnused(except: string): Promise<void> {
+    const isUnused = (name: string): boolean =>
+      name !== except && monotonicMs() - this.#usedAtMs.get(name)! > unusedMs;
+    await Promise.all([...this.#opened.keys()].filter(isUnused).map((name) => this.close(name)));
   }
 
   async close(name: string): Promise<void> {

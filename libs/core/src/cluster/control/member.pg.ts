@@ -220,6 +220,10 @@ export class ControlMember {
     return member;
   }
 
+  get name(): string {
+    return this.#options.node.name;
+  }
+
   async stop(): Promise<void> {
     this.#end();
     await this.ended.catch(() => undefined); // as above
@@ -307,6 +311,7 @@ export class ControlMember {
     for (const proposal of proposals) void this.#propose(proposal);
     if (Number(index) > this.#topology.index) this.#stored = await readTopology(this.#client);
     await this.#report();
+    void this.#options.connections.closeUnused(this.name);
     const { waiting } = this.raft;
     if (waiting !== null) await this.#resumeIfDue(waiting);
     if (!this.raft.isLeader || this.#isStepping) return;

@@ -6,7 +6,8 @@
  * Bytes to a far node cost money, and a new connection to it takes six round trips. So a far node rests while nothing
  * happens in the process and the cluster (nodes.pg.ts): it is probed less often. And while no request uses its pool,
  * the probes go through that pool. This keeps one connection ready for the next request, and needs no second one.
- * A replicator has no requests. It asks a resting node on the connection of Raft (borrowed-session.pg.ts).
+ * A replicator has no requests, so its near nodes rest too. It asks a far node that rests on the connection of Raft
+ * (borrowed-session.pg.ts), and a resting node that is no peer not at all.
  */
 import type pg from 'pg';
 import type { ChangedTable } from '../../collections/changed-table.ts';
@@ -57,6 +58,8 @@ import { TableLocks } from './table-locks.pg.ts';
 const probeUpMs = 1000;
 const probeDownMs = 200;
 const probeRestingMs = 4000;
+/** A node rests after this time without a request, a failed probe, or a change that a probe shows. */
+export const restsAfterMs = { far: 5000, near: 15_000 };
 /** A node is far if each of so many probes or more has taken this long. A busy machine has some quick ones. */
 const far = { ms: 20, probes: 5 };
 /** A pool counts as unused after this time without a request. */
@@ -102,8 +105,10 @@ export interface NodeOptions {
   readonly lend?: ((address: NodeAddress) => LentConnection | undefined) | undefined;
   /** The process writes to no collection through this node, so it needs no `changedTables`. */
   readonly onlyWatches?: boolean | undefined;
-  /** Whether nothing has happened for a while. */
-  readonly isQuiet?: () => boolean;
+  /** For how long nothing has happened. */
+  readonly quietMs?: () => number;
+  /** While this is true, the node is not probed as long as it counts as up. */
+  readonly isUnwatched?: () => boolean;
   /** Called for each request, and if a probe fails or finds a change. */
   readonly onActivity?: () => void;
   /** `wasAway`: before this, the node did not answer or could not write. */
@@ -245,7 +250,14 @@ export class Node implements RoutedNode, StatusSession {
   }
 
   get isResting(): boolean {
-    return this.isUp && this.isFar && this.#options.isQuiet?.() === true;
+    const { onlyWatches, quietMs } = this.#options;
+    const afterMs = this.isFar ? restsAfterMs.far : onlyWatches === true ? restsAfterMs.near : Infinity;
+    return this.isUp && (quietMs?.() ?? 0) > afterMs;
+  }
+
+  /** Nobody asks the node now, and what is known of it may be old. */
+  get isDormant(): boolean {
+    return this.isResting && this.#options.isUnwatched?.() === true;
   }
 
   get changedAtMs(): number {
@@ -254,7 +266,7 @@ export class Node implements RoutedNode, StatusSession {
 
   /** Ends the long pause of a node that has rested. */
   wake(): void {
-    if (this.isFar) this.#schedule(0);
+    this.#schedule(0);
   }
 
   /** The callers take turns, because their rounds begin at the same moments and would each need a connection. */
@@ -549,7 +561,7 @@ export class Node implements RoutedNode, StatusSession {
   #askIn(ms: number): void {
     if (this.#closed) return;
     clearTimer(this.#timer);
-    this.#timer = setTimer(() => void this.#ask(), ms);
+    this.#timer = setTimer(() => (this.isDormant ? this.#schedule() : void this.#ask()), ms);
     this.#timer.unref();
   }
 

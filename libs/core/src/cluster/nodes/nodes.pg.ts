@@ -23,7 +23,7 @@ import {
   type TopologyNode,
 } from '../topology/topology.ts';
 import { CatchingUp } from './catching-up.ts';
-import { Node, type KnownNode, type NodeOptions } from './node.pg.ts';
+import { Node, restsAfterMs, type KnownNode, type NodeOptions } from './node.pg.ts';
 import type { ProbeAnswer } from './probe.pg.ts';
 import { Revisions, type Committed } from './revisions.ts';
 import { inOrderOf, type RoutedNodes } from './routed-node.ts';
@@ -46,6 +46,8 @@ export interface NodesOptions {
   readonly lend?: NodeOptions['lend'];
   /** The process writes to no collection through these nodes. `checkTables` then finds nothing. */
   readonly onlyWatches?: boolean;
+  /** Whether the process needs to know of a node even while nothing happens. Default: true. */
+  readonly watches?: (name: string, topology: NodeTopology) => boolean;
   /** Listed nodes that could not join yet. */
   readonly waiting?: readonly WaitingNode[];
   /** The topology from which the caller has the nodes. */
@@ -55,8 +57,6 @@ export interface NodesOptions {
 }
 
 const firstProbeMs = 500;
-/** Far nodes rest after this time without a request, a failed probe, or a change that a probe shows (node.pg.ts). */
-const quietAfterMs = 5000;
 
 export class Nodes implements RoutedNodes<Node> {
   #all: readonly Node[];
@@ -97,7 +97,8 @@ export class Nodes implements RoutedNodes<Node> {
       staysReady: this.#options.staysReady,
       lend: this.#options.lend,
       onlyWatches: this.#options.onlyWatches,
-      isQuiet: () => this.#isQuiet,
+      quietMs: () => monotonicMs() - this.#activeAtMs,
+      isUnwatched: () => this.#options.watches?.(node.name, this.#topology) === false,
       onActivity: () => this.#noteActivity(),
       onAnswer: (from, answer, { wasAway, askedAtMs, hasPositions }) => {
         if (!this.#all.includes(from)) return;
@@ -134,14 +135,11 @@ export class Nodes implements RoutedNodes<Node> {
     return this.#clusterVersion;
   }
 
-  get #isQuiet(): boolean {
-    return monotonicMs() - this.#activeAtMs > quietAfterMs;
-  }
-
   #noteActivity(): void {
-    const wasQuiet = this.#isQuiet;
+    const resting =
+      monotonicMs() - this.#activeAtMs > restsAfterMs.far ? this.#all.filter((node) => node.isResting) : [];
     this.#activeAtMs = monotonicMs();
-    if (wasQuiet) for (const node of this.#all) node.wake();
+    for (const node of resting) node.wake();
   }
 
   /** The current nodes. The array is replaced when nodes are added or removed. */

@@ -1,6 +1,6 @@
 /**
- * The probe: whether a node answers, who it is, and whether it can serve. Every process probes every node once a
- * second, with one statement, and a far node less often while nothing happens (node.pg.ts). Status and health need
+ * The probe: whether a node answers, who it is, and whether it can serve. A process probes a node once a
+ * second, with one statement, and less often while nothing happens (node.pg.ts). Status and health need
  * more, and read the report (health/status/report.pg.ts).
  */
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -13,7 +13,7 @@ import { quoteText } from '../../postgres/identifier.ts';
 import { msSql } from '../../postgres/time.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { topologyOf, type TopologyPart, type NodeTopology } from '../topology/topology.ts';
+import { type NodeTopology } from '../topology/topology.ts';
 import { graceMs, type Followed } from './catching-up.ts';
 import { isKnownSql, questionSql, RepeatedQuestion, type Question } from './repeated-question.pg.ts';
 import type { Unwritable } from '../../postgres/cluster-node.ts';
@@ -37,18 +37,7 @@ export const nodeStateSql = `'number', n.number, 'started', pg_postmaster_start_
   'joining', n.joining_since is not null,
   'leaving', exists (select from pgquorum.member m where m.number = n.number and m.change is not null),
   'unwritable', ${unwritableSql},
-  'topology', json_build_object('index', (select coalesce(max(t.index), 0) from pgquorum.topology t), 'parts',
-    (select coalesce(json_agg(p), '[]') from pgquorum.topology_part p
-      where p.kind in ('nodes', 'liveness', 'edges', 'sets', 'aliases')))`;
-
-/** Takes the steady part of a state as it comes from the database. */
-export function parseState<S extends Pick<NodeState, 'topology'>>(
-  json: Omit<S, 'topology'> & {
-    readonly topology: { readonly index: number; readonly parts: readonly TopologyPart[] };
-  },
-): S {
-  return { ...json, topology: topologyOf(json.topology.index, json.topology.parts) } as unknown as S;
-}
+  'index', (select coalesce(max(t.index), 0) from pgquorum.topology t)`;
 
 export interface ProbeAnswer extends NodeState, Followed {
   /** Collections whose table was dropped, renamed or replaced on this node. Missing if the probe does not ask. */
@@ -115,7 +104,7 @@ export interface Probed {
 
 /** The probes of one node. */
 export class Probe {
-  readonly #question = new RepeatedQuestion<Steady, Moving>(parseState<Steady>);
+  readonly #question = new RepeatedQuestion<Steady, Moving>();
   /** The first answer always has them. */
   #positions: Positions = [0, 0, []];
 

@@ -7,6 +7,7 @@
  */
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { topologyOf, type NodeTopology, type TopologyPart } from '../topology/topology.ts';
 
 export interface Question {
   readonly name: string;
@@ -16,23 +17,22 @@ export interface Question {
 /** SQL for the moving part: whether the client has the steady part already. */
 export const isKnownSql = 'hashed.hash = $1';
 
+/** The steady part has the index of the topology, so these need not be read for its hash. */
+const partsSql = `(select coalesce(json_agg(p), '[]') from pgquorum.topology_part p
+  where p.kind in ('nodes', 'liveness', 'edges', 'sets', 'aliases'))`;
+
 /**
  * `steady` has the arguments of json_build_object, and `moving` those of json_build_array. No text in `moving` may have
  * a space. Both can use `n`, the row of pgquorum.node, and the tables of `head`, a `with` clause.
  */
 export const questionSql = (parts: { head?: string; steady: string; moving: string }): string =>
   `${parts.head ?? ''} select replace(json_build_array(${parts.moving})::text, ' ', '') as moving,
-    case when not ${isKnownSql} then hashed.hash::text || ' ' || steady.body end as changed
+    case when not ${isKnownSql} then hashed.hash::text || ' ' || json_build_array(steady.body::json, ${partsSql}) end as changed
   from pgquorum.node n, lateral (select json_build_object(${parts.steady})::text as body offset 0) steady,
     lateral (select hashtextextended(steady.body, 0) as hash offset 0) hashed`;
 
-export class RepeatedQuestion<Steady, Moving> {
-  readonly #parse: (json: never) => Steady;
+export class RepeatedQuestion<Steady extends { readonly topology: NodeTopology }, Moving> {
   #known: { readonly hash: Buffer; readonly steady: Steady } | undefined;
-
-  constructor(parse: (json: never) => Steady) {
-    this.#parse = parse;
-  }
 
   /**
    * Each question must have the same steady part. `more` has the parameters from $2 on. Throws if a new, empty database
@@ -55,7 +55,14 @@ export class RepeatedQuestion<Steady, Moving> {
       const space = changed.indexOf(' ');
       const hash = Buffer.alloc(8);
       hash.writeBigInt64BE(BigInt(changed.slice(0, space)));
-      this.#known = known = { hash, steady: this.#parse(JSON.parse(changed.slice(space)) as never) };
+      const [{ index, ...body }, parts] = JSON.parse(changed.slice(space)) as [
+        { index: number },
+        TopologyPart[],
+      ];
+      this.#known = known = {
+        hash,
+        steady: { ...body, topology: topologyOf(index, parts) } as unknown as Steady,
+      };
     }
     return { steady: known!.steady, moving: JSON.parse(moving) as Moving, hasChanged: changed !== null };
   }

@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import { archiveFactsSql } from '../../backup/archive/state.ts';
 import { memberStatusSql } from '../../cluster/control/tables.pg.ts';
-import { nodeStateSql, parseState } from '../../cluster/nodes/probe.pg.ts';
+import { nodeStateSql } from '../../cluster/nodes/probe.pg.ts';
 import { isKnownSql, questionSql, RepeatedQuestion } from '../../cluster/nodes/repeated-question.pg.ts';
 import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
 import { backupRunsSql, backupScheduleSql, settingSql } from '../../cluster/topology/backup-schedule.ts';
@@ -125,7 +125,7 @@ const pulsesMax = 500;
 
 /** Reads the facts of one node, one call after the other. */
 export class FactsReader {
-  readonly #question = new RepeatedQuestion<Steady, Moving>(parseState<Steady>);
+  readonly #question = new RepeatedQuestion<Steady, Moving>();
   #pulses: NodeFacts['pulses'] = [];
 
   async read(client: Querying): Promise<NodeFacts> {

@@ -1,7 +1,7 @@
 /**
- * Makes the samples of throughput and lag that the nodes keep. A replicator reads the status of all nodes anyway
- * (watch.pg.ts), and sums these readings up for each period. So each node has the figures of the whole cluster, and the
- * past of a node can be seen while that node is down. Pure.
+ * Makes the samples of throughput and lag that the nodes keep. A replicator reads the status of its peers anyway
+ * (watch.pg.ts), and sums these readings up for each period. So each node has their figures too, and the past of a node
+ * can be seen while that node is down. Pure.
  */
 import type { Edge, NodeReport } from '../status/status.ts';
 

@@ -1,12 +1,15 @@
 /**
  * Watches all replicas and edges, and writes an event to one node when a state changes. An event stream reads only one
- * node, so each node gets the events about all nodes. A lock makes sure that only one process does this for a node. But
+ * node, so each node gets the events about all nodes: from its own replicator those about its peers, and from that of
+ * the leader the others. A lock makes sure that only one process does this for a node. But
  * the lock is not what prevents duplicate events: the transaction that writes an event compares the state with the last
  * reported one. The same readings make the samples of throughput and lag.
  */
 import type pg from 'pg';
+import { guardiansOf } from '../../cluster/topology/edges.ts';
 import { emitTransactionEvents } from '../../cluster/transactions/events.pg.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
+import { isOutOfService } from '../../postgres/classify.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -18,6 +21,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { transactionsInDoubt } from '../status/in-doubt.ts';
 import { replicaStatuses } from '../status/replica-status.ts';
 import type { ClusterStatus, StatusBoard } from '../status.pg.ts';
+import { reportedTopology } from '../status/status.ts';
 import { storeSample } from '../traffic/samples.pg.ts';
 import { Sampler } from '../traffic/samples.ts';
 import { eventOf, keyOf, observe, debounced, type Observation, type Transition } from './watch.ts';
@@ -26,6 +30,8 @@ export interface WatchOptions {
   /** The events are written to this node. */
   readonly node: ClusterNode;
   readonly board: StatusBoard;
+  /** All nodes while this one leads, otherwise none. */
+  readonly led: () => readonly ClusterNode[];
   readonly lagExceededMs: number;
   readonly inDoubtMaxMs: number;
   readonly samplePeriodMs: number;
@@ -38,12 +44,16 @@ export async function watchReplication(options: WatchOptions, schedule: Schedule
     await using checks = WorkChecks.on(address);
     const seen = new Map<string, string>();
     const sampler = new Sampler(options.node.name, options.samplePeriodMs);
+    let last: ClusterStatus | undefined;
     await every(schedule, async () => {
-      await lock.check();
       const status = await options.board.readRarely();
+      if (status === last && options.board.isResting) return;
+      last = status;
+      await lock.check();
       const emitted = await checks.use(readEmitted);
       await sample(checks, sampler, { status, emitted, node: options.node.name });
-      await poll(address, { status, emitted, seen, lagExceededMs: options.lagExceededMs });
+      const changed = await poll(address, { status, emitted, seen, lagExceededMs: options.lagExceededMs });
+      if (changed.length > 0) await emitElsewhere(options, status, changed);
       await emitInDoubt(address, status, options.inDoubtMaxMs);
     });
   });
@@ -73,7 +83,7 @@ async function sample(checks: WorkChecks, sampler: Sampler, round: Round & { rea
 async function poll(
   node: Server,
   round: Round & { readonly seen: Map<string, string>; readonly lagExceededMs: number },
-): Promise<void> {
+): Promise<Observation[]> {
   const { reports, edges, readAtMs } = round.status;
   const numbers = new Map(reports.map(({ name, number }) => [name, number]));
   const emitted = new Map([...round.emitted].map(([key, { state }]) => [key, state]));
@@ -86,6 +96,28 @@ async function poll(
   });
   const changed = debounced(observations, round.seen, emitted);
   if (changed.length > 0) await withConnection(node, connection, (client) => emit(client, changed));
+  return changed;
+}
+
+/** A node that is down learns how things are when it is back: its replicator then reads all nodes for a while. */
+async function emitElsewhere(
+  { node: own, led }: WatchOptions,
+  { reports }: ClusterStatus,
+  changed: readonly Observation[],
+): Promise<void> {
+  const topology = reportedTopology(reports);
+  const nameOf = (number: number): string | undefined => reports.find((one) => one.number === number)?.name;
+  for (const { name, address } of led()) {
+    const watched = new Set<string | undefined>([name, ...guardiansOf(topology, name)]);
+    const unseen = changed.filter(
+      ({ origin, target }) => !watched.has(nameOf(origin)) || !watched.has(nameOf(target)),
+    );
+    const canWrite = reports.find((one) => one.name === name)?.facts?.unwritable === null;
+    if (name === own.name || unseen.length === 0 || !canWrite) continue;
+    await withConnection(address, connection, (client) => emit(client, unseen)).catch((cause: unknown) => {
+      if (!isOutOfService(cause)) throw cause;
+    });
+  }
 }
 
 async function emitInDoubt(node: Server, { reports }: ClusterStatus, maxMs: number): Promise<void> {

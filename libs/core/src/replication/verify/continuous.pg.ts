@@ -3,10 +3,14 @@
  * with those that were compared longest ago, keeps to a rate limit, merges what differs, and purges tombstones where
  * all nodes are equal. The shares depend on which nodes are reachable, so the shards of an unreachable node are
  * compared too. If two nodes see different nodes for a while, some shards are compared twice, which does no harm.
+ *
+ * The shards of a sharded collection are shared among their replicas. The other nodes are asked only for purging.
  */
 import type pg from 'pg';
+import { versionTable } from '../../collections/trigger.ts';
+import type { ShardMap } from '../../model/shards/entry.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
-import { listCollections, readCollection } from '../../collections/catalog.pg.ts';
+import { listCollections, readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -99,10 +103,17 @@ interface Place {
 }
 
 /** Returns the shards that one of these nodes verifies. */
-const shareOf = (shards: readonly number[], nodes: readonly { readonly name: string }[], name: string) => {
-  const place = nodes.findIndex((node) => node.name === name);
-  return shards.filter((shard) => shard % nodes.length === place);
-};
+function shareOf(
+  { shards, map }: Pick<Due, 'shards' | 'map'>,
+  nodes: readonly { readonly name: string }[],
+  own: string,
+): number[] {
+  const names = nodes.map(({ name }) => name);
+  return shards.filter((shard) => {
+    const replicas = map?.[shard]!.replicas.filter((name) => names.includes(name)) ?? names;
+    return replicas[shard % replicas.length] === own;
+  });
+}
 
 const shardsOf = ({ shards }: CollectionTable): number[] => Array.from({ length: shards }, (_, at) => at);
 
@@ -110,6 +121,7 @@ interface Due {
   readonly table: CollectionTable;
   /** Also those of other nodes. */
   readonly shards: readonly number[];
+  readonly map?: ShardMap | undefined;
 }
 
 /**
@@ -118,12 +130,14 @@ interface Due {
  */
 async function dueCollections(options: ContinuousOptions, client: pg.Client): Promise<Due[]> {
   const due = await allDueShards(client, options.intervalMs);
-  return (await listCollections(client)).flatMap(({ name, table }) => {
-    const shards = due.get(name) ?? [];
+  return (await listCollections(client)).flatMap(({ name, table, map }) => {
+    const shards = (due.get(name) ?? []).filter(
+      (shard) => map?.[shard]!.replicas.includes(options.me.name) ?? true,
+    );
     const sinceMs = monotonicMs() - (options.openedMs?.get(name) ?? -Infinity);
     const checksAllNodes = sinceMs >= (options.areAllUp === true ? Infinity : othersEveryMs);
-    const possible = checksAllNodes ? shards : shareOf(shards, options.nodes, options.me.name);
-    return possible.length === 0 ? [] : [{ table, shards }];
+    const possible = checksAllNodes ? shards : shareOf({ shards, map }, options.nodes, options.me.name);
+    return possible.length === 0 ? [] : [{ table, shards, map }];
   });
 }
 
@@ -133,13 +147,11 @@ async function verifySmall(
   { client, due }: { readonly client: pg.Client; readonly due: readonly Due[] },
   signal: AbortSignal,
 ): Promise<{ compared: number; left: Due[] }> {
-  const { nodes, equal } = await compareSmall(
-    options,
-    due.map(({ table }) => table),
-    signal,
-  );
+  const tables = due.flatMap(({ table, map }) => (map === undefined ? table : []));
+  if (tables.length === 0) return { compared: 0, left: [...due] };
+  const { nodes, equal } = await compareSmall(options, tables, signal);
   const complete = nodes.length === options.nodes.length;
-  const mine = (shards: readonly number[]): number[] => shareOf(shards, nodes, options.me.name);
+  const mine = (shards: readonly number[]): number[] => shareOf({ shards }, nodes, options.me.name);
   const done = due.filter(({ table }) => equal.has(table.collection));
   const found = done.flatMap(({ table: { collection }, shards }) =>
     mine(shards).map((shard) => ({ collection, shard, complete, differences: 0 })),
@@ -169,20 +181,22 @@ async function verifySome(
   const all = shardsOf(table);
   const asked = { collection, intervalMs };
   // An earlier collection may have taken long, and this one may have been dropped or replaced meanwhile.
-  if ((await readCollection(client, collection))?.table.shards !== table.shards) return 0;
+  const now = await readCollection(client, collection);
+  if (now?.table.shards !== table.shards) return 0;
+  const nodes = await nodesToAsk(options, client, now);
   openedMs?.set(collection, monotonicMs());
   const report = emptyReport();
   const repair = { kind: 'merge' } as const;
   await using pass = await CollectionPass.open(
-    { ...options, collection, deep: false, repair, mergeOpen: false, silentMs, signal },
+    { ...options, nodes, collection, deep: false, repair, mergeOpen: false, silentMs, signal },
     report,
   );
-  const share = shareOf(all, pass.nodes, me.name);
+  const share = shareOf({ shards: all, map: now.map }, pass.nodes, me.name);
   const shards = await dueShards(client, { ...asked, shards: share, limit: shardsPerPass });
   const home = pass.nodes.find((node) => node.name === me.name);
   if (shards.length > 0 && home !== undefined) {
     const purging = { ...options, collection, home, nodes: pass.nodes, graceMs, logger, signal };
-    const purger = pass.complete ? await Purger.begin(purging) : unreachable;
+    const purger = !pass.complete ? unreachable : nodes === options.nodes ? await Purger.begin(purging) : 0;
     const equal: number[] = [];
     for (const shard of shards)
       if (await compareShard({ ...options, pass, report, client, collection }, shard, signal))
@@ -195,6 +209,26 @@ async function verifySome(
   const [since] = await verifiedSince(client, [{ collection, shards: share }]);
   options.onVerified?.(collection, since!.at);
   return shards.length;
+}
+
+/** Returns `options.nodes` itself if all nodes are needed. */
+async function nodesToAsk(
+  { me, nodes, intervalMs }: ContinuousOptions,
+  client: pg.Client,
+  { name: collection, table, map }: CollectionRow,
+): Promise<readonly ClusterNode[]> {
+  if (map === undefined || table.nonHostWrites === 'accept') return nodes;
+  const peers = new Set(map.flatMap(({ replicas }) => (replicas.includes(me.name) ? replicas : [])));
+  // A comparison needs two nodes, even if there is one replica.
+  if (peers.size < 2) peers.add(nodes.find(({ name }) => name !== me.name)!.name);
+  if (peers.size === nodes.length) return nodes;
+  const share = shareOf({ shards: shardsOf(table), map }, nodes, me.name);
+  const next = await dueShards(client, { collection, intervalMs, shards: share, limit: shardsPerPass });
+  const tombstones = await client.query(
+    `select from ${versionTable(table)} v where v.shard = any ($1) and v.deleted limit 1`,
+    [next],
+  );
+  return tombstones.rowCount === 0 ? nodes.filter(({ name }) => peers.has(name)) : nodes;
 }
 
 /** Returns whether all nodes took part and are equal now. */

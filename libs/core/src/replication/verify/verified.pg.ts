@@ -39,11 +39,21 @@ export async function allDueShards(client: Client, intervalMs: number): Promise<
   return new Map(rows.map(({ name, shards }) => [name, shards]));
 }
 
-/** SQL for WorkChecks: whether a shard of any collection is due, of those that have this remainder. */
-export const anyDueSql = (intervalMs: number, { place, of }: { place: number; of: number }): string =>
-  `exists (select from pgquorum.collection c cross join lateral generate_series(${place}, c.shards - 1, ${of}) s(shard)
+/**
+ * SQL for WorkChecks: whether a shard of any collection is due. With `share`, only those count that this node verifies
+ * while all nodes are up.
+ */
+export function anyDueSql(intervalMs: number, share: { place: number; of: number } | null): string {
+  const isOwn =
+    share === null
+      ? 'coalesce(n.name = any (m.replicas), true)'
+      : `coalesce(m.replicas[1 + s.shard % cardinality(m.replicas)] = n.name, s.shard % ${share.of} = ${share.place})`;
+  return `exists (select from pgquorum.node n, pgquorum.collection c
+    cross join lateral generate_series(0, c.shards - 1) s(shard)
+    left join pgquorum.shard_map m on m.collection = c.name and m.shard = s.shard
     left join pgquorum.verified v on v.collection = c.name and v.shard = s.shard
-    where v.at is null or v.at <= clock_timestamp() - ${intervalMs} * interval '1 millisecond')`;
+    where ${isOwn} and (v.at is null or v.at <= clock_timestamp() - ${intervalMs} * interval '1 millisecond'))`;
+}
 
 export interface Verified {
   readonly collection: string;

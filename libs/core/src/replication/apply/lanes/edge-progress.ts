@@ -14,7 +14,7 @@ export interface ProgressOptions {
   /** How often an idle edge writes its progress. */
   readonly idleProgressMs: number;
   /** Called when everything up to a position is committed. The commit may not be on disk yet. */
-  readonly onHeld: (stream: number, position: bigint) => void;
+  readonly onHeld: (mark: ProgressMark) => void;
 }
 
 export class EdgeProgress {
@@ -67,10 +67,10 @@ export class EdgeProgress {
   /** Call this after `reach` and `count`, when the marks are committed. */
   written(marks: readonly ProgressMark[]): void {
     if (marks.length > 0) this.#writtenMs = monotonicMs();
-    for (const { stream, position, changes } of marks) {
-      this.#uncounted -= changes;
-      this.#pending.delete(stream);
-      this.#options.onHeld(stream, position);
+    for (const mark of marks) {
+      this.#uncounted -= mark.changes;
+      this.#pending.delete(mark.stream);
+      this.#options.onHeld(mark);
     }
   }
 

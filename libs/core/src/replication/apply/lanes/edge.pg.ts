@@ -136,7 +136,7 @@ class RunningEdge {
     this.hard = hard;
     const progress = new EdgeProgress({
       idleProgressMs: options.idleProgressMs,
-      onHeld: (stream, position) => options.flushed.record(stream, position),
+      onHeld: (mark) => options.flushed.record(mark),
     });
     const edge = { progress, lockedTables: new LockedTables(), mayHaveParked: true };
     this.queue = new TransactionQueue({

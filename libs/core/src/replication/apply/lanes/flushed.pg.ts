@@ -5,18 +5,23 @@
 import { pauseTogether } from '../../../platform/loops.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 import { flushSql, waitFlushed } from '../../../postgres/flush.pg.ts';
+import type { ProgressMark } from '../reached.ts';
 
 /** Usually other commits, or the server's WAL writer, flush the WAL within this time. */
 const forceFlushAfterMs = 1000;
 const everyMs = 100;
 /** On an idle node the WAL writer has flushed everything after this time, so one check is enough. */
 const firstPollMs = 500;
+/** While only heartbeats arrive, the pauses grow to this. The origin keeps a little more WAL for it. */
+const idlePollMs = 10_000;
 
 export class FlushedPositions {
   readonly #client: Querying;
   readonly #confirm: (stream: number, position: bigint) => void;
   readonly #held = new Map<number, bigint>();
   #wake: (() => void) | null = null;
+  /** Aborted when changes are applied. */
+  #idle = new AbortController();
 
   constructor(client: Querying, confirm: (stream: number, position: bigint) => void) {
     this.#client = client;
@@ -24,8 +29,9 @@ export class FlushedPositions {
   }
 
   /** Says that everything up to this position is committed. */
-  record(stream: number, position: bigint): void {
+  record({ stream, position, changes }: ProgressMark): void {
     this.#held.set(stream, position);
+    if (changes > 0) this.#idle.abort();
     this.#wake?.();
   }
 
@@ -34,12 +40,17 @@ export class FlushedPositions {
     const woken = () => this.#wake?.();
     signal.addEventListener('abort', woken);
     try {
-      while (!signal.aborted) {
+      for (let pauseMs = firstPollMs; !signal.aborted;) {
         if (this.#held.size === 0) await new Promise<void>((resolve) => (this.#wake = resolve));
         this.#wake = null;
         if (signal.aborted) return;
         await pauseTogether(firstPollMs, signal);
-        if (!signal.aborted) await this.#round(forceFlushAfterMs);
+        if (pauseMs > firstPollMs) await pauseTogether(pauseMs, AbortSignal.any([signal, this.#idle.signal]));
+        const isIdle = !this.#idle.signal.aborted;
+        this.#idle = new AbortController();
+        pauseMs = isIdle ? Math.min(idlePollMs, 1.5 * pauseMs) : firstPollMs;
+        // On an idle node, no other commit would flush the WAL.
+        if (!signal.aborted) await this.#round(isIdle ? 0 : forceFlushAfterMs);
       }
     } finally {
       signal.removeEventListener('abort', woken);
@@ -61,7 +72,7 @@ export class FlushedPositions {
     });
     const { followed, flushed } = rows[0]!;
     // To wait for the synchronous standby, this session must commit something itself.
-    if (followed) await this.#client.query(flushSql);
+    if (followed || (!flushed && withinMs === 0)) await this.#client.query(flushSql);
     else if (!flushed) await waitFlushed(this.#client, { patienceMs: withinMs, everyMs });
     for (const [stream, position] of held) {
       if (this.#held.get(stream) === position) this.#held.delete(stream);
