@@ -57,6 +57,7 @@ export const routes = {
   getThrottle: { method: 'GET', path: '/v1/replication/throttle', repeatable: true },
   setThrottle: { method: 'PUT', path: '/v1/replication/throttle', repeatable: false },
   addReplica: { method: 'POST', path: '/v1/replication/replicas', repeatable: false },
+  resize: { method: 'POST', path: '/v1/replication/resize', repeatable: false },
   removeReplica: { method: 'DELETE', path: '/v1/replication/replicas/{node}', repeatable: false },
   syncReplica: { method: 'POST', path: '/v1/replication/replicas/{node}/sync', repeatable: false },
   verify: { method: 'POST', path: '/v1/verify', repeatable: false },
@@ -302,6 +303,11 @@ export class ReplicationCalls extends Calls {
   /** Adds a node to the running cluster. */
   addReplica(body: Api.NewReplica, options?: CallOptions): Promise<Api.StartedJob> {
     return this.transport.json(requestTo(routes.addReplica, {}, { body }), options);
+  }
+
+  /** Adds or removes several nodes, and moves the shards once. */
+  resize(body: Api.ResizeRequest, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.resize, {}, { body }), options);
   }
 
   /** Copies the states of all keys from all other nodes to a node. */

@@ -123,8 +123,10 @@ export interface CollectionRequest {
   readonly metric?: Metric;
   readonly vectorType?: VectorType;
   readonly shards?: number;
+  /** How many nodes hold each shard. Default: all. */
   readonly replicationFactor?: number;
   readonly partitioning?: { readonly type: 'hash' | 'range'; readonly splitPoints?: readonly string[] };
+  /** What a node does with an SQL write to a shard that it does not hold. Default: `refuse`. */
   readonly nonHostWrites?: 'accept' | 'refuse';
   readonly consistency?: Consistency;
   /** Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`. */
@@ -193,6 +195,8 @@ export interface TenantRequest {
 }
 
 export interface CollectionChange {
+  /** A job then adds or removes replicas. A collection that was on all nodes becomes sharded for good. */
+  readonly replicationFactor?: number;
   readonly consistency?: Consistency;
   readonly conflicts?: ConflictRules;
   /** Replaces the whole index definition. The index is then rebuilt. */
@@ -1167,6 +1171,27 @@ export interface NewReplica {
   readonly zone?: string;
   readonly weight?: number;
   readonly allow?: { readonly sequences?: boolean };
+  /** False: the node joins no replica set, until a resize gives it shards. */
+  readonly takesShards?: boolean;
+}
+
+export interface ResizeRequest {
+  /** Databases that join, in this order. */
+  readonly add?: readonly JoiningNode[];
+  /** Nodes that have joined without shards, and now get their share. */
+  readonly giveShards?: readonly string[];
+  /** Nodes that leave. No node can join in the same call. */
+  readonly remove?: readonly string[];
+}
+
+export interface JoiningNode {
+  readonly name: string;
+  readonly url: string;
+  readonly zone?: string;
+  readonly weight?: number;
+  readonly allow?: { readonly sequences?: boolean };
+  /** False: the node joins no replica set, until a resize gives it shards. */
+  readonly takesShards?: boolean;
 }
 
 export interface RemoveQuery {
@@ -1532,7 +1557,7 @@ export interface RebalanceStep {
   readonly replicas: readonly string[];
   readonly rows: number;
   readonly bytes: number;
-  readonly cause: 'failure' | 'zones' | 'balance';
+  readonly cause: 'failure' | 'zones' | 'sets' | 'balance';
   readonly reason: string;
 }
 

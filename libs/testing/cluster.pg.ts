@@ -237,7 +237,7 @@ export class TestCluster implements AsyncDisposable {
         connectionString: node.url,
         max: 4,
         application_name: 'a user',
-        options: '-c timezone=UTC -c bytea_output=hex',
+        options: '-c timezone=UTC -c bytea_output=hex -c pgquorum.scope=node',
       });
       pool.on('error', () => undefined); // a test may restart the server
       return pool;

@@ -17,6 +17,7 @@ export async function query<R extends object>(
     pool = new pg.Pool({
       connectionString: url,
       application_name: 'a test',
+      options: '-c pgquorum.scope=node', // tests look at single nodes
       max: 20,
       idleTimeoutMillis: 5000,
       allowExitOnIdle: true,

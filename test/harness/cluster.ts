@@ -15,6 +15,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from '@jest/globals';
 import pg from 'pg';
+import { readTopology } from '#core/cluster/control/tables.pg.ts';
+import { peersOf } from '#core/cluster/topology/edges.ts';
+import type { Topology } from '#core/cluster/topology/topology.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
@@ -23,7 +26,7 @@ import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { hasReachedSql } from '#core/replication/apply/reached.ts';
+import { edgesIndexSql, hasAppliedSql } from '#core/replication/apply/reached.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import type { Regions } from '#embedded/regions.ts';
@@ -396,6 +399,11 @@ export class Cluster implements AsyncDisposable {
     return withClient(this.members[0]!.url, (client) => readMap(client, collection));
   }
 
+  /** The topology that the first node has. */
+  topology(): Promise<Topology> {
+    return withClient(this.members[0]!.url, readTopology);
+  }
+
   /** Waits until no gateway reports a problem. */
   async healthy(options?: WaitOptions): Promise<void> {
     for (const [at, { name }] of this.gateways.entries())
@@ -409,31 +417,37 @@ export class Cluster implements AsyncDisposable {
       );
   }
 
-  /** Waits until each node is confirmed, and has complete edges from all others. This needs no gateway. */
+  /** Waits until each node is confirmed, and has complete edges from all its peers. This needs no gateway. */
   async ready(): Promise<void> {
     const sql = `select from pgquorum.node where started = pg_postmaster_start_time()
       and not exists (select from pgquorum.source where state <> 'ready')
-      and (select count(*) from pgquorum.source where log <> 'capture') >= $1`;
+      and (select count(*) from pgquorum.source where log <> 'capture') >= $1
+      and (select count(*) from pgquorum.topology_node where name = any ($2)) = cardinality($2)`;
+    const names = this.members.map(({ name }) => name);
     for (const node of this.members)
-      await eventually(
-        `${node.name} is confirmed, and all its edges are ready`,
-        async () => (await query(node, sql, [this.places.length - 1])).length > 0,
-      );
+      await eventually(`${node.name} is confirmed, and all its edges are ready`, async () => {
+        const peers = peersOf(await withClient(node.url, readTopology), node.name);
+        return (
+          (await query(node, sql, [peers.filter((one) => names.includes(one)).length, names])).length > 0
+        );
+      });
   }
 
-  /** Waits until each node has applied or parked all that the others have committed so far. */
+  /** Waits until each node has applied or parked all that its peers have committed so far. */
   async caughtUp(): Promise<void> {
-    const ends = await this.everywhere<{ number: number; lsn: string }>(
-      `select number, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn from pgquorum.node`,
+    const ends = await this.everywhere<{ number: number; lsn: string; index: number }>(
+      `select number, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn, ${edgesIndexSql} as index
+       from pgquorum.node`,
     );
     // On an idle node, only a heartbeat moves the positions further.
     await this.everywhere('update pgquorum.heartbeat set at = clock_timestamp()');
-    const sql = `select from pgquorum.source s where s.origin = $1 and ${hasReachedSql('s', '$2::bigint')}`;
+    const sql = `select from (values ($1::int, $2::bigint, $3::bigint)) b(origin, position, index)
+      where ${hasAppliedSql('b')}`;
     for (const [at, origin] of this.members.entries())
       for (const target of this.members.filter((node) => node !== origin))
         await eventually(
           `${target.name} has applied the changes of ${origin.name}`,
-          async () => (await query(target, sql, [ends[at]![0]!.number, ends[at]![0]!.lsn])).length > 0,
+          async () => (await query(target, sql, Object.values(ends[at]![0]!))).length > 0,
         );
   }
 

@@ -73,7 +73,14 @@ const layouts = {
   leased: { replicationFactor: 3, shards: 2, writes: 'leased' },
   paired: { replicationFactor: 2, shards: 3 },
   single: { replicationFactor: 1, shards: 4 },
-  searched: { replicationFactor: 2, shards: 3, dimension: 8, metric: 'l2', index: undefined },
+  searched: {
+    replicationFactor: 2,
+    shards: 3,
+    dimension: 8,
+    metric: 'l2',
+    index: undefined,
+    nonHostWrites: 'accept',
+  },
   counted: {
     conflicts: { strategy: 'crdt', crdt: { views: 'g-counter', stock: 'pn-counter', tags: 'or-set' } },
   },

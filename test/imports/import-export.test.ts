@@ -325,7 +325,7 @@ test('an export that broke off goes on behind the last id that came', async () =
 });
 
 test('shards that are on some of the nodes come once, each from one that holds it', async () => {
-  const collection = await fresh({ replicationFactor: 1, shards: 8 });
+  const collection = await fresh({ replicationFactor: 1, shards: 8, nonHostWrites: 'accept' });
   await importLines(gateway, collection, numbered(500).join(''));
   const counts = await Promise.all(
     [0, 1].map(async (node) => (await gateway.sql(node, `select from ${collection}`)).length),

@@ -1,6 +1,8 @@
 /** Checks for any cluster after a run, whatever the workloads were. */
 import { readFileSync } from 'node:fs';
 import { expect } from '@jest/globals';
+import { edgeBetween } from '#core/cluster/topology/edges.ts';
+import type { Topology } from '#core/cluster/topology/topology.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { edgeSlot, logSlot } from '#core/model/names.ts';
 import { eventually } from '#testing/wait.ts';
@@ -63,19 +65,19 @@ export const nothingIsLeft: Checker = ({ cluster }) =>
 export const slotsHaveReaders: Checker = async ({ cluster }) => {
   const nodes = await cluster.everywhere<{ number: NodeNumber }>('select number from pgquorum.node');
   const numbers = nodes.map((rows) => rows[0]!.number);
-  const slotsOf = (origin: NodeNumber): string[] =>
-    cluster.brokers.length > 0
-      ? [logSlot(cluster.name, origin)]
-      : numbers.flatMap((target) => (target === origin ? [] : edgeSlot(cluster.name, origin, target)));
-  const expected = numbers.map((origin) =>
-    slotsOf(origin)
-      .toSorted()
-      .map((name) => ({ name, read: true })),
-  );
+  const expected = (topology: Topology) =>
+    cluster.members.map(({ name }, at) => {
+      const peers = numbers.filter((_, other) => edgeBetween(topology, name, cluster.members[other]!.name));
+      const slots =
+        cluster.brokers.length > 0
+          ? [logSlot(cluster.name, numbers[at]!)]
+          : peers.map((peer) => edgeSlot(cluster.name, numbers[at]!, peer));
+      return slots.toSorted().map((slot) => ({ name: slot, read: true }));
+    });
   const sql = `select slot_name as name, active and wal_status <> 'lost' as read from pg_replication_slots
     where not temporary order by 1`;
   await eventually('the slots are those of their readers', async () => {
-    expect(await cluster.everywhere(sql)).toEqual(expected);
+    expect(await cluster.everywhere(sql)).toEqual(expected(await cluster.topology()));
     return true;
   });
 };

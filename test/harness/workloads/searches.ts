@@ -52,7 +52,7 @@ export const searches: Workload = async (run) => {
   const bySql = ({ choice }: Client): Promise<boolean> =>
     withClient(cluster.nodes[choice.of(founders)]!, async (session) => {
       const id = `new ${written++}`;
-      await session.query('begin');
+      await session.query('set pgquorum.scope = node; begin');
       await session.query(`insert into ${name} values ($1, $2, $3)`, [
         id,
         JSON.stringify(vectorOf(choice)),

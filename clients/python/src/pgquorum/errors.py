@@ -392,6 +392,15 @@ class MembershipBusy(PgquorumError):
     code = "membership_busy"
 
 
+class TooFewSlots(PgquorumError):
+    """A server has too few replication slots or WAL senders. The request would give a node more peers than its
+    server allows, and has changed nothing. The detail names the setting. Raise it and restart that server: pgquorum
+    doctor says how much is needed.
+    """
+
+    code = "too_few_slots"
+
+
 class VectorNotFound(PgquorumError):
     """There is no such vector. Check the id: the vector was never written, or it was deleted. To read a write that
     was made just now, send its token.

@@ -96,7 +96,7 @@ class CollectionDefinition(TypedDict):
     shards: int
     partitioning: NotRequired[CollectionDefinitionPartitioning]
     replicationFactor: NotRequired[int]
-    nonHostWrites: NotRequired[Literal["refuse"]]
+    nonHostWrites: NotRequired[Literal["accept"]]
     consistency: NotRequired[Consistency]
     coordinator: NotRequired[Literal["primary"]]
     readOnly: NotRequired[Literal[True]]
@@ -244,8 +244,10 @@ class CollectionRequest(TypedDict):
     vectorType: NotRequired[VectorType]
     shards: NotRequired[int]
     replicationFactor: NotRequired[int]
+    """How many nodes hold each shard. Default: all."""
     partitioning: NotRequired[CollectionRequestPartitioning]
     nonHostWrites: NotRequired[Literal["accept", "refuse"]]
+    """What a node does with an SQL write to a shard that it does not hold. Default: `refuse`."""
     consistency: NotRequired[Consistency]
     coordinator: NotRequired[Literal["nearest", "primary"]]
     """Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`."""
@@ -267,6 +269,8 @@ class CollectionRequest(TypedDict):
 
 @final
 class CollectionChange(TypedDict):
+    replicationFactor: NotRequired[int]
+    """A job then adds or removes replicas. A collection that was on all nodes becomes sharded for good."""
     consistency: NotRequired[Consistency]
     conflicts: NotRequired[ConflictRules]
     index: NotRequired[IndexRequest]
@@ -579,7 +583,7 @@ class ItemProblem(TypedDict):
         "schema_change_refused", "pg_upgrade_refused", "uninstall_refused", "uninstalled", "table_busy",
         "resolver_missing", "models_not_extended", "crdt_field_fixed", "dimension_not_indexable", "not_supported",
         "node_not_found", "node_exists", "node_reachable", "node_answers", "node_removed", "discovery_failed",
-        "last_node", "rebalance_running", "membership_busy", "vector_not_found", "invalid_vector",
+        "last_node", "rebalance_running", "membership_busy", "too_few_slots", "vector_not_found", "invalid_vector",
         "dimension_mismatch", "invalid_key", "invalid_metadata", "duplicate_key", "consistency_not_met",
         "invalid_token", "not_yet_visible", "constraint_violated", "version_mismatch", "idempotency_key_reused",
         "model_unknown", "model_required", "model_outdated", "crdt_unknown_field", "crdt_wrong_operation",
@@ -1448,6 +1452,29 @@ class NewReplica(TypedDict):
     zone: NotRequired[str]
     weight: NotRequired[float]
     allow: NotRequired[NewReplicaAllow]
+    takesShards: NotRequired[bool]
+    """False: the node joins no replica set, until a resize gives it shards."""
+
+
+@final
+class JoiningNode(TypedDict):
+    name: str
+    url: str
+    zone: NotRequired[str]
+    weight: NotRequired[float]
+    allow: NotRequired[NewReplicaAllow]
+    takesShards: NotRequired[bool]
+    """False: the node joins no replica set, until a resize gives it shards."""
+
+
+@final
+class ResizeRequest(TypedDict):
+    add: NotRequired[Sequence[JoiningNode]]
+    """Databases that join, in this order."""
+    giveShards: NotRequired[Sequence[str]]
+    """Nodes that have joined without shards, and now get their share."""
+    remove: NotRequired[Sequence[str]]
+    """Nodes that leave. No node can join in the same call."""
 
 
 @final
@@ -1840,7 +1867,7 @@ RebalanceStep = TypedDict(
         "replicas": Sequence[str],
         "rows": int,
         "bytes": int,
-        "cause": Literal["failure", "zones", "balance"],
+        "cause": Literal["failure", "zones", "sets", "balance"],
         "reason": str,
     },
 )

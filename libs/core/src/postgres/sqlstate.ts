@@ -93,6 +93,7 @@ const conditions = {
   stale_shard_map: ['PQ020', 'operator'],
   shard_elsewhere: ['PQ021', 'operator'],
   writer_elsewhere: ['PQ022', 'operator'],
+  only_a_part: ['PQ023', 'operator'],
   untrusted_trigger: ['PQ030', 'operator'],
   too_many_conflicts: ['PQ031', 'operator'],
   fenced: ['PQ040', 'operator'],

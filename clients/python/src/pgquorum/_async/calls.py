@@ -65,6 +65,9 @@ class AsyncCollectionsCalls(AsyncCalls):
         """Creates a collection on every node. A node that is down gets it when it is back.
 
         Args:
+            replication_factor: How many nodes hold each shard. Default: all.
+            non_host_writes: What a node does with an SQL write to a shard that it does not hold. Default:
+                `refuse`.
             coordinator: Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default:
                 `nearest`.
             writes: `leased`: each shard has one node that writes it.
@@ -106,6 +109,7 @@ class AsyncCollectionsCalls(AsyncCalls):
         self,
         name: str,
         *,
+        replication_factor: int | None = None,
         consistency: api.Consistency | None = None,
         conflicts: api.ConflictRules | None = None,
         index: api.IndexRequest | None = None,
@@ -120,6 +124,8 @@ class AsyncCollectionsCalls(AsyncCalls):
         """Changes the definition of a collection on all nodes. A job builds the indexes.
 
         Args:
+            replication_factor: A job then adds or removes replicas. A collection that was on all nodes becomes
+                sharded for good.
             index: Replaces the whole index definition. The index is then rebuilt.
             quantization: The vector index is then rebuilt.
             metadata_index: An index on the metadata, for filters.
@@ -135,6 +141,7 @@ class AsyncCollectionsCalls(AsyncCalls):
             "/v1/collections/{name}",
             params={"name": name},
             body={
+                "replicationFactor": replication_factor,
                 "consistency": consistency,
                 "conflicts": conflicts,
                 "index": index,
@@ -1431,12 +1438,45 @@ class AsyncReplicationCalls(AsyncCalls):
         zone: str | None = None,
         weight: float | None = None,
         allow: api.NewReplicaAllow | None = None,
+        takes_shards: bool | None = None,
     ) -> api.StartedJob:
-        """Adds a node to the running cluster."""
+        """Adds a node to the running cluster.
+
+        Args:
+            takes_shards: False: the node joins no replica set, until a resize gives it shards.
+        """
         request = Request(
             "POST",
             "/v1/replication/replicas",
-            body={"name": name, "url": url, "zone": zone, "weight": weight, "allow": allow},
+            body={
+                "name": name,
+                "url": url,
+                "zone": zone,
+                "weight": weight,
+                "allow": allow,
+                "takesShards": takes_shards,
+            },
+        )
+        return cast(api.StartedJob, await self._transport.json(request))
+
+    async def resize(
+        self,
+        *,
+        add: Sequence[api.JoiningNode] | None = None,
+        give_shards: Sequence[str] | None = None,
+        remove: Sequence[str] | None = None,
+    ) -> api.StartedJob:
+        """Adds or removes several nodes, and moves the shards once.
+
+        Args:
+            add: Databases that join, in this order.
+            give_shards: Nodes that have joined without shards, and now get their share.
+            remove: Nodes that leave. No node can join in the same call.
+        """
+        request = Request(
+            "POST",
+            "/v1/replication/resize",
+            body={"add": add, "giveShards": give_shards, "remove": remove},
         )
         return cast(api.StartedJob, await self._transport.json(request))
 

@@ -57,11 +57,11 @@ const evidenceSql = `select u.id,
 export const readEvidence = async (client: Client, ids: readonly string[]): Promise<Evidence[]> =>
   (await client.query<Evidence>(evidenceSql, [ids])).rows;
 
-/** Only the nodes and the collections. */
+/** Only the nodes, their edges and the collections. */
 export async function readPlacement(client: Client): Promise<Topology> {
   const { rows } = await client.query<TopologyPart>(
     `select p.kind, p.name, p.value from pgquorum.topology_part p
-     where p.kind in ('nodes', 'liveness', 'collections')`,
+     where p.kind in ('nodes', 'liveness', 'collections', 'edges')`,
   );
   return topologyOf(0, rows);
 }
