@@ -51,7 +51,7 @@ async function concurrently(first: string, second: string, [one, other] = [0, 1]
   const client = new pg.Client(gateway.nodes[one]!.url);
   await client.connect();
   try {
-    await client.query(`begin; ${first}`);
+    await client.query(`set pgquorum.scope = node; begin; ${first}`);
     await gateway.sql(other, second);
     await client.query('commit');
   } finally {

@@ -62,7 +62,8 @@ test('who may only connect holds up no write and no loop with advisory locks', a
   const own = await cluster.client(0);
   await own.query(`set lock_timeout = 5000; set statement_timeout = 5000`);
   await own.query(
-    `begin; select pgquorum.check_members(array['n1']); select pgquorum.check_shards('docs', array[1, 2], array[1, 1])`,
+    `begin; select pgquorum.check_members('docs', array['n1']);
+     select pgquorum.check_shards('docs', array[1, 2], array[1, 1])`,
   );
   await own.query('commit');
   await own.query(`begin; select pgquorum.take_shard_lock(pgquorum.shard_lock_key('docs', 1)); commit`);

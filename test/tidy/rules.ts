@@ -24,7 +24,8 @@ const pureFiles = [
   /^libs\/core\/src\/collections\/(definition|writers|conflict-rules)\.ts$/,
   /^libs\/core\/src\/(postgres\/(identifier|cluster-node)|platform\/(wrapped|backoff)|jobs\/job)\.ts$/,
 ];
-const isPure = (path: string): boolean => !isTest(path) && pureFiles.some((one) => one.test(path));
+const isPure = (path: string): boolean =>
+  !isTest(path) && !isTesting(path) && pureFiles.some((one) => one.test(path));
 const isTesting = (path: string): boolean => path.startsWith('libs/testing/') || path.endsWith('.testing.ts');
 
 /** Packages and Node modules that only compute. */

@@ -137,17 +137,8 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
       const raised = higherHorizons(topology.horizons.get(name) ?? {}, command.horizons);
       return { ...topology, horizons: withEntry(topology.horizons, name, raised) };
     }
-    case 'note-liveness': {
-      const { name, state } = command;
-      const node = nodeNamed(topology, name);
-      if (node === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
-      const key = String(node.member);
-      const before = topology.liveness.get(key);
-      const was = before?.state ?? 'up';
-      if (was === state) return topology;
-      if (was !== (command.was ?? was)) throw new PgquorumError('version_mismatch', `node ${name} is ${was}`);
-      return { ...topology, liveness: withEntry(topology.liveness, key, changedLiveness(before, state, at)) };
-    }
+    case 'note-liveness':
+      return withLiveness(topology, command, at);
     case 'transfer-leadership': {
       const node = nodeNamed(topology, command.name);
       if (node === undefined) throw new PgquorumError('node_not_found', `node ${command.name}`);
@@ -170,6 +161,22 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
     default:
       return withNodes(topology, changedNodes(topology, command), index);
   }
+}
+
+function withLiveness(
+  topology: Topology,
+  command: Extract<TopologyCommand, { kind: 'note-liveness' }>,
+  at: string,
+): Topology {
+  const { name, state } = command;
+  const node = nodeNamed(topology, name);
+  if (node === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
+  const key = String(node.member);
+  const before = topology.liveness.get(key);
+  const was = before?.state ?? 'up';
+  if (was === state) return topology;
+  if (was !== (command.was ?? was)) throw new PgquorumError('version_mismatch', `node ${name} is ${was}`);
+  return { ...topology, liveness: withEntry(topology.liveness, key, changedLiveness(before, state, at)) };
 }
 
 function withNodes(topology: Topology, changed: readonly TopologyNode[], index: number): Topology {

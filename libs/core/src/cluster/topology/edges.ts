@@ -9,7 +9,6 @@
  * A proposer opens edges ahead of the command that needs them, so that nothing has to be copied over them. The leader
  * closes those that are no longer needed, after their logs are applied (cluster/edges/edges.ts).
  */
-import { isDeepStrictEqual } from 'node:util';
 import type { EdgeKind } from '../../model/names.ts';
 import { everyHolder } from '../../model/shards/entry.ts';
 import { schemaChangesOf } from './schema-changes.ts';
@@ -115,7 +114,7 @@ export function withEdges(
       for (const [a, b] of [nodes, nodes.toReversed()]) peers.get(a)!.set(b!, edge);
   const parts = [...peers].flatMap(([name, own]): [string, NodeEdges][] => {
     const [before, after] = [topology.edges.get(name), Object.fromEntries(own)];
-    if (!isDeepStrictEqual(before?.peers ?? {}, after)) return [[name, { index, peers: after }]];
+    if (!sameJson(before?.peers ?? {}, after)) return [[name, { index, peers: after }]];
     return before === undefined ? [] : [[name, before]];
   });
   return { ...topology, edges: new Map(parts) };

@@ -2,7 +2,6 @@
  * The replica sets of the topology (model/placement/sets.ts), and which nodes they give a shard. There is one list of
  * sets for each replication factor that a collection has. Pure.
  */
-import { isDeepStrictEqual } from 'node:util';
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import type { Placement } from '../../model/placement/placement.ts';
 import { makePlacement, replicasOf } from '../../model/placement/replicas.ts';
@@ -33,7 +32,7 @@ export function withSets(topology: Topology): Topology {
   const sets = [...factorsOf(topology)].map((factor) => {
     const [before, after] = [topology.sets.get(String(factor)), setsOf(topology, factor)];
     // Parts that stay the same object are not stored again.
-    return [String(factor), isDeepStrictEqual(before, after) ? before! : after] as const;
+    return [String(factor), sameJson(before, after) ? before! : after] as const;
   });
   return { ...topology, sets: new Map(sets) };
 }

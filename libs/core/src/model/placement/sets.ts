@@ -1,10 +1,11 @@
 /**
- * Divides the nodes into replica sets. All replicas of a shard lie in one set, so a node exchanges changes only with the
- * few others of its set, however large the cluster is. Pure and deterministic: the Raft state machine calls it.
+ * Divides the nodes into replica sets. All replicas of a shard lie in one set, so a node exchanges changes only with
+ * the few others of its set, however large the cluster is. Pure and deterministic: the Raft state machine calls it.
  *
  * A set has as many nodes as the replication factor. Nodes that are left over make some sets larger, and each shard of
  * such a set is on some of its nodes. A set that has lost a node keeps the vacant place and its weight. Its shards
- * borrow a node of the next set until a new node takes the place. So no other shard moves while the cluster is degraded.
+ * borrow a node of the next set until a new node takes the place. So no other shard moves while the cluster is
+ * degraded.
  *
  * Zones come first: there are only as many sets as can each be spread like the whole cluster.
  */

@@ -47,7 +47,7 @@ export interface DirectLoadOptions {
 const roundTripMsMax = 20;
 
 /** The members stay the same until the batch is committed. A new stream of changes begins only after that. */
-const readersSql = `select pgquorum.check_members($1), exists (select from pg_replication_slots s
+const readersSql = `select pgquorum.check_members($1, $2), exists (select from pg_replication_slots s
   where s.database = current_database() and s.slot_name like '%\\_changes') as "hasStreams"`;
 
 /** The fastest of many round trips decides, because a busy process makes most of them look long. */
@@ -85,7 +85,7 @@ export async function openDirectLoad(
   );
   const names = [node, ...others].map(({ name }) => name).toSorted();
   return async (batch) => {
-    const isOnlyForNodes = await client.query<{ hasStreams: boolean }>(readersSql, [names]).then(
+    const isOnlyForNodes = await client.query<{ hasStreams: boolean }>(readersSql, [collection, names]).then(
       ({ rows }) => !rows[0]!.hasStreams,
       (cause: unknown) => {
         if (!isKind(cause, 'stale-map')) throw cause;

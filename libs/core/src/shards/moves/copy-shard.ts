@@ -7,11 +7,11 @@
  * taken on each origin now. A source may be used only when it has applied everything up to the barriers of all origins,
  * and has no parked changes of the collection.
  *
- * The origins are the holders of the shard, also the former ones. If one cannot be reached, the copy waits until the leader has declared it down. Then the
- * target records that it has missed changes of that origin, and copies them when the origin is back
- * (docs/internals/decisions.md, "Shards"). A node that is lost forever is retired, and then it does not count. A source
- * may lack changes that became dead letters, or that were lost because its triggers did not run. The verification finds
- * these, because it merges what any replica has.
+ * The origins are the holders of the shard, also the former ones. If one cannot be reached, the copy waits until the
+ * leader has declared it down. Then the target records that it has missed changes of that origin, and copies them when
+ * the origin is back (docs/internals/decisions.md, "Shards"). A node that is lost forever is retired, and then it does
+ * not count. A source may lack changes that became dead letters, or that were lost because its triggers did not run.
+ * The verification finds these, because it merges what any replica has.
  */
 import type { KeyTexts } from '../../model/changes/change.ts';
 import { everyHolder, type ShardEntry } from '../../model/shards/entry.ts';
