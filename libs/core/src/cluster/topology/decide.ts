@@ -165,7 +165,7 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
 
 function withLiveness(
   topology: Topology,
-  command: Extract<TopologyCommand, { kind: 'note-liveness' }>,
+  command: Extract<Command, { kind: 'note-liveness' }>,
   at: string,
 ): Topology {
   const { name, state } = command;

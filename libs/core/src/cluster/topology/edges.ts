@@ -10,6 +10,7 @@
  * closes those that are no longer needed, after their logs are applied (cluster/edges/edges.ts).
  */
 import type { EdgeKind } from '../../model/names.ts';
+import { sameJson } from '../../model/same-json.ts';
 import { everyHolder } from '../../model/shards/entry.ts';
 import { schemaChangesOf } from './schema-changes.ts';
 import {

@@ -6,6 +6,7 @@ import type { CollectionDefinition } from '../../collections/definition.ts';
 import type { Placement } from '../../model/placement/placement.ts';
 import { makePlacement, replicasOf } from '../../model/placement/replicas.ts';
 import { arrangeSets, lenderOf, type ReplicaSet } from '../../model/placement/sets.ts';
+import { sameJson } from '../../model/same-json.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { PlacementSettings } from './shard-placement.ts';
 import { presentNodes, type NodeTopology, type Topology, type TopologyNode } from './topology.ts';

@@ -14,6 +14,7 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { covers, type Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type NodeNumber } from '../clocks/dot.ts';
+import { sameJson } from '../same-json.ts';
 import type { SeenBy } from './dots.ts';
 import { emptyIncarnation, mergeIncarnations, type Incarnation } from './incarnation.ts';
 import { unlessEmpty } from './entries.ts';
@@ -121,14 +122,3 @@ export function uncovered(state: CrdtState, clock: Clock): Dot[] {
 
 /** Whether two states are equal. The order of keys in the JSON does not matter. */
 export const sameCrdt = (a: CrdtState, b: CrdtState): boolean => sameJson(livesOf(a), livesOf(b));
-
-function sameJson(a: unknown, b: unknown): boolean {
-  if (a === b) return true;
-  if (typeof a !== 'object' || typeof b !== 'object' || a === null || b === null) return false;
-  if (Array.isArray(a) !== Array.isArray(b)) return false;
-  const keys = Object.keys(a);
-  return (
-    keys.length === Object.keys(b).length &&
-    keys.every((key) => Object.hasOwn(b, key) && sameJson(a[key as never], b[key as never]))
-  );
-}
