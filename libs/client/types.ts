@@ -1321,6 +1321,8 @@ export interface Topology {
   readonly term: number;
   readonly since: string | null;
   readonly nodes: readonly TopologyNode[];
+  /** All replicas of a shard lie in one set. Each replication factor that is in use has its own sets. */
+  readonly sets: readonly ReplicaSet[];
   readonly collections: readonly TopologyCollection[];
 }
 
@@ -1343,6 +1345,22 @@ export interface TopologyNode {
   readonly index: number | null;
   /** How far it is behind its slowest peer. Null for a witness. */
   readonly lagMs: number | null;
+  /** False if it is a witness, has joined without shards, or gives them up. */
+  readonly takesShards: boolean;
+  /** The nodes with which it exchanges changes. */
+  readonly peers: readonly Peer[];
+}
+
+export interface Peer {
+  readonly name: string;
+  /** A thin edge leaves out the sharded collections. */
+  readonly kind: 'full' | 'thin';
+}
+
+export interface ReplicaSet {
+  readonly name: string;
+  readonly replicationFactor: number;
+  readonly nodes: readonly string[];
 }
 
 export interface TopologyCollection {
@@ -1975,6 +1993,8 @@ export interface Overview {
   readonly collections: number | null;
   /** With the witnesses. */
   readonly nodes: readonly OverviewNode[];
+  /** All replicas of a shard lie in one set. Each replication factor that is in use has its own sets. */
+  readonly sets: readonly ReplicaSet[];
   readonly edges: readonly OverviewEdge[];
 }
 

@@ -1,7 +1,8 @@
-/** The three nodes of `npm start`. Finds or creates them, restarts them when they crash, and stops them together. */
+/** The nodes of `npm start`. Finds or creates them, restarts them when they crash, and stops them together. */
 import { join } from 'node:path';
 import { backoffMs } from '#core/platform/backoff.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
 import { serverAccount } from './account.ts';
 import type { EmbeddedNodeView, NodeRequest } from './channel.ts';
@@ -10,10 +11,26 @@ import { writeDumpProgram } from './docker.ts';
 import type { Installation, Origin } from './installation.ts';
 import { EmbeddedNode, majorOfData } from './node.pg.ts';
 
-const places = [1, 2, 3].map((number) => ({ name: `n${number}`, zone: `z${number}` }));
+const zones = 3;
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };
 
+/** The zones take turns. A folder never has fewer nodes than before, because these may hold shards. */
+function placesIn(nodesFolder: string, count: number | undefined): { name: string; zone: string }[] {
+  let known = zones;
+  while (majorOfData(nodesFolder, `n${known + 1}`) !== undefined) known += 1;
+  if (count !== undefined && count < known)
+    throw new PgquorumError(
+      'invalid_request',
+      `the data folder has ${known} nodes: start it without --nodes, and take nodes out with pgquorum nodes resize`,
+    );
+  return Array.from({ length: count ?? known }, (_, at) => ({
+    name: `n${at + 1}`,
+    zone: `z${(at % zones) + 1}`,
+  }));
+}
+
 export interface ClusterOptions extends ChoiceOptions {
+  readonly count?: number | undefined;
   /** Called when a node starts or ends, with the pids of all running nodes. */
   readonly onChange: (pids: readonly number[]) => void;
 }
@@ -45,6 +62,7 @@ export class EmbeddedCluster {
   async start(): Promise<void> {
     const { folder, print, signal } = this.#options;
     const nodesFolder = join(folder.serverFolder, 'nodes');
+    const places = placesIn(nodesFolder, this.#options.count);
     const majors = places.map(({ name }) => majorOfData(nodesFolder, name));
     const installation = await choosePostgres(
       this.#options,

@@ -73,6 +73,10 @@ export class Regions<Node extends Located = Located> implements AsyncDisposable 
     return [...this.#regions.values()].includes(region);
   }
 
+  regionOf(node: string): string | undefined {
+    return this.#regions.get(node);
+  }
+
   /** Returns all nodes, with the addresses that a process of this region must use. */
   seenFrom(region: string): Node[] {
     return this.#nodes.map((node) => ({

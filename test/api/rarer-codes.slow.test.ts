@@ -83,7 +83,7 @@ test('a second cluster in one data folder', async () => {
   const lock = tryLock(openDataFolder(path, undefined, print).lockFile);
   process.env['PGQUORUM_DATA_DIR'] = path;
   try {
-    await expect(up()).rejects.toMatchObject({ code: 'already_running' });
+    await expect(up({ nodes: undefined, isJson: false })).rejects.toMatchObject({ code: 'already_running' });
   } finally {
     delete process.env['PGQUORUM_DATA_DIR'];
     if (isHeld(lock)) lock.release();

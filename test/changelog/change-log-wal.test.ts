@@ -1,3 +1,4 @@
+import { publicationsIdSql } from '#core/changelog/wal/publication.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
@@ -27,7 +28,7 @@ async function openWalLog(): Promise<ChangeLogHarness> {
     );
     return BigInt(made!.position);
   };
-  const [publication] = await cluster.query<{ oid: number }>(0, `select oid from pg_publication`);
+  const [publication] = await cluster.query<{ id: number }>(0, `select ${publicationsIdSql} as id`);
   const beginning = await makeSlot();
   const writer = await cluster.client(0);
   let writes = 0;
@@ -53,7 +54,7 @@ async function openWalLog(): Promise<ChangeLogHarness> {
         node: node!.address,
         origin: node!.number,
         slot,
-        publication: publication!.oid,
+        publication: publication!.id,
         transactionBytesMax,
         aheadBytesMax,
       }),

@@ -11,6 +11,7 @@ import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { untilHealthy } from '../health/health-fixture.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { describeInBrowser } from './browser.ts';
+import type { Overview } from '../../libs/client/index.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const size = isLong ? { nodes: 7, collections: 100 } : { nodes: 3, collections: 6 };
@@ -125,6 +126,35 @@ describeInBrowser('the overview', (open) => {
     expect((await asked).status()).toBe(200);
     await page.getByRole('radio', { name: 'Table' }).check();
     await page.getByRole('table', { name: 'Edges' }).getByRole('row', { name: 'n2 to n1 Active' }).waitFor();
+  });
+
+  // The gateway's answer is multiplied, because 24 servers would starve the machine.
+  test.each([8, 0])('24 nodes in %i replica sets are readable', async (count) => {
+    const { page, checkLook } = await open(urlOf(gateway));
+    const real = (await gateway.send('GET', '/v1/overview')).body as Overview;
+    const nodes = Array.from({ length: 24 }, (_, at) => ({ ...real.nodes[at % 3]!, name: `n${at + 1}` }));
+    const names = nodes.map(({ name }) => name);
+    const sets = Array.from({ length: count }, (_, at) => ({
+      name: `s${at + 1}`,
+      replicationFactor: 3,
+      nodes: names.slice(3 * at, 3 * at + 3),
+    }));
+    const edges = (count === 0 ? [names] : sets.map((set) => set.nodes)).flatMap((peers) =>
+      peers.flatMap((from) => peers.flatMap((to) => (from === to ? [] : { ...real.edges[0]!, from, to }))),
+    );
+    await page.route('**/v1/overview', (route) => route.fulfill({ json: { ...real, nodes, sets, edges } }));
+    await drawing(page, /n24 in z3/).waitFor();
+    const card = page.getByRole('region', { name: 'Cluster' });
+    expect(await card.getByRole('figure').count()).toBe(count);
+    expect(await card.locator('.lane').count()).toBe(6 * count);
+    const boxes = await Promise.all(
+      (await card.locator('.node .body').all()).map((one) => one.boundingBox()),
+    );
+    const overlaps = boxes.filter((a) =>
+      boxes.some((b) => a !== b && Math.abs(a!.x - b!.x) < a!.width && Math.abs(a!.y - b!.y) < a!.height),
+    );
+    expect([boxes.length, overlaps]).toEqual([24, []]);
+    await checkLook(`overview-24-nodes-${count}-sets`);
   });
 
   test('an outage is shown as it happens, and so is its end', async () => {

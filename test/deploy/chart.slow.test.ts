@@ -4,8 +4,10 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { beforeAll, describe, expect, test } from '@jest/globals';
 import { parse } from 'yaml';
+import { peersWith } from '#core/membership/preflight/preflight.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { pythonWith } from '#testing/python-packages.ts';
+import { needOnPage } from '../postgres/footprint-page.ts';
 import {
   alertsIn,
   available,
@@ -116,6 +118,22 @@ test('the chart has the version of the package', () => {
       'livenesProbe',
     );
     await expect(validate([JSON.parse(misspelled) as object], '1.37')).rejects.toThrow('livenesProbe');
+  });
+
+  test.each([3, 'all'] as const)('says what each of 12 nodes needs with the factor %s', async (factor) => {
+    const nodes = Array.from({ length: 12 }, (_, at) => ({
+      name: `n${at}`,
+      urlSecret: { name: 's', key: 'k' },
+    }));
+    const settings = factor === 'all' ? {} : { PGQUORUM_REPLICATION_FACTOR: factor };
+    const input = JSON.stringify({ image: { repository: 'example/pgquorum' }, nodes, settings });
+    const notes = await outputOf('helm', ['install', 'x', '--dry-run=client', ...chartArguments], { input });
+    const need = (words: string) => needOnPage(words, peersWith(12, factor) + 1);
+    expect([...notes.matchAll(/^ {2}max_\w+ +(\d+)$/gm)].map(([, figure]) => Number(figure))).toEqual([
+      need('replication slots'),
+      need('replication origins'),
+      need('connections of all') + 2 * need('connections of each'),
+    ]);
   });
 
   test('has replicators for each node, and a budget for each pair', () => {

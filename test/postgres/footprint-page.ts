@@ -27,23 +27,20 @@ export const namesOnPage = (heading: string): string[] =>
 
 export const functionsOnPage = (): string[] => codeIn(section('Functions').replaceAll(/^These .*$/gm, ''));
 
-/** Computes a formula such as `2 × (n - 1) + 4`. */
-function compute(formula: string, nodes: number): number {
-  const terms = formula
-    .replaceAll('(n - 1)', String(nodes - 1))
-    .replaceAll('n', String(nodes))
-    .split(' + ');
+/** Computes a formula such as `2 × p + 4`. */
+function compute(formula: string, peers: number): number {
+  const terms = formula.replaceAll('p', String(peers)).split(' + ');
   const product = (term: string): number => term.split(' × ').reduce((all, one) => all * Number(one), 1);
   return terms.reduce((sum, term) => sum + product(term), 0);
 }
 
-/** The rows of "What a node needs". `figures` are for 3, 6 and 12 nodes. */
+/** The rows of "What a node needs". `figures` are for 2, 5 and 11 peers. */
 export const needsOnPage = rowsOf('What a node needs').map(([what, formula, ...figures]) => ({
   what: what!,
-  with: (nodes: number) => compute(formula!, nodes),
+  with: (peers: number) => compute(formula!, peers),
   figures: figures.map(Number),
 }));
 
-/** The value of the formula in the row that begins with these words. */
+/** The value of the formula in the row that begins with these words, if all nodes are peers. */
 export const needOnPage = (words: string, nodes: number): number =>
-  needsOnPage.find(({ what }) => what.startsWith(words))!.with(nodes);
+  needsOnPage.find(({ what }) => what.startsWith(words))!.with(nodes - 1);

@@ -78,7 +78,7 @@ beforeAll(async () => {
     },
   });
   for (const node of servers.nodes)
-    await query(node, 'drop publication pgquorum; drop schema pgquorum cascade');
+    await query(node, 'drop publication pgquorum, pgquorum_thin; drop schema pgquorum cascade');
   founders = servers.nodes.slice(0, 3);
   objectsBefore = await objectsOf(founders[0]!);
   const env = { PGQUORUM_BACKUP_TARGET: join(servers.folder, 'backups'), PGQUORUM_PG_BIN: pgBin };

@@ -77,6 +77,14 @@ const commands: readonly Command[] = [
     replicas: ['a'],
     next: ['b'],
   },
+  ...(['hold-shards', 'release-shards'] as const).map((kind) => ({
+    kind,
+    name: 'a',
+    shards: [{ collection: 'docs', shard: 1 as ShardNumber, epoch: 1 }],
+  })),
+  { kind: 'open-edges', edges: [{ nodes: ['a', 'b'], kind: 'full' }] },
+  { kind: 'close-edges', edges: [{ nodes: ['a', 'b'], kind: 'full' }] },
+  { kind: 'place-nodes', names: ['b'], from: null, to: 'asked' },
   { kind: 'change-collections', commands: [create('old'), create('other')] },
   {
     kind: 'drop-collection',

@@ -102,6 +102,14 @@ function readJson(given: string): unknown {
   return value;
 }
 
+/** `name=value`, where the value may be `@file`. */
+export function readPair(given: string): readonly [name: string, value: string] {
+  const [, name, value] = /^([^=:/]+)=(.+)$/s.exec(given) ?? [];
+  if (name === undefined || value === undefined)
+    throw new Error("write the node's name, then =, then the value");
+  return [name, readIndirect(value)];
+}
+
 /** JSON, or `@file`. Numbers keep their digits. Only the gateway checks that it has the type. */
 export const json = <Value>(about: string): Optional<Value> => ({
   about,

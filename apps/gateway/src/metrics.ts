@@ -1,6 +1,7 @@
 /** The gateway's metrics. Values from the databases are read when somebody asks for the metrics. */
 import type { SecondRead } from '#core/cluster/nodes/first-answer.ts';
 import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { peersOf } from '#core/cluster/topology/edges.ts';
 import type { TransactionEnd } from '#core/data/transactions/coordinator.ts';
 import { HealthMetrics } from '#core/health/problems/metrics.ts';
 import type { ClusterStatus, StatusBoard } from '#core/health/status.pg.ts';
@@ -132,12 +133,20 @@ export class GatewayMetrics {
       labelNames: ['node', 'state'],
       registers: [this.registry],
     });
+    const peers = new Gauge({
+      name: 'pgquorum_peers',
+      help: 'The nodes with which a node exchanges changes. Each costs it a slot and connections.',
+      labelNames: ['node'],
+      registers: [this.registry],
+    });
     this.#refresh = async (): Promise<void> => {
       const [status, examined] = await Promise.all([board.read(), board.health()]);
       state.show(status);
       health.show(examined, nodes.clusterVersion);
       pool.reset();
       breaker.reset();
+      peers.reset();
+      for (const { name } of nodes.all) peers.set({ node: name }, peersOf(nodes.topology, name).length);
       for (const node of nodes.all) breaker.set({ node: node.name, state: node.breaker }, 1);
       for (const { name, pool: connections, connections: all } of nodes.all) {
         pool.set({ node: name, state: 'idle' }, connections.idleCount);

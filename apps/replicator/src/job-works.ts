@@ -45,7 +45,15 @@ export function shardSettings({ settings, paces, logger }: Replication): ShardJo
 export function jobWorks(r: Replication): JobWorks {
   const { settings, log, paces, logger } = r;
   const { cluster, clockDriftMaxMs, connectionsPerNode, openTransactionsMax, applyLanes } = settings;
-  const needs = { cluster, log, clockDriftMaxMs, connectionsPerNode, openTransactionsMax, applyLanes };
+  const needs = {
+    cluster,
+    log,
+    clockDriftMaxMs,
+    connectionsPerNode,
+    openTransactionsMax,
+    applyLanes,
+    replicationFactor: settings.replicationFactor,
+  };
   const shards = shardSettings(r);
   const rows = changeRowsWork({
     settings,

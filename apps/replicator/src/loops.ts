@@ -231,7 +231,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   {
     name: 'rebalance',
     everyMs: 2000,
-    does: 'while the node leads: closes unneeded edges, adds missing replicas, and plans a rebalance when the nodes have changed',
+    does: 'while the node leads: closes unneeded edges, adds missing replicas, and plans rebalances',
     run: rebalanceShards,
   },
   {

@@ -188,3 +188,16 @@ spec:
       {{- end }}
 {{- end }}
 {{- end -}}
+
+{{/* What each database needs, by the formulas of docs/operating/footprint.md. */}}
+{{- define "pgquorum.needs" -}}
+{{- $nodes := 0 -}}
+{{- range .Values.nodes }}{{ if not .witness }}{{ $nodes = add1 $nodes }}{{ end }}{{ end -}}
+{{- $factor := int (.Values.settings.PGQUORUM_REPLICATION_FACTOR | default $nodes) | max 1 -}}
+{{- $peers := sub (min $nodes (add (mul 2 $factor) (mod $nodes $factor))) 1 -}}
+A node has up to {{ $peers }} peers. With the default settings, and apart from your own use, each database needs:
+
+  max_wal_senders        {{ add $peers 2 }}
+  max_replication_slots  {{ add (mul 2 $peers) 4 }}
+  max_connections        {{ add 18 (mul 12 $peers) (mul 12 .Values.gateway.replicas) }}
+{{- end }}

@@ -63,9 +63,27 @@ const node = z
     served: z.boolean().describe('Whether a process takes part in decisions for it.'),
     index: z.int().nullable().describe('The index of the topology that it has.'),
     lagMs: z.number().nullable().describe('How far it is behind its slowest peer. Null for a witness.'),
+    takesShards: z
+      .boolean()
+      .describe('False if it is a witness, has joined without shards, or gives them up.'),
+    peers: z
+      .array(
+        z
+          .object({
+            name: z.string(),
+            kind: z.enum(['full', 'thin']).describe('A thin edge leaves out the sharded collections.'),
+          })
+          .meta({ id: 'Peer' }),
+      )
+      .describe('The nodes with which it exchanges changes.'),
   })
   .meta({ id: 'TopologyNode' });
 const names = z.array(z.string());
+export const replicaSets = z
+  .array(z.object({ name: z.string(), replicationFactor: z.int(), nodes: names }).meta({ id: 'ReplicaSet' }))
+  .describe(
+    'All replicas of a shard lie in one set. Each replication factor that is in use has its own sets.',
+  );
 const collection = z
   .object({
     name: z.string(),
@@ -79,7 +97,13 @@ const collection = z
   .meta({ id: 'TopologyCollection' });
 const topology = shows<TopologyView>()(
   z
-    .object({ index: z.int(), ...leaderFields, nodes: z.array(node), collections: z.array(collection) })
+    .object({
+      index: z.int(),
+      ...leaderFields,
+      nodes: z.array(node),
+      sets: replicaSets,
+      collections: z.array(collection),
+    })
     .meta({ id: 'Topology' }),
 );
 const decision = shows<DecisionView>()(

@@ -5,7 +5,7 @@ import { samplesKeptMs } from '#core/health/traffic/samples.ts';
 import { operations } from '../operation.ts';
 import { answer, integer, seesCluster, shows, time } from '../schemas.ts';
 import { wire } from '../wire.ts';
-import { leaderFields, role } from './control.ts';
+import { leaderFields, replicaSets, role } from './control.ts';
 import { edge } from './replication.ts';
 import { health, node } from './status.ts';
 
@@ -33,6 +33,7 @@ const overview = z
           .meta({ id: 'OverviewNode' }),
       )
       .describe('With the witnesses.'),
+    sets: replicaSets,
     edges: z.array(
       edge
         .extend({

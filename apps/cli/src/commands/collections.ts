@@ -189,9 +189,10 @@ const create = command({
 
 const change = command({
   use: 'change <collection>',
-  about: 'Change the indexes or the rules of a collection',
+  about: 'Change the indexes, the rules or the replicas of a collection',
   options: {
     ...changeable,
+    replicationFactor: integer('How many nodes hold each shard; there is no way back to all', 1),
     readOnly: choice('Refuse all writes', ['on', 'off']),
     clashes: choice('If two nodes accept one unique value', ['report', 'delete', 'merge']),
     lostWrites: choice('If many writes lose a conflict', ['report', 'accept']),
@@ -210,6 +211,7 @@ const change = command({
     const request: CollectionChange = {
       ...common,
       ...((clashes ?? lostWrites) && { conflicts: { ...common.conflicts, ...rules } }),
+      ...(given.replicationFactor !== undefined && { replicationFactor: given.replicationFactor }),
       ...(given.readOnly && { readOnly: given.readOnly === 'on' }),
     };
     if (Object.keys(request).length === 0) throw usageError('name what is to change');

@@ -2,8 +2,18 @@
 import type { Leader, NodeRole } from '../../../../libs/client/index.ts';
 import { command, group } from '../command.ts';
 import { CommandError, usageError } from '../exit.ts';
-import { decimal, flag, integer, readIndirect, text, withDefault } from '../options.ts';
-import { agoText, durationText, stateText } from '../text.ts';
+import {
+  decimal,
+  flag,
+  integer,
+  option,
+  readIndirect,
+  readPair,
+  repeated,
+  text,
+  withDefault,
+} from '../options.ts';
+import { agoText, counted, durationText, stateText } from '../text.ts';
 
 const list = command({
   use: 'list',
@@ -16,6 +26,7 @@ const list = command({
       role: decided.get(id)?.role,
       leader: topology.leader === id,
       lagMs: decided.get(id)?.lagMs ?? null,
+      peers: decided.get(id)?.peers.map(({ name }) => name) ?? [],
     });
     const witnesses = topology.nodes
       .filter(({ role }) => role === 'witness')
@@ -35,6 +46,7 @@ const list = command({
         STATUS: (one) => stateText(one.status),
         ROLE: (one) => (one.leader ? 'leader' : one.role),
         LAG: (one) => (one.lagMs === null ? null : durationText(one.lagMs)),
+        ...(topology.sets.length > 0 && { PEERS: (one: (typeof items)[number]) => one.peers.length }),
         SHARDS: (one) => measured(one.id)?.shards,
         CONFLICTS: (one) => measured(one.id)?.openConflicts,
         'DEAD LETTERS': (one) => measured(one.id)?.deadLetters,
@@ -46,6 +58,13 @@ const list = command({
 
 const roleText = ({ name, role }: NodeRole): string => `${name} is a ${role}`;
 
+const sequencesFlag = flag('Accept sequences that give the same numbers on several nodes');
+
+const joinOptions = (given: { readonly withoutShards?: boolean; readonly allowSequences: boolean }) => ({
+  ...(given.allowSequences && { allow: { sequences: true } }),
+  ...(given.withoutShards === true && { takesShards: false }),
+});
+
 const add = command({
   use: 'add <name> <database>',
   about: 'Add a database to the cluster, and copy the rows into it',
@@ -56,15 +75,16 @@ const add = command({
     weight: decimal('Its share of the shards, compared with other nodes (default: 1)'),
     learner: flag('It holds rows, but does not vote'),
     witness: flag('It votes, but holds no rows'),
-    allowSequences: flag('Accept sequences that give the same numbers on several nodes'),
+    withoutShards: flag('It takes no shards until `nodes resize --give-shards` names it'),
+    allowSequences: sequencesFlag,
   },
   startsJob: true,
   examples: [
     'pgquorum nodes add sydney @sydney.url --zone au',
     'pgquorum nodes add tiebreak postgres://pgquorum@db3/witness --witness',
   ],
-  run: async ({ name, database, zone, weight, learner, witness, allowSequences }, cli) => {
-    if (witness && (learner || weight !== undefined || allowSequences))
+  run: async ({ name, database, zone, weight, learner, witness, withoutShards, allowSequences }, cli) => {
+    if (witness && (learner || weight !== undefined || withoutShards || allowSequences))
       throw usageError('--witness takes only --zone');
     const url = readIndirect(database);
     const { client } = cli;
@@ -72,7 +92,7 @@ const add = command({
       const added = await client.cluster.addWitness({ name, url, zone });
       return cli.print(added, roleText(added));
     }
-    const request = { name, url, zone, weight, allow: allowSequences ? { sequences: true } : undefined };
+    const request = { name, url, zone, weight, ...joinOptions({ withoutShards, allowSequences }) };
     const started = await (learner
       ? client.cluster.addLearner(request)
       : client.replication.addReplica(request));
@@ -112,6 +132,62 @@ const remove = command({
       topics: deleteTopics ? 'delete' : undefined,
     });
     cli.print(await cli.follow(started), `${node} is removed`);
+  },
+});
+
+const resize = command({
+  use: 'resize',
+  about: 'Add or remove several nodes, and move the shards once',
+  details: 'The nodes join or leave in turn. One call either adds nodes or removes them.',
+  options: {
+    add: repeated(option('name=url', 'A database that joins; the URL may be @file', readPair)),
+    zone: repeated(option('name=zone', 'The zone of a node that joins', readPair)),
+    giveShards: repeated(text('node', 'A node that has joined without shards')),
+    remove: repeated(text('node', 'A node that leaves')),
+    allowSequences: sequencesFlag,
+  },
+  destroys: true,
+  startsJob: true,
+  examples: [
+    'pgquorum nodes resize --add n4=@n4.url --zone n4=a --add n5=@n5.url --zone n5=b',
+    'pgquorum nodes resize --remove n7 --remove n8 --remove n9',
+  ],
+  run: async ({ add: databases = [], zone = [], giveShards, remove: leaving, allowSequences }, cli) => {
+    const zones = new Map(zone);
+    const stray = [...zones.keys()].find((name) => !databases.some(([known]) => known === name));
+    if (stray !== undefined) throw usageError(`--zone names ${stray}, but no --add does`);
+    if (databases.length === 0 && (giveShards ?? leaving) === undefined)
+      throw usageError('name a node with --add, --give-shards or --remove');
+    if (leaving !== undefined)
+      await cli.confirm(`This removes ${leaving.join(', ')} from the cluster for good.`);
+    const joining = databases.map(([name, url]) => ({
+      name,
+      url,
+      zone: zones.get(name),
+      ...joinOptions({ allowSequences }),
+    }));
+    const started = await cli.client.replication.resize({ add: joining, giveShards, remove: leaving });
+    const done = await cli.follow<{ readonly nodes: number }>(started);
+    cli.print(done, `the cluster has ${counted(done.nodes, 'node')}`);
+  },
+});
+
+const sets = command({
+  use: 'sets',
+  about: 'List the replica sets: the groups of nodes that hold the same shards',
+  examples: ['pgquorum nodes sets'],
+  run: async (_, cli) => {
+    const topology = await cli.client.cluster.topology();
+    const zoneOf = (node: string) => topology.nodes.find(({ name }) => name === node)?.zone;
+    cli.list(
+      { items: topology.sets },
+      {
+        FACTOR: (one) => one.replicationFactor,
+        SET: (one) => one.name,
+        NODES: (one) => one.nodes.map((node) => `${node} (${zoneOf(node)})`).join(', '),
+      },
+      'no collection has a replication factor, so every node holds everything',
+    );
   },
 });
 
@@ -165,6 +241,8 @@ export const nodes = group('nodes', 'List, add and remove nodes', [
   list,
   add,
   remove,
+  resize,
+  sets,
   promote,
   demote,
   stop,

@@ -1,15 +1,8 @@
 /** The commands that prepare a cluster, and those that write pgquorum.yaml. */
 import { planText, qualified } from '../attach-schemas.ts';
 import { command, group } from '../command.ts';
-import { flag, option, readIndirect, repeated, required, text } from '../options.ts';
+import { flag, option, readIndirect, readPair, repeated, required, text } from '../options.ts';
 import { refusalsText } from './collections.ts';
-
-function readPair(given: string): readonly [name: string, value: string] {
-  const [, name, value] = /^([^=:/]+)=(.+)$/s.exec(given) ?? [];
-  if (name === undefined || value === undefined)
-    throw new Error("write the node's name, then =, then the value");
-  return [name, readIndirect(value)];
-}
 
 export const init = command({
   use: 'init',

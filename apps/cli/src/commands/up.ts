@@ -3,16 +3,21 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { command } from '../command.ts';
+import { integer } from '../options.ts';
 
 export const up = command({
   use: 'up',
   about: 'Run nodes, replicators and a gateway until Ctrl-C',
   details:
-    'It starts three embedded nodes, whose data stays in .pgquorum/. If PGQUORUM_NODES is set, it uses these ' +
-    'databases instead.',
+    'It starts embedded nodes in three zones, whose data stays in .pgquorum/. If PGQUORUM_NODES is set, it uses ' +
+    'these databases instead.',
+  options: {
+    nodes: integer('How many embedded nodes (default: 3, or as many as the data folder has)', 3, 12),
+  },
   serves: true,
-  examples: ['pgquorum up', 'PGQUORUM_HTTP_PORT=9000 pgquorum up'],
-  run: async (_, cli) => (await import('../supervisor/up.ts')).up(cli.options.json),
+  examples: ['pgquorum up', 'pgquorum up --nodes 6', 'PGQUORUM_HTTP_PORT=9000 pgquorum up'],
+  run: async ({ nodes }, cli) =>
+    (await import('../supervisor/up.ts')).up({ nodes, isJson: cli.options.json }),
 });
 
 export const down = command({

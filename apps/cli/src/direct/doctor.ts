@@ -12,6 +12,7 @@ export const needsOf = (settings: Settings): PreflightNeeds => ({
   connectionsPerNode: settings.connectionsPerNode,
   openTransactionsMax: settings.openTransactionsMax,
   applyLanes: settings.applyLanes,
+  replicationFactor: settings.replicationFactor,
 });
 
 export const serverText = ({ version, pgvector }: PreflightNode): string =>

@@ -151,7 +151,8 @@ export class Applications {
   #environment(beside: string, own: Record<string, string>): NodeJS.ProcessEnv {
     const { settings, listed, regions, folder } = this.#options;
     // A node that was added later is in no region.
-    const nodes = regions?.has(beside) ? regions.seenFrom(beside) : [...listed];
+    const region = regions?.regionOf(beside);
+    const nodes = region === undefined ? [...listed] : regions!.seenFrom(region);
     return {
       ...process.env,
       // With DNS, each process asks for the addresses again when it starts.

@@ -19,7 +19,7 @@ import { witnessesOf, type Topology } from '#core/cluster/topology/topology.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
 import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
-import { CommandError } from '../exit.ts';
+import { CommandError, usageError } from '../exit.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
 import { readClusterFile, removeClusterFile, writeClusterFile } from './cluster-file.ts';
@@ -29,8 +29,16 @@ import { adoptOwnVersion } from '#core/cluster/versions/raise.pg.ts';
 import { clusterVersion } from '#core/cluster/topology/cluster-version.ts';
 import { programVersions } from '#core/platform/config/versions.ts';
 
-export async function up(isJson = false): Promise<number> {
+export interface UpOptions {
+  /** The number of embedded nodes. */
+  readonly nodes: number | undefined;
+  readonly isJson: boolean;
+}
+
+export async function up(options: UpOptions): Promise<number> {
   const settings = readSettings();
+  if (options.nodes !== undefined && namesNodes(settings))
+    throw usageError('--nodes is for embedded nodes, but the settings name your own databases');
   const folder = openDataFolder(settings.dataDir, serverAccount(), print);
   const lock = tryLock(folder.lockFile);
   if (!isHeld(lock)) {
@@ -43,7 +51,7 @@ export async function up(isJson = false): Promise<number> {
     );
   }
   try {
-    return await runUntilStopped(withFarElections(settings), folder, isJson);
+    return await runUntilStopped(withFarElections(settings), folder, options);
   } finally {
     lock.release();
   }
@@ -80,7 +88,8 @@ async function openRegions(
 ): Promise<Regions<NodeAddress> | undefined> {
   if (settings.roundTripMs === undefined) return undefined;
   const roundTrips = roundTripsOf(settings.roundTripMs);
-  const regions = await Regions.of(nodes);
+  // Each zone is a region, with the name of its first node.
+  const regions = await Regions.of(nodes, ({ zone }) => nodes.find((first) => first.zone === zone)!.name);
   for (const { between, ms } of roundTrips) regions.shape({ roundTripMs: ms }, between);
   const pairs = roundTrips.map(({ between, ms }) => `${between.join('-')} ${ms} ms`).join(', ');
   print(
@@ -89,7 +98,11 @@ async function openRegions(
   return regions;
 }
 
-async function runUntilStopped(settings: Settings, folder: DataFolder, isJson: boolean): Promise<number> {
+async function runUntilStopped(
+  settings: Settings,
+  folder: DataFolder,
+  { nodes: count, isJson }: UpOptions,
+): Promise<number> {
   const stop = stopSignal();
   const record = new ProcessRecord(folder.childrenFile);
   removeClusterFile(folder.clusterFile);
@@ -102,6 +115,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, isJson: b
     ? new EmbeddedCluster({
         folder,
         ...settings,
+        count,
         print,
         signal: stop.signal,
         onChange: (pids) => note({ servers: pids }),

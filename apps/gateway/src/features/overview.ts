@@ -5,7 +5,7 @@ import { rangeMsDefault } from '#api/features/overview.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { nodeNamed } from '#core/cluster/topology/topology.ts';
 import { ControlBoard } from '#core/health/decisions/board.pg.ts';
-import { leaderView, reportOf } from '#core/health/decisions/views.ts';
+import { leaderView, reportOf, setViews } from '#core/health/decisions/views.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 import { Flows, writesPerSecond } from '#core/health/traffic/rates.ts';
 import { readTraffic } from '#core/health/traffic/samples.pg.ts';
@@ -63,6 +63,7 @@ class OverviewController {
       ...(control === null ? { leader: null, term: 0, since: null } : leaderView(control)),
       collections: control && [...control.topology.collections.values()].filter(({ live }) => live).length,
       nodes: [...nodes, ...witnesses],
+      sets: control === null ? [] : setViews(control.topology),
       edges: this.#flows.of(status),
     };
   }

@@ -1597,6 +1597,13 @@ class TopologyQuery(TypedDict):
 
 
 @final
+class Peer(TypedDict):
+    name: str
+    kind: Literal["full", "thin"]
+    """A thin edge leaves out the sharded collections."""
+
+
+@final
 class TopologyNode(TypedDict):
     name: str
     number: int
@@ -1616,6 +1623,17 @@ class TopologyNode(TypedDict):
     """The index of the topology that it has."""
     lagMs: float | None
     """How far it is behind its slowest peer. Null for a witness."""
+    takesShards: bool
+    """False if it is a witness, has joined without shards, or gives them up."""
+    peers: Sequence[Peer]
+    """The nodes with which it exchanges changes."""
+
+
+@final
+class ReplicaSet(TypedDict):
+    name: str
+    replicationFactor: int
+    nodes: Sequence[str]
 
 
 @final
@@ -1645,6 +1663,8 @@ class Topology(TypedDict):
     term: int
     since: str | None
     nodes: Sequence[TopologyNode]
+    sets: Sequence[ReplicaSet]
+    """All replicas of a shard lie in one set. Each replication factor that is in use has its own sets."""
     collections: Sequence[TopologyCollection]
 
 
@@ -2315,6 +2335,8 @@ class Overview(TypedDict):
     """Their number. Null if no node answers."""
     nodes: Sequence[OverviewNode]
     """With the witnesses."""
+    sets: Sequence[ReplicaSet]
+    """All replicas of a shard lie in one set. Each replication factor that is in use has its own sets."""
     edges: Sequence[OverviewEdge]
 
 

@@ -290,6 +290,7 @@ export function ChangeDialog({ collection, onClose }: { collection: Collection; 
   const [{ name, definition }] = useState(collection);
   const first = settingsOf(definition);
   const form = useForm(first);
+  const [replicas, setReplicas] = useState(String(definition.replicationFactor ?? ''));
   // Each index that a request names is built again, so it names only what differs.
   const run = async (): Promise<void> => {
     const before = new Map(Object.entries(requestOf(first)));
@@ -298,9 +299,12 @@ export function ChangeDialog({ collection, onClose }: { collection: Collection; 
     const changed = Object.entries(requestOf(form.values)).filter(
       ([key, value]) => JSON.stringify(value) !== JSON.stringify(before.get(key)),
     );
+    const factor = numberIn(replicas) ?? definition.replicationFactor;
+    const isPlaced = factor === definition.replicationFactor;
+    if (!isPlaced) changed.push(['replicationFactor', factor]);
     if (changed.length === 0) return;
     const { job } = await client.collections.change(name, Object.fromEntries(changed));
-    if (job) follow(name, job.id, 'Building the indexes');
+    if (job) follow(name, job.id, isPlaced ? 'Building the indexes' : 'Changing the replicas');
     else toast(`Changed ${name}.`);
   };
   return (
@@ -312,6 +316,16 @@ export function ChangeDialog({ collection, onClose }: { collection: Collection; 
       onClose={onClose}
     >
       <SettingsFields form={form} before={definition} />
+      {!definition.attached && (
+        <Field
+          label="Replicas of each shard"
+          type="number"
+          placeholder="All nodes"
+          hint="Once it has a number, the collection cannot go back to all nodes."
+          value={replicas}
+          onChange={setReplicas}
+        />
+      )}
       {!definition.attached && (
         <Notice>A job builds the indexes that you change, on one node after the other.</Notice>
       )}

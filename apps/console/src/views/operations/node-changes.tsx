@@ -81,6 +81,80 @@ export function AddNode({ onClose }: { readonly onClose: () => void }) {
   );
 }
 
+/** Several nodes join or leave with one plan for the shards. */
+export function Resize({
+  members,
+  onClose,
+}: {
+  readonly members: readonly Member[];
+  readonly onClose: () => void;
+}) {
+  const [joining, setJoining] = useState<readonly { name: string; zone: string; url: string }[]>([]);
+  const [leaving, setLeaving] = useState<readonly string[]>([]);
+  const field = (at: number, key: 'name' | 'zone' | 'url') => ({
+    value: joining[at]![key],
+    onChange: (value: string) => setJoining(joining.with(at, { ...joining[at]!, [key]: value })),
+  });
+  const add = joining.map(({ name, zone, url }) => ({ name, url: url.trim(), zone: zone || undefined }));
+  const run = () =>
+    add.length > 0
+      ? client.replication.resize({ add }).then(showJob)
+      : confirm({
+          title: `Remove ${leaving.join(', ')}?`,
+          text: 'Their shards and changes go to the other nodes. Their tables are no longer replicated.',
+          action: 'Remove the nodes',
+          typed: leaving[0]!,
+          run: () => client.replication.resize({ remove: leaving }).then(showJob),
+        });
+  return (
+    <Dialog
+      wide
+      title="Resize the cluster"
+      description="Add several nodes, or remove several. Each shard moves at most once, while everybody goes on writing."
+      onClose={onClose}
+      submit={{ label: 'Resize', run, disabled: joining.length + leaving.length === 0 }}
+    >
+      {joining.map((_, at) => (
+        <div key={at} class="columns thirds">
+          <Field label={`Name ${at + 1}`} required {...field(at, 'name')} />
+          <Field label={`Zone ${at + 1}`} placeholder="default" {...field(at, 'zone')} />
+          <Field label={`Postgres URL ${at + 1}`} type="password" required {...field(at, 'url')} />
+        </div>
+      ))}
+      <div class="row">
+        <Button
+          small
+          disabled={leaving.length > 0}
+          onClick={() => setJoining([...joining, { name: '', zone: '', url: '' }])}
+        >
+          Add a database
+        </Button>
+        {joining.length > 0 && (
+          <Button small kind="ghost" onClick={() => setJoining(joining.slice(0, -1))}>
+            Leave out the last
+          </Button>
+        )}
+      </div>
+      {joining.length === 0 && (
+        <div class="columns thirds">
+          {members
+            .filter(({ role }) => role !== 'witness')
+            .map(({ name }) => (
+              <Checkbox
+                key={name}
+                label={`Remove ${name}`}
+                checked={leaving.includes(name)}
+                onChange={(isOn) =>
+                  setLeaving(isOn ? [...leaving, name] : leaving.filter((one) => one !== name))
+                }
+              />
+            ))}
+        </div>
+      )}
+    </Dialog>
+  );
+}
+
 const roleOptions = (['voter', 'learner', 'witness'] as const).map((value) => ({
   value,
   label: labelText(value),
@@ -97,7 +171,7 @@ interface Change {
   readonly danger?: boolean;
 }
 
-function changesOf({ name, role, leads, votes, reachable }: Member): (Change | false)[] {
+function changesOf({ name, role, leads, votes, reachable, takesShards }: Member): (Change | false)[] {
   const hasRows = role !== 'witness';
   return [
     hasRows && {
@@ -105,6 +179,12 @@ function changesOf({ name, role, leads, votes, reachable }: Member): (Change | f
       text: 'Copies the state of every key from the other nodes. Nothing is lost.',
       run: () => client.replication.syncReplica(name).then(showJob),
     },
+    hasRows &&
+      !takesShards && {
+        label: 'Give shards',
+        text: 'It joins a replica set, and gets its share of the shards.',
+        run: () => client.replication.resize({ giveShards: [name] }).then(showJob),
+      },
     votes &&
       !leads && {
         label: 'Make leader',

@@ -1,5 +1,5 @@
 /** The nodes and witnesses, who leads their decisions, and how fast they replicate. */
-import { Compass, Play, Plus, CircleStop, Stethoscope } from 'lucide-preact';
+import { Compass, Play, Plus, Scaling, CircleStop, Stethoscope } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { CallOptions, EmbeddedNode, Throttle } from '#client/index.ts';
 import { Button, Field } from '../../parts/controls.tsx';
@@ -13,7 +13,7 @@ import { useLoad } from '../../state/load.ts';
 import { client, may } from '../../state/session.ts';
 import { beginTour, mayTour, useEmbedded } from '../tour/progress.ts';
 import { OperationsPage, showJob } from './common.tsx';
-import { AddNode, ManageNode, transferLeader, type Member } from './node-changes.tsx';
+import { AddNode, ManageNode, Resize, transferLeader, type Member } from './node-changes.tsx';
 
 async function loadMembers(options: CallOptions) {
   const [{ nodes, ...leading }, measured] = await Promise.all([
@@ -32,6 +32,7 @@ export function NodesView() {
   const load = useLoad(loadMembers, [], { everyMs: 2000 });
   const embedded = useEmbedded(3000).data;
   const [isAdding, setAdding] = useState(false);
+  const [isResizing, setResizing] = useState(false);
   const actions = may('addReplica') && (
     <>
       {mayTour(embedded) && (
@@ -41,6 +42,9 @@ export function NodesView() {
       )}
       <Button icon={Stethoscope} onClick={() => client.replication.preflight().then(showJob)}>
         Check databases
+      </Button>
+      <Button icon={Scaling} onClick={() => setResizing(true)}>
+        Resize
       </Button>
       <Button kind="primary" icon={Plus} onClick={() => setAdding(true)}>
         Add node
@@ -61,6 +65,7 @@ export function NodesView() {
         <Bandwidth />
       </div>
       {isAdding && <AddNode onClose={() => setAdding(false)} />}
+      {isResizing && <Resize members={load.data?.members ?? []} onClose={() => setResizing(false)} />}
     </OperationsPage>
   );
 }
@@ -110,6 +115,7 @@ function Members({ members, embedded }: { members: readonly Member[]; embedded: 
           { title: 'Status', cell: status },
           { title: 'Zone', wide: true, cell: ({ zone }) => zone },
           { title: 'Role', wide: true, cell: ({ role }) => labelText(role) },
+          { title: 'Peers', wide: true, kind: 'number', cell: ({ peers }) => countText(peers.length) },
           { title: 'Shards', wide: true, kind: 'number', cell: ({ shards }) => countText(shards) },
           { title: 'Primary of', wide: true, kind: 'number', cell: ({ primaryOf }) => countText(primaryOf) },
           { title: 'Lag', wide: true, kind: 'number', cell: ({ lagMs }) => durationText(lagMs) },

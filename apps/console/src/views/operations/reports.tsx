@@ -16,6 +16,8 @@ import { Table } from '../../parts/table.tsx';
 const titles: Readonly<Record<string, string>> = {
   'add-replica': 'Add a node',
   'remove-replica': 'Remove a node',
+  resize: 'Add or remove nodes',
+  'change-factor': 'Change the replicas',
   sync: 'Sync a node',
   preflight: 'Check the databases',
   verify: 'Verification',

@@ -3,12 +3,12 @@ import { Crown, Database, DatabaseZap, Vote } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { Overview, OverviewEdge, OverviewNode } from '#client/index.ts';
 import { Segments } from '../../parts/controls.tsx';
-import { compactText, durationText, labelText } from '../../parts/format.ts';
+import { compactText, durationText, labelText, plural } from '../../parts/format.ts';
 import { Badge, Card, classes, type Tone } from '../../parts/layout.tsx';
 import { Table, type Column } from '../../parts/table.tsx';
 import { setQuery, useRoute } from '../../state/route.ts';
 import { greatest, seriesToken, sum } from './figures.ts';
-import { laneOf, ringOf, zonePad, type Point, type Ring, type Size } from './ring.ts';
+import { laneOf, ringNodesMax, ringOf, zonePad, type Point, type Ring, type Size } from './ring.ts';
 import { useSize } from './size.ts';
 
 const forms = [
@@ -24,8 +24,46 @@ export function ClusterCard({ of, isLive }: { readonly of: Overview; readonly is
   );
   return (
     <Card title="Cluster" actions={choice} flush={form === 'table'} class={classes(!isLive && 'frozen')}>
-      {form === 'table' ? <Tables of={of} /> : <Drawing of={of} />}
+      {form === 'table' ? <Tables of={of} /> : <Sets of={of} />}
     </Card>
+  );
+}
+
+type Drawn = Pick<Overview, 'nodes' | 'edges' | 'leader'>;
+
+/** Draws each replica set of the greatest factor by itself. A sentence stands for the edges between the sets. */
+function Sets({ of }: { readonly of: Overview }) {
+  const sets = of.sets.filter((set) => set.replicationFactor === of.sets[0]!.replicationFactor);
+  if (sets.length < 2 || of.nodes.length <= 4) return <Drawing of={of} all={of.nodes} />;
+  const titleOf = (node: string): string => {
+    const set = sets.find(({ nodes }) => nodes.includes(node));
+    return set === undefined ? 'In no set' : `Set ${set.name}`;
+  };
+  const groups = [...Map.groupBy(of.nodes, ({ name }) => titleOf(name))];
+  const between = of.edges.filter(({ from, to }) => titleOf(from) !== titleOf(to));
+  const troubled = between.filter(({ state }) => state !== 'active');
+  return (
+    <>
+      <div class="sets">
+        {groups.map(([title, nodes]) => {
+          const edges = of.edges.filter(({ from, to }) => titleOf(from) === title && titleOf(to) === title);
+          return (
+            <figure key={title}>
+              <figcaption>{title}</figcaption>
+              <Drawing of={{ nodes, edges, leader: of.leader }} all={of.nodes} />
+            </figure>
+          );
+        })}
+      </div>
+      <p class="muted between-sets">
+        {between.length === 0
+          ? 'No changes flow between the sets.'
+          : `${plural(between.length, 'edge joins', 'edges join')} different sets.`}
+        {troubled.length > 0 && (
+          <span class="bad"> Not active: {troubled.length}. The table lists them.</span>
+        )}
+      </p>
+    </>
   );
 }
 
@@ -38,7 +76,7 @@ const roleOf = ({ name, role }: OverviewNode, leader: string | null): string =>
   name === leader ? 'leader' : role;
 const rateText = (rate: number | null): string => (rate === null ? '' : `${compactText(rate)}/s`);
 
-function description({ nodes, edges, leader }: Overview): string {
+function description({ nodes, edges, leader }: Drawn): string {
   const ofNodes = nodes.map(
     (node) => `${node.name} in ${node.zone}, ${roleOf(node, leader)}, is ${node.status}.`,
   );
@@ -51,15 +89,18 @@ function description({ nodes, edges, leader }: Overview): string {
   ].join(' ');
 }
 
-function Drawing({ of }: { readonly of: Overview }) {
+/** `all` are the nodes of the cluster, in the order of their colours. */
+function Drawing({ of, all }: { readonly of: Drawn; readonly all: Overview['nodes'] }) {
   const [box, { width }] = useSize();
   const [pointed, setPointed] = useState<string>();
-  const ring = ringOf(of.nodes, width);
-  const links = [...Map.groupBy(of.edges, ({ from, to }) => [from, to].toSorted().join(' '))];
-  const isFew = of.nodes.length <= 4;
+  const ring = ringOf(of.nodes, width, of.nodes.length < all.length);
+  const isMany = of.nodes.length > ringNodesMax;
+  const drawn = of.edges.filter(({ from, to }) => !isMany || [from, to].includes(pointed!));
+  const links = [...Map.groupBy(drawn, ({ from, to }) => [from, to].toSorted().join(' '))];
+  const isFew = all.length <= 4;
   const isPointed = ([edge]: readonly OverviewEdge[]): boolean => [edge!.from, edge!.to].includes(pointed!);
   const isNamed = (link: readonly OverviewEdge[]): boolean =>
-    pointed === undefined ? isFew || link.some(({ state }) => state !== 'active') : isPointed(link);
+    pointed === undefined || isMany ? isFew || link.some(({ state }) => state !== 'active') : isPointed(link);
   return (
     <div ref={box} class="drawing">
       {width > 0 && (
@@ -80,14 +121,15 @@ function Drawing({ of }: { readonly of: Overview }) {
             </g>
           ))}
           {links.map(([key, link]) => isNamed(link) && <LinkLabel key={key} link={link} ring={ring} />)}
-          {of.nodes.map((node, place) => (
+          {of.nodes.map((node) => (
             <g
               key={node.name}
               onPointerEnter={() => setPointed(node.name)}
               onPointerLeave={() => setPointed(undefined)}
             >
               <NodeCard
-                {...{ node, place }}
+                node={node}
+                place={all.indexOf(node)}
                 role={roleOf(node, of.leader)}
                 at={ring.places.get(node.name)!}
                 size={ring.card}
@@ -209,10 +251,18 @@ const edgeColumns: readonly Column<OverviewEdge>[] = [
   { title: 'Changes/s', kind: 'number', cell: (edge) => compactText(edge.changesPerSecond) },
 ];
 
-function Tables({ of: { nodes, edges, leader } }: { readonly of: Overview }) {
+function Tables({ of: { nodes, edges, leader, sets } }: { readonly of: Overview }) {
   const nodeColumns: readonly Column<OverviewNode>[] = [
     { title: 'Node', cell: ({ name }) => name },
     { title: 'Zone', wide: true, cell: ({ zone }) => zone },
+    ...(sets.length > 1
+      ? [
+          {
+            title: 'Set',
+            cell: ({ name }: OverviewNode) => sets.find((set) => set.nodes.includes(name))?.name,
+          },
+        ]
+      : []),
     { title: 'Role', cell: (node) => labelText(roleOf(node, leader)) },
     { title: 'Status', cell: (node) => stateBadge(nodeTone(node), node.status) },
     { title: 'Writes/s', kind: 'number', cell: (node) => compactText(node.writesPerSecond) },

@@ -33,13 +33,21 @@ const labelHeight = 22;
 
 function cardSize(count: number, width: number): Size {
   if (width >= 500 && count <= 4) return { width: 158, height: 64 };
-  return { width: width >= 500 && count <= 8 ? 96 : count <= 4 ? 90 : 66, height: 44 };
+  return { width: width >= 500 && count <= ringNodesMax ? 96 : count <= 4 ? 90 : 66, height: 44 };
 }
 
-export function ringOf(nodes: readonly { name: string; zone: string }[], width: number): Ring {
+type Placed = readonly { readonly name: string; readonly zone: string }[];
+
+/** A ring of more nodes than this would be all lines. */
+export const ringNodesMax = 8;
+
+/** `isOneOfMany`: other drawings stand beside this one, so it is lower. */
+export function ringOf(nodes: Placed, width: number, isOneOfMany = false): Ring {
   const count = nodes.length;
-  const card = cardSize(count, width);
-  const height = width >= 500 || count > 4 ? Math.max(440, 55 * count) : count > 2 ? 300 : 150;
+  if (count > ringNodesMax) return rowsOf(nodes, width);
+  const card = cardSize(count, isOneOfMany ? 0 : width);
+  const small = count > 2 ? (isOneOfMany ? 215 : 300) : 150;
+  const height = (width >= 500 && !isOneOfMany) || count > 4 ? 440 : small;
   const byZone = Map.groupBy(nodes, ({ zone }) => zone);
   const ordered = [...byZone.values()].flat();
   // An odd number has one node at the top, and an even number two, unless there are only two.
@@ -55,6 +63,31 @@ export function ringOf(nodes: readonly { name: string; zone: string }[], width: 
     return { name, ...areaOf(centres, card, height) };
   });
   return { height, card, places, zones };
+}
+
+/** Many nodes stand in rows, and each zone begins a new one. */
+function rowsOf(nodes: Placed, width: number): Ring {
+  const card = { width: 90, height: 44 };
+  const step = { x: card.width + 12, y: card.height + 16 };
+  const perRow = Math.max(1, Math.floor((width - 2 * zonePad) / step.x));
+  const places = new Map<string, Point>();
+  let top = zonePad + 2;
+  const zones = [...Map.groupBy(nodes, ({ zone }) => zone)].map(([name, members]): Zone => {
+    const first = top + labelHeight + 8 + card.height / 2;
+    const left = (width - (Math.min(perRow, members.length) - 1) * step.x) / 2;
+    for (const [at, node] of members.entries())
+      places.set(node.name, {
+        x: left + (at % perRow) * step.x,
+        y: first + Math.floor(at / perRow) * step.y,
+      });
+    const bottom = places.get(members.at(-1)!.name)!.y + card.height / 2;
+    const [from, to] = [left - card.width / 2 + 4, width - left + card.width / 2 - 4];
+    const outline = hullOf([top + 4, bottom - 4].flatMap((y) => [from, to].map((x) => ({ x, y }))));
+    const label = { x: width / 2, y: top + 6 };
+    top = bottom + 2 * zonePad + 12;
+    return { name, outline, label };
+  });
+  return { height: top - zonePad - 8, card, places, zones };
 }
 
 /** Stretches the values to fill the range. */

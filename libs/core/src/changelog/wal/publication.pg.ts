@@ -169,7 +169,8 @@ export class PublicationCheck {
       if (whole === null) throw lost(`no longer has the publication ${name}`);
       if (this.publication !== null && id !== this.publication)
         throw lost(
-          `was created for an earlier publication ${publicationNames.join(' or ')}, which was dropped and created again`,
+          `was created for an earlier publication ${publicationNames.join(' or ')}, which was dropped and ` +
+            'created again',
         );
       if (!whole) throw lost(`does not get all changes: alter publication ${name} set ${publicationOptions}`);
       if (member === null)

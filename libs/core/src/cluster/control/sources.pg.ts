@@ -15,7 +15,8 @@ import type { Topology } from '../topology/topology.ts';
 
 const briefWait = { settings: { lock_timeout: '2s' } };
 
-const peersSql = `select m.number, p.kind, p.since from jsonb_to_recordset($1::jsonb) p(name text, kind text, since bigint)
+const peersSql = `select m.number, p.kind, p.since
+  from jsonb_to_recordset($1::jsonb) p(name text, kind text, since bigint)
   join pgquorum.member m on m.name = p.name and not m.spare and not m.retired`;
 
 /** Parked changes stay, and so does their pause: they are applied without an edge. */

@@ -15,7 +15,8 @@ const openSourcesSql = `select m.name, s.read_kind as kind from pgquorum.source 
   join pgquorum.member m on m.number = s.origin where s.log <> 'capture' and s.state <> 'creating'`;
 
 /** Without a free replication origin an edge still works, so that is left to `pgquorum doctor`. */
-const roomSql = `select format('its %s is %s, and %s are in use', l.setting, current_setting(l.setting), l.used) as problem
+const roomSql = `select format('its %s is %s, and %s are in use', l.setting, current_setting(l.setting), l.used)
+    as problem
   from pgquorum.node n, (values ('max_replication_slots', (select count(*) from pg_replication_slots)),
     ('max_wal_senders', (select count(*) from pg_stat_replication))) l(setting, used)
   where n.log = 'wal' and l.used + $1 > current_setting(l.setting)::integer`;

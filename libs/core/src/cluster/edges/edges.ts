@@ -56,7 +56,7 @@ export async function openEdges(
     });
   };
   const areOpen = async (): Promise<boolean> => !(await settled(live.map(isOpenInto))).includes(false);
-  return until(areOpen, { everyMs: openedPollMs, ...patience });
+  return await until(areOpen, { everyMs: openedPollMs, ...patience });
 }
 
 /** What `openEdges` must open before this command. */

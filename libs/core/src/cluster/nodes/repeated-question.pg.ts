@@ -27,7 +27,8 @@ const partsSql = `(select coalesce(json_agg(p), '[]') from pgquorum.topology_par
  */
 export const questionSql = (parts: { head?: string; steady: string; moving: string }): string =>
   `${parts.head ?? ''} select replace(json_build_array(${parts.moving})::text, ' ', '') as moving,
-    case when not ${isKnownSql} then hashed.hash::text || ' ' || json_build_array(steady.body::json, ${partsSql}) end as changed
+    case when not ${isKnownSql}
+      then hashed.hash::text || ' ' || json_build_array(steady.body::json, ${partsSql}) end as changed
   from pgquorum.node n, lateral (select json_build_object(${parts.steady})::text as body offset 0) steady,
     lateral (select hashtextextended(steady.body, 0) as hash offset 0) hashed`;
 

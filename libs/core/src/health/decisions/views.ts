@@ -2,6 +2,8 @@
  * The public views of the control plane: the leader, the topology, its history, and whether the cluster is
  * stable. Views name their fields one by one, so that no address ever gets into them. Pure.
  */
+import { edgeBetween, peersOf } from '../../cluster/topology/edges.ts';
+import type { EdgeKind } from '../../model/names.ts';
 import type { ReplicaView } from '../status/replica-status.ts';
 import type { Report } from '../status/report.ts';
 import {
@@ -96,7 +98,26 @@ export interface TopologyNodeView {
   readonly index: number | null;
   /** How far it is behind its slowest peer. Null for a witness, and if it is not known. */
   readonly lagMs: number | null;
+  /** False for a witness, and for a node that has joined without shards or gives them up. */
+  readonly takesShards: boolean;
+  /** The nodes with which it exchanges changes. */
+  readonly peers: readonly { readonly name: string; readonly kind: EdgeKind }[];
 }
+
+export interface ReplicaSetView {
+  readonly name: string;
+  /** The collections with this replication factor use the set. */
+  readonly replicationFactor: number;
+  readonly nodes: readonly string[];
+}
+
+/** The greatest factor comes first. */
+export const setViews = ({ sets }: Pick<Topology, 'sets'>): ReplicaSetView[] =>
+  [...sets]
+    .flatMap(([factor, own]) =>
+      own.map(({ name, nodes }) => ({ name, replicationFactor: Number(factor), nodes })),
+    )
+    .toSorted((a, b) => b.replicationFactor - a.replicationFactor);
 
 export interface TopologyCollectionView {
   readonly name: string;
@@ -115,6 +136,7 @@ export interface TopologyCollectionView {
 export interface TopologyView extends LeaderView {
   readonly index: number;
   readonly nodes: readonly TopologyNodeView[];
+  readonly sets: readonly ReplicaSetView[];
   readonly collections: readonly TopologyCollectionView[];
 }
 
@@ -140,6 +162,11 @@ export function topologyView(state: ControlState, replicas: readonly ReplicaView
       served: report?.isRunning === true,
       index: report?.index ?? null,
       lagMs: replicas.find(({ id }) => id === name)?.lagMs ?? null,
+      takesShards: role !== 'witness' && node.withoutShards === undefined,
+      peers: peersOf(topology, name).map((peer) => ({
+        name: peer,
+        kind: edgeBetween(topology, name, peer)!.kind,
+      })),
     };
   });
   const collections = [...topology.collections.values()].flatMap(({ name, epoch, revision, live }) => {
@@ -148,7 +175,7 @@ export function topologyView(state: ControlState, replicas: readonly ReplicaView
     return [{ name, epoch, revision, shards: live.definition.shards, map }];
   });
   collections.sort((a, b) => (a.name < b.name ? -1 : 1));
-  return { index: topology.index, ...leaderView(state), nodes, collections };
+  return { index: topology.index, ...leaderView(state), nodes, sets: setViews(topology), collections };
 }
 
 export interface DecisionView extends Omit<Decision, 'refusal'> {

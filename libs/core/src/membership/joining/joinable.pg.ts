@@ -131,7 +131,7 @@ async function otherNode(client: pg.Client, { joiner, needs }: JoinableOptions):
     return null;
   return (
     `the database belongs to node ${node.name} of cluster ${node.cluster}: create another database, or remove ` +
-    'pgquorum from this one (drop publication if exists pgquorum; drop schema pgquorum cascade)'
+    'pgquorum from this one (drop publication if exists pgquorum, pgquorum_thin; drop schema pgquorum cascade)'
   );
 }
 

@@ -139,7 +139,15 @@ export interface ServerFacts {
   };
   /** Connections that do not belong to pgquorum. */
   readonly connections: number;
-  readonly founded: { readonly cluster: string; readonly name: string; readonly log: string } | null;
+  readonly founded: {
+    readonly cluster: string;
+    readonly name: string;
+    readonly log: string;
+    /** The number of nodes whose changes it reads. */
+    readonly peers: number;
+    /** The greatest replication factor. `all` if some collection needs all nodes, and null if there is none yet. */
+    readonly factor: number | 'all' | null;
+  } | null;
   readonly collections: readonly CollectionFact[];
   /** Oldest first. */
   readonly inDoubt: readonly DoubtFact[];
@@ -178,6 +186,8 @@ export interface PreflightNeeds {
   readonly openTransactionsMax: number;
   /** The number of appliers of each edge. Default: 2. */
   readonly applyLanes?: number;
+  /** That of new collections. Default: all nodes. */
+  readonly replicationFactor?: number | undefined;
 }
 
 /** The settings that preflight reads. */

@@ -248,15 +248,23 @@ async function tryRights(client: pg.Client, { settings }: Catalog): Promise<Serv
   };
 }
 
+const foundedSql = `select n.cluster, n.name, n.log,
+    (select count(*)::int from pgquorum.source s where s.log <> 'capture') as peers,
+    (select case when bool_or(c.definition ? 'nonHostWrites' or not c.definition ? 'replicationFactor')
+      then '"all"' else to_jsonb(max((c.definition ->> 'replicationFactor')::int)) end
+      from pgquorum.collection c) as factor
+  from pgquorum.node n`;
+
 async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<Omit<Tried, 'may'>> {
   const rowsOf = async <R extends pg.QueryResultRow>(sql: string, ...values: unknown[]): Promise<R[]> =>
     (await client.query<R>(sql, values)).rows;
   const isReadable =
     hasSchema &&
-    (await mayRun(client, 'select from pgquorum.node, pgquorum.collection, pgquorum.shard_map limit 0'));
-  const [founded = null] = isReadable
-    ? await rowsOf<NonNullable<ServerFacts['founded']>>('select cluster, name, log from pgquorum.node')
-    : [];
+    (await mayRun(
+      client,
+      'select from pgquorum.node, pgquorum.source, pgquorum.collection, pgquorum.shard_map limit 0',
+    ));
+  const [founded = null] = isReadable ? await rowsOf<NonNullable<ServerFacts['founded']>>(foundedSql) : [];
   const collections = isReadable ? await rowsOf<CollectionFact>(collectionsSql) : [];
   const ofOthers = collections.filter(({ owned }) => !owned);
   const notOwned = await refused(client, ofOthers, (one) => trials.ownRelation(tableOf(one)));

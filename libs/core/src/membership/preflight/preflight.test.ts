@@ -259,6 +259,10 @@ test('a database that is a node of another cluster, or under another name or log
     { cluster: 'c', name: 'n9', log: 'wal' },
     { cluster: 'c', name: 'n1', log: 'kafka' },
   ])
-    expect(said([node(1, { founded })])).toEqual(['error n1 identity']);
-  expect(said([node(1, { founded: { cluster: 'c', name: 'n1', log: 'wal' } })])).toEqual([]);
+    expect(said([node(1, { founded: { ...founded, peers: 0, factor: null } })])).toEqual([
+      'error n1 identity',
+    ]);
+  expect(
+    said([node(1, { founded: { cluster: 'c', name: 'n1', log: 'wal', peers: 0, factor: null } })]),
+  ).toEqual([]);
 });

@@ -31,10 +31,15 @@ const order: Readonly<Record<Severity, number>> = { error: 0, warning: 1, advice
 
 export function preflightReport(inspections: readonly Inspection[], needs: PreflightNeeds): PreflightReport {
   const reached = inspections.filter((inspection): inspection is Reached => inspection.reached);
+  const factor =
+    reached.map(({ facts }) => facts.founded?.factor).find(Boolean) ?? needs.replicationFactor ?? 'all';
+  const peers = peersWith(inspections.length, factor);
   const findings = [
     ...inspections.flatMap((inspection) => (inspection.reached ? [] : [unreached(inspection)])),
     ...reached.flatMap((inspection) => [
-      ...serverRules.flatMap((rule) => rule(inspection, needs, inspections.length)),
+      ...serverRules.flatMap((rule) =>
+        rule(inspection, needs, Math.max(peers, inspection.facts.founded?.peers ?? 0)),
+      ),
       ...between(inspection),
       ...rights(inspection),
       ...foreignTables(inspection),
@@ -61,6 +66,10 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
     findings: findings.toSorted((a, b) => order[a.severity] - order[b.severity]),
   };
 }
+
+/** The most peers that a node has. While shards move, two sets are joined, with the nodes that are left over. */
+export const peersWith = (nodes: number, factor: number | 'all'): number =>
+  Math.min(nodes, factor === 'all' ? nodes : 2 * factor + (nodes % factor)) - 1;
 
 function unreached(inspection: Extract<Inspection, { reached: false }>): Finding {
   const { role, database } = inspection.login;
@@ -512,7 +521,7 @@ function together(inspections: readonly Reached[], { clockDriftMaxMs }: Prefligh
 // -----------------------------------------------------------------------------
 
 type Reached = Extract<Inspection, { reached: true }>;
-type Rule = (inspection: Reached, needs: PreflightNeeds, nodes: number) => Finding[];
+type Rule = (inspection: Reached, needs: PreflightNeeds, peers: number) => Finding[];
 
 const finding = (
   inspection: Inspection,
@@ -652,19 +661,19 @@ const settingRules: readonly Rule[] = [
 ];
 
 /** A node needs one slot and one WAL sender for each process that reads from it. */
-const readersOf = (nodes: number, { log }: PreflightNeeds): number => (log === 'kafka' ? 1 : nodes - 1);
+const readersOf = (peers: number, { log }: PreflightNeeds): number => (log === 'kafka' ? 1 : peers);
 
 /** The archive of a backup needs one more. It overlaps with that of the next backup. */
 const ofArchives = 2;
 
 const room =
   (check: 'max_replication_slots' | 'max_wal_senders', of: 'slots' | 'walSenders', what: string): Rule =>
-  (inspection, needs, nodes) => {
+  (inspection, needs, peers) => {
     const { used, ours } = inspection.facts[of];
     const max = numberOf(inspection, check);
-    const need = readersOf(nodes, needs);
+    const need = readersOf(peers, needs);
     const left = max - (used - ours);
-    if (left >= nodeNeeds(nodes, needs).slots) return [];
+    if (left >= nodeNeeds(peers, needs).slots) return [];
     const fix = afterRestart(`alter system set ${check} = '${used - ours + need + 5}'`);
     if (left >= need)
       return [
@@ -680,7 +689,7 @@ const room =
         why:
           needs.log === 'kafka'
             ? 'the replicator that fills the topic needs one'
-            : 'each other node needs one to read changes',
+            : 'each peer needs one to read changes',
         fix,
       }),
     ];
@@ -688,17 +697,17 @@ const room =
 
 /**
  * Connections that replicators use on a node, measured with two lanes for each edge. `itself` is for the node, and
- * `eachOther` is for each other node.
+ * `eachPeer` is for each of its peers.
  */
-const ofReplicators = { itself: 18, eachOther: 12 };
+const ofReplicators = { itself: 18, eachPeer: 12 };
 
-const connections: Rule = (inspection, needs, nodes) => {
+const connections: Rule = (inspection, needs, peers) => {
   const { facts } = inspection;
   const left =
     numberOf(inspection, 'max_connections') -
     numberOf(inspection, 'superuser_reserved_connections') -
     facts.connections;
-  const { forReplicators, forTransactions } = nodeNeeds(nodes, needs);
+  const { forReplicators, forTransactions } = nodeNeeds(peers, needs);
   const want = needs.connectionsPerNode + forReplicators + forTransactions;
   // Many users run no transactions.
   const severityOf = (free: number): Severity => (free < want - forTransactions ? 'warning' : 'advice');
@@ -815,18 +824,18 @@ const server: Rule = (inspection) => {
 const otherOrigins = 2 + briefOriginsMax;
 
 /** The slots, origins and connections that each node needs. A test compares docs/operating/footprint.md with this. */
-export const nodeNeeds = (nodes: number, needs: PreflightNeeds) => ({
-  slots: readersOf(nodes, needs) + ofArchives,
-  origins: (nodes - 1) * (needs.applyLanes ?? 2) + otherOrigins,
-  forReplicators: ofReplicators.itself + (nodes - 1) * ofReplicators.eachOther,
+export const nodeNeeds = (peers: number, needs: PreflightNeeds) => ({
+  slots: readersOf(peers, needs) + ofArchives,
+  origins: peers * (needs.applyLanes ?? 2) + otherOrigins,
+  forReplicators: ofReplicators.itself + peers * ofReplicators.eachPeer,
   // One more connection passes requests on between gateways.
   forTransactions: transactionsAtOnce(needs) + 1,
 });
 
 /** Finds the reasons, other than the role's rights, why a node cannot leave out the rows that it has applied. */
-const origins: Rule = (inspection, needs, nodes) => {
+const origins: Rule = (inspection, needs, peers) => {
   const { version, settings, origins: found } = inspection.facts;
-  if (nodes === 1) return [];
+  if (peers === 0) return [];
   if (found.areForeign)
     return [
       finding(inspection, 'rows_sent_again', 'advice', {
@@ -838,7 +847,7 @@ const origins: Rule = (inspection, needs, nodes) => {
     ];
   const setting = version >= 180000 ? 'max_active_replication_origins' : 'max_replication_slots';
   const max = Number(settings[setting]?.value ?? Infinity);
-  const need = nodeNeeds(nodes, needs).origins;
+  const need = nodeNeeds(peers, needs).origins;
   if (max - found.others >= need) return [];
   // The value must not undo the fix for too few slots.
   const enough = Math.max(found.others, inspection.facts.slots.used) + need + 5;

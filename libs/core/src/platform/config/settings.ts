@@ -331,7 +331,7 @@ export const replicationSettings = {
     integer(1, 64).optional(),
     undefined,
     'How many nodes hold each shard of a new collection, if its definition has no replicationFactor. If unset, ' +
-      'or not smaller than the number of nodes, all nodes hold every shard.',
+      'all nodes hold every shard.',
     { unit: 'nodes' },
   ),
   rebalance: setting(

@@ -139,7 +139,8 @@ class PostgresEdgeEnds implements EdgeEnds<MarkedPosition> {
         await lockBriefly(client, () => lockCollections(client));
         const missed = await findMissed(await appliedShards(client));
         const { rowCount } = await client.query(
-          `update pgquorum.source set read_kind = $4, state = case when $5 and state = 'creating' then 'ready' else state end
+          `update pgquorum.source set read_kind = $4,
+             state = case when $5 and state = 'creating' then 'ready' else state end
             where origin = $1 and log = $2 and since = $3`,
           [origin, log, this.#source!.since, kind, position !== null],
         );

@@ -144,7 +144,8 @@ export async function verifyShard(options: ShardCopyOptions): Promise<void> {
     if (compared * 2 < sources.length)
       throw new PgquorumError(
         'replicas_unavailable',
-        `the verification of ${which} needs half of its replicas, but only ${compared} of ${sources.length} can be reached`,
+        `the verification of ${which} needs half of its replicas, but only ${compared} of ` +
+          `${sources.length} can be reached`,
       );
     if (isEqual) return;
   }
