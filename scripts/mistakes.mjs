@@ -21,7 +21,36 @@ const simulatedTransactions = {
   test: 'under the same faults, transactions are atomic, lose no update, and commit once',
 };
 
+const simulatedSets = {
+  testFile: 'test/simulation/sets.test.ts',
+  test: 'while 12 nodes join, leave, fail and are restored, every write reaches the replicas of its shard',
+};
+
 export const mistakes = [
+  {
+    guarantee: 'Convergent',
+    name: 'late-edge-copies-nothing',
+    file: `${core}/replication/resync/prepare-edge.ts`,
+    text: 'ends.foundOnOrigin(held, null)',
+    replacement: 'ends.foundOnOrigin(held.slice(0, 0), null)',
+    ...simulatedSets,
+  },
+  {
+    guarantee: 'Convergent',
+    name: 'writes-of-a-down-holder-are-forgotten',
+    file: `${core}/shards/moves/copy-shard.ts`,
+    text: 'await joining.recordMissed({ collection, origin: number, reason });',
+    replacement: 'await joining.recordMissed({ collection, origin: -number, reason });',
+    ...simulatedSets,
+  },
+  {
+    guarantee: 'Convergent',
+    name: 'restored-node-is-no-holder',
+    file: `${core}/shards/moves/holders.ts`,
+    text: 'if (strays.length > 0)',
+    replacement: 'if (strays.length < 0)',
+    ...simulatedSets,
+  },
   {
     guarantee: 'Durable',
     name: 'half-is-a-majority',

@@ -1,4 +1,4 @@
-/** A whole cluster as `npm start` runs it: three embedded nodes, a gateway, and a replicator for each node. */
+/** A whole cluster as `npm start` runs it: embedded nodes, a gateway, and a replicator for each node. */
 import { chmodSync, mkdtempSync, readFileSync, readdirSync, readlinkSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -30,7 +30,7 @@ export class StartedCluster implements AsyncDisposable {
   }
 
   /** All settings have their defaults. If BENCH_PROFILE names a folder, each process writes a CPU profile to it. */
-  static async start(): Promise<StartedCluster> {
+  static async start(nodes = 3): Promise<StartedCluster> {
     const folder = mkdtempSync(join(tmpdir(), 'pgquorum-idle-'));
     chmodSync(folder, 0o755); // the account that runs Postgres for root must be able to enter it
     const profile = process.env['BENCH_PROFILE'];
@@ -40,7 +40,7 @@ export class StartedCluster implements AsyncDisposable {
     const server = await startGuarded({
       folder: join(folder, 'up'),
       command: process.execPath,
-      args: [join(projectRoot, 'dist/apps/cli/src/main.js'), 'up'],
+      args: [join(projectRoot, 'dist/apps/cli/src/main.js'), 'up', `--nodes=${nodes}`],
       env: {
         ...env,
         PGQUORUM_DATA_DIR: join(folder, 'data'),

@@ -12,6 +12,7 @@ import { readFileSync } from 'node:fs';
 import { mistakes } from '../mistakes.mjs';
 
 const longest = `
+  shards/sets guarantees/resizing
   python/package schemas/applications containers/cluster servers/cases regions/idle simulation/leases console/operations
   schemas/fuzz transactions/in-doubt leases/takeovers schemas/clashes console/collections transactions/recovery
   documents/whole-database upgrade/rolling backup/moments schemas/replay shards/filling attach/foreign-clients

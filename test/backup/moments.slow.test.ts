@@ -155,7 +155,7 @@ async function moveShard(cluster: Cluster, shard: number): Promise<void> {
 
 test.each([
   ['that every node holds', {}],
-  ['held in parts, while shards move', { replicationFactor: 2 }],
+  ['held in parts, while shards move', { replicationFactor: 2, nonHostWrites: 'accept' }],
 ])(
   `restored to ten random moments, collections %s have exactly the earlier transactions (seed ${seed})`,
   async (_how, held) => {

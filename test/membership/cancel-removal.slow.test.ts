@@ -37,7 +37,7 @@ test('a removal that is cancelled leaves the node as it was, and beyond the last
 
   await cluster.replicator.stop();
   const cancelled = await ask('RemoveReplica', { node: 'n3' });
-  await cluster.replicator.dies('job-checkpointed', { time: 3 });
+  await cluster.replicator.dies('removal-closed');
   expect(await cluster.query(2, closedSql)).toHaveLength(1);
   await expect(cluster.query(2, insert('refused'))).rejects.toMatchObject({ code: 'PQ013' });
   expect(await cluster.gateway.send('DELETE', `/v1/jobs/${cancelled}`)).toMatchObject({

@@ -15,7 +15,8 @@ const logs = await changeLogs(['wal']);
 /** Between these failpoints are the six checkpoints from which the next runner continues. */
 const beforeItWaits = ['removal-marked'] as const;
 const afterwards = [
-  'job-checkpointed', // the node refuses writes
+  'removal-closed',
+  'job-checkpointed', // the others have all its writes
   'removal-retired',
   'removal-forgotten',
   'removal-left',
@@ -83,7 +84,7 @@ async function remove(log: LogName): Promise<void> {
     });
     expect(traces).toEqual({
       slots: other[node],
-      publications: ['pgquorum'],
+      publications: ['pgquorum', 'pgquorum_thin'],
       origins: [1, 2],
       names: ['n1', 'n2'],
     });

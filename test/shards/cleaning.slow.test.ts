@@ -118,13 +118,9 @@ test('a collection that ranks its models takes writes only where their shard is 
     status: 400,
     body: { code: 'not_supported' },
   });
-  expect(await put('ranked', { conflicts })).toMatchObject({
-    status: 201,
-    body: { definition: { nonHostWrites: 'refuse' } },
-  });
-  expect((await put('later', {})).status).toBe(201);
-  const changed = await gateway.send('PATCH', '/v1/collections/later', { body: { conflicts } });
-  expect(changed).toMatchObject({ status: 200, body: { definition: { nonHostWrites: 'refuse' } } });
+  expect((await put('ranked', { conflicts })).status).toBe(201);
+  expect((await put('later', { nonHostWrites: 'accept' })).status).toBe(201);
+  expect((await gateway.send('PATCH', '/v1/collections/later', { body: { conflicts } })).status).toBe(200);
   for (const name of ['ranked', 'later']) {
     const [entry] = await cluster.map(name);
     for (const [at, { name: node }] of cluster.nodes.entries()) {

@@ -15,7 +15,7 @@ import { definition, stoppedCluster } from '../guarantees/failpoints/killing.ts'
 test('a move whose replicator dies at each step is finished by the next one', async () => {
   await using cluster = await stoppedCluster(3);
   await cluster.initialize();
-  const parts = { ...definition, shards: 2, replicationFactor: 2 };
+  const parts = { ...definition, shards: 2, replicationFactor: 2, nonHostWrites: 'accept' } as const;
   await cluster.create('docs', parts);
   const names = cluster.nodes.map(({ name }) => name);
   const [first, ...others] = cluster.replicators;

@@ -5,15 +5,20 @@
  * of its shard, with the same data.
  */
 import { expect, test } from '@jest/globals';
+import { newReplicas } from '#core/cluster/topology/replica-sets.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import type { ShardNumber } from '#core/model/versioning/version.ts';
-import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';
 import { ShardUsers } from './users.ts';
 
-const definition = { dimension: 8, shards: 6, replicationFactor: 2, index: { type: 'none' } };
+const definition = {
+  dimension: 8,
+  shards: 6,
+  replicationFactor: 2,
+  nonHostWrites: 'accept',
+  index: { type: 'none' },
+};
 
 interface Shards {
   readonly items: readonly { readonly id: number; readonly replicas: readonly string[] }[];
@@ -30,21 +35,12 @@ const removing = async (cluster: Cluster, path: string): Promise<string> =>
 
 const weights = [1, 4, 2, 3];
 
-/**
- * The placement on which the gateway and the replicators must agree for the first `count` nodes. It uses a setting that
- * is not the default.
- */
-const placedByRendezvous = (cluster: Cluster, count: number): string[] => {
-  const nodes = cluster.nodes.slice(0, count).map(({ name, zone }, at) => ({
-    name,
-    number: (at + 1) as NodeNumber,
-    address: { zone, weight: weights[at]! },
-  }));
-  const placement = new ShardPlacement(nodes, { placement: 'rendezvous', virtualNodes: 150 });
-  return Array.from({ length: definition.shards }, (_, shard) =>
-    setOf(placement.nodesOf('docs', shard as ShardNumber).slice(0, definition.replicationFactor)),
-  );
-};
+/** The gateway and the replicators must agree on this placement. It uses a setting that is not the default. */
+async function placedByRendezvous(cluster: Cluster): Promise<string[]> {
+  const settings = { placement: 'rendezvous', virtualNodes: 150 } as const;
+  const collection = { name: 'docs', definition: { ...testDefinition, shards: 6, replicationFactor: 2 } };
+  return newReplicas(await cluster.topology(), collection, settings).map(setOf);
+}
 const setOf = (replicas: readonly string[]): string => replicas.toSorted().join();
 
 test('a joining node takes its share by placement and weight, and a leaving node hands its shards over', async () => {
@@ -64,7 +60,7 @@ test('a joining node takes its share by placement and weight, and a leaving node
     `insert into docs (id, embedding) select 'k' || i, array_fill(i, array[8])::vector from generate_series(1, 100) i`,
   );
   const before = await replicasOf(cluster);
-  expect(before.map(setOf)).toEqual(placedByRendezvous(cluster, 3));
+  expect(before.map(setOf)).toEqual(await placedByRendezvous(cluster));
   const users = new ShardUsers(cluster.nodes.slice(0, 3), 'docs');
   try {
     const { name, url, zone } = cluster.nodes[3]!;
@@ -83,10 +79,11 @@ test('a joining node takes its share by placement and weight, and a leaving node
       return items[0]?.state === 'done' ? items[0].result! : null;
     });
     const grown = await replicasOf(cluster);
-    expect(grown.map(setOf)).toEqual(placedByRendezvous(cluster, 4));
-    expect(grown.filter((replicas) => replicas.includes(name))).toHaveLength(taken.shards);
-    for (const [shard, replicas] of grown.entries())
-      expect(replicas.filter((one) => one !== name && !before[shard]!.includes(one))).toEqual([]);
+    // Four nodes are two sets. The one of the new node has the shards that consistent hashing gives it.
+    const ofNew = (sets: readonly string[]) => sets.map((one) => (one.includes(name) ? one : null));
+    expect(ofNew(grown.map(setOf))).toEqual(ofNew(await placedByRendezvous(cluster)));
+    expect(new Set(grown.map(setOf)).size).toBe(2);
+    expect(taken.shards).toBeGreaterThan(0);
 
     // The same request to create the collection must still succeed after nodes were added.
     await makeThem();

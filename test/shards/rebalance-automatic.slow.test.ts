@@ -6,7 +6,13 @@ import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { placedExactly } from '../harness/checkers/placed.ts';
 
-const definition = { dimension: 3, shards: 3, replicationFactor: 2, index: { type: 'none' } };
+const definition = {
+  dimension: 3,
+  shards: 3,
+  replicationFactor: 2,
+  nonHostWrites: 'accept',
+  index: { type: 'none' },
+};
 
 interface Told {
   readonly happened: string;

@@ -54,6 +54,7 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'join-index-built': 'join',
   'join-horizons-taken': 'join',
   'removal-marked': 'leave',
+  'removal-closed': 'leave',
   'removal-retired': 'leave',
   'removal-forgotten': 'leave',
   'removal-left': 'leave',

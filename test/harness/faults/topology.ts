@@ -3,6 +3,7 @@ import { expect } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { PgquorumClient, StartedJob } from '../../../libs/client/index.ts';
 import { surely, type Fault, type Layout, type Run } from '../run.ts';
+import { copyFolder, identityOf } from '../../identity/copies.ts';
 
 /** Starts a job, unless a try whose answer was lost has done so. Returns a function that waits until it is done. */
 export async function startJob(run: Run, kind: string, start: (api: PgquorumClient) => Promise<StartedJob>) {
@@ -41,6 +42,24 @@ export const nodeLeaves: Fault = async ({ run, cluster, place, server, replicato
     await replicator.stop();
   };
 };
+
+/**
+ * The node goes back to a base backup. It is first stopped in order, which sends its last writes: those at ONE would
+ * otherwise be lost with it.
+ */
+export const nodeRestored =
+  (backup: string): Fault<'server'> =>
+  async ({ server }) => {
+    const { spare } = await identityOf(server);
+    await server.stop();
+    await copyFolder(backup, server.dataDir);
+    await server.start();
+    return () =>
+      eventually(
+        `${server.name} goes on under its spare number`,
+        async () => (await identityOf(server)).number === spare,
+      );
+  };
 
 /** Moves a shard away from the node, to one that lacks it. */
 export const shardMoves =

@@ -31,8 +31,8 @@ export type EdgeCommand =
   /** Each is closed, or becomes thin, as far as it is not needed by then. */
   | { readonly kind: 'close-edges'; readonly edges: readonly PairEdge[] };
 
-/** An edge that was opened ahead of its need stays for this time. */
-const reservedMs = 120_000;
+/** An edge that was opened ahead of its need stays for this time. Proposers wait up to 30 s for it. */
+const reservedMs = 45_000;
 /** A cluster of this size is one replica set with the factor 3. Its first collection should not wait for slots. */
 const smallCluster = 5;
 

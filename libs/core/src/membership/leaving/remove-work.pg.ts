@@ -351,6 +351,7 @@ class Removal implements AsyncDisposable {
       const check = async (): Promise<void> => checkRemovedBy(await lockOwnEntry(client, name), this.#job.id);
       await closeNode(client, name, 'the node is being removed', check);
     });
+    failpoint('removal-closed');
   }
 
   /** A joining node is left out, because it copies everything again from the others. */

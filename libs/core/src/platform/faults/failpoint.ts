@@ -29,6 +29,7 @@ export const failpoints = [
   'join-index-built', // it has an index
   'join-horizons-taken', // it has all rows, but does not accept requests yet
   'removal-marked', // a leaving node is marked on one node
+  'removal-closed', // it is closed to writes, and its last changes are not drained
   'removal-retired', // its numbers are retired on one node
   'removal-forgotten', // … on all nodes, and one node has deleted everything about it
   'removal-left', // it has plain tables, the other nodes still have its address

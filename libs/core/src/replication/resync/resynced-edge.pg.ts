@@ -7,7 +7,7 @@ import { listCollections, lockBriefly, lockCollections } from '../../collections
 import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';
 import type { EdgeKind } from '../../model/names.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { EdgeSession } from '../apply/lanes/edge-session.pg.ts';
+import type { EdgeSession } from '../apply/lanes/edge-session.pg.ts';
 import { runEdge, type EdgeOptions } from '../apply/lanes/edge.pg.ts';
 import { setProblem } from '../../changelog/progress.pg.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';

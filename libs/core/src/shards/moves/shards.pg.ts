@@ -9,7 +9,7 @@ import { listCollections } from '../../collections/catalog.pg.ts';
 import { lockEntry } from '../../collections/shard-map.pg.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { ShardEntry, ShardMap } from '../../model/shards/entry.ts';
-import { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';

@@ -112,7 +112,7 @@ describe.each(placementKinds)('%s', (kind) => {
   test('shards move between one pair of sets after the other', () => {
     const { moves } = grown(clusterOf(9, 3, 3), [10, 11, 12], 3);
     const sources = moves.map(({ from }) => Math.ceil(Number(from!.slice(1)) / 3));
-    expect(sources).toEqual(sources.toSorted());
+    expect(sources).toEqual(sources.toSorted((a, b) => a - b));
   });
 
   test('only the replicas of a node that leaves move, and those move again when its place is taken', () => {

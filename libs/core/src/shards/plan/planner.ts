@@ -208,8 +208,8 @@ function nextStep(
   const { replicas, next } = entry;
   const staying = replicas.filter((name) => !leaving.includes(name));
   const hashed = placed.setOf(entry);
-  const wanted =
-    joined.length === 0 ? [] : placed.replicasOf(entry, hashed).filter((name) => joined.includes(name));
+  const isJoined = (name: string): boolean => joined.includes(name);
+  const wanted = hashed?.nodes.some(isJoined) ? placed.replicasOf(entry, hashed).filter(isJoined) : [];
   const home = placed.homeOf(entry, staying);
   const isInPlace =
     home !== undefined && staying.length === replicas.length && replicas.length === placed.count;

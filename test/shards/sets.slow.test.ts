@@ -1,0 +1,210 @@
+/** Clusters of several replica sets: which edges they have, and what must hold although most pairs have none. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { expect, test } from '@jest/globals';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { changeLogs } from '#testing/change-logs.ts';
+import { eventually } from '#testing/wait.ts';
+import type { StartedJob } from '../../libs/client/index.ts';
+import { slotsHaveReaders } from '../harness/checkers/cluster.ts';
+import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
+import type { Run } from '../harness/run.ts';
+import { baseBackup, copyFolder, identityOf } from '../identity/copies.ts';
+
+const logs = await changeLogs(['wal', 'kafka']);
+const docs = { dimension: 3, shards: 8, replicationFactor: 3, index: { type: 'none' } } as const;
+const rowsOf = (prefix: string, count: number) =>
+  Array.from({ length: count }, (_, at) => ({ id: `${prefix}${at}`, embedding: [at + 1, 1, 1] }));
+
+// All processes share one machine. A busy moment should not start an election.
+const env = { PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '3000', PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '4000' };
+
+async function startWithDocs(options: ClusterOptions): Promise<Cluster> {
+  const cluster = await startCluster({
+    servers: true,
+    children: 'all',
+    ...options,
+    env: { ...env, ...options.env },
+  });
+  await cluster.client().collections.put('docs', docs);
+  await cluster.ready();
+  return cluster;
+}
+
+async function done(cluster: Cluster, started: Promise<Partial<StartedJob>>): Promise<void> {
+  expect(await cluster.finished((await started).job!.id)).toMatchObject({ state: 'done' });
+}
+
+async function resize(cluster: Cluster, count: number): Promise<void> {
+  const { length } = cluster.places;
+  const places = Array.from({ length: count }, (_, place) => place);
+  const add = places.slice(length).map((place) => cluster.address(place));
+  const remove = cluster.members.slice(count).map(({ name }) => name);
+  await done(cluster, cluster.client().replication.resize({ add, remove }));
+  cluster.places = places;
+}
+
+/** Waits until each node has so many full and thin edges, and the slots for them. */
+async function untilEdges(cluster: Cluster, full: number, thin = 0): Promise<void> {
+  const sql = `select count(*) filter (where read_kind = 'full')::int as full,
+    count(*) filter (where read_kind = 'thin')::int as thin from pgquorum.source where log <> 'capture'`;
+  await eventually('the edges are those of the sets', async () => {
+    expect((await cluster.everywhere(sql)).flat()).toEqual(cluster.places.map(() => ({ full, thin })));
+    return true;
+  });
+  await slotsHaveReaders({ cluster } as Run);
+}
+
+/** Clients that repeat no request, so each failure counts. */
+function startClients(cluster: Cluster) {
+  const { vectors } = cluster.client(0, { retries: 0 });
+  const state = { written: [] as string[], failures: [] as string[], isStopped: false };
+  const step = async (id: string): Promise<void> => {
+    const { results } = await vectors.upsert('docs', [{ id, embedding: [1, 2, 3] }], {
+      consistency: 'quorum',
+      timeoutMs: 30_000,
+    });
+    expect(results[0]).not.toHaveProperty('error');
+    state.written.push(id);
+    await vectors.get('docs', id, { consistency: 'quorum', timeoutMs: 30_000 });
+    const search = { embedding: [1, 1, 1], k: 500, filter: { fixed: true }, exact: true };
+    expect((await vectors.search('docs', search)).matches).toHaveLength(100);
+  };
+  const loops = ['a', 'b'].map(async (client) => {
+    for (let at = 0; !state.isStopped; at++, await sleep(200))
+      await step(`${client}${at}`).catch((cause: unknown) => state.failures.push(String(cause)));
+  });
+  const stop = async (): Promise<void> => {
+    state.isStopped = true;
+    await Promise.all(loops);
+  };
+  return cluster.use({ state, [Symbol.asyncDispose]: stop });
+}
+
+test('three nodes become six, nine and six, each by one call, and no request fails', async () => {
+  await using cluster = await startWithDocs({ spare: 6 });
+  const api = cluster.client();
+  await api.vectors.upsert(
+    'docs',
+    rowsOf('fixed', 100).map((row) => ({ ...row, metadata: { fixed: true } })),
+    { consistency: 'all' },
+  );
+  const clients = startClients(cluster);
+  for (const count of [6, 9, 6]) {
+    await resize(cluster, count);
+    await untilEdges(cluster, 2);
+    const { sets } = await api.cluster.topology();
+    const holders = (await cluster.map('docs')).map(({ replicas }) => replicas.toSorted().join());
+    expect([...new Set(holders)].toSorted()).toEqual(sets.map(({ nodes }) => nodes.join()));
+    expect(sets).toHaveLength(count / 3);
+
+    // A batch of this size has a token with the positions of nodes in several sets.
+    const { token } = await api.vectors.upsert('docs', rowsOf(`batch of ${count} `, 200), {
+      consistency: 'one',
+    });
+    const { explain } = await api.vectors.search('docs', {
+      embedding: [1, 1, 1],
+      token: token!,
+      explain: true,
+    });
+    expect(explain).toHaveLength(count / 3);
+
+    // Of nine nodes, two do not vote. They know of leases too.
+    await using lease = await api.leases.acquire(`lease of ${count}`, { ttlMs: 60_000 });
+    const fence = 'select pgquorum.fence($1, $2)';
+    await eventually('each node knows the lease', () =>
+      cluster.everywhere(fence, [`lease of ${count}`, (lease as { epoch: string }).epoch]),
+    );
+  }
+  await cluster.endUsers();
+  expect(clients.state.failures).toEqual([]);
+  await cluster.converged('docs');
+  const found = (await cluster.everywhere<{ id: string }>('select id from docs')).flat().map(({ id }) => id);
+  expect(clients.state.written.length).toBeGreaterThan(20);
+  expect(found).toEqual(expect.arrayContaining(clients.state.written));
+}, 1_200_000);
+
+test.each(logs)(
+  'a collection on all nodes has thin edges until it gets a factor, through %s',
+  async (log) => {
+    await using cluster = await startWithDocs({ count: 6, log });
+    const api = cluster.client();
+    await untilEdges(cluster, 2);
+    await api.collections.put('small', { ...docs, shards: 2, replicationFactor: undefined });
+    await cluster.query(0, `insert into small select 'k' || i, '[1,2,3]' from generate_series(1, 20) i`);
+    await untilEdges(cluster, 2, 3);
+    await cluster.converged('small');
+
+    // A move into the other set makes thin edges full, while the shard is written by SQL.
+    const { shard, replicas } = (await cluster.map('docs')).find((one) => one.replicas.includes('n1'))!;
+    const keys = rowsOf('k', 5000).flatMap(({ id }) => (shardOf(id, docs) === shard ? id : []));
+    let isMoved = false;
+    const from = replicas.find((name) => name !== 'n1')!;
+    const moving = done(cluster, api.cluster.moveShard('docs', shard, { from, to: 'n6' })).finally(
+      () => (isMoved = true),
+    );
+    for (; !isMoved && keys.length > 0; await sleep(100))
+      await cluster.query(0, `insert into docs values ($1, '[1,2,3]')`, [keys.pop()]);
+    await moving;
+    await cluster.converged('docs');
+
+    await done(cluster, api.collections.change('small', { replicationFactor: 3 }));
+    await done(cluster, api.collections.change('docs', { replicationFactor: 3 }));
+    await untilEdges(cluster, 2);
+    for (const name of ['docs', 'small']) await cluster.converged(name);
+    expect((await cluster.everywhere('select from small')).flat()).toHaveLength(60);
+  },
+  900_000,
+);
+
+test('a node that is restored to a time before a move hands over what only it has, but no purged row', async () => {
+  const purges = {
+    PGQUORUM_TOMBSTONE_GRACE_MS: '1000',
+    PGQUORUM_VERIFY_INTERVAL_MS: '3000',
+    PGQUORUM_REQUEST_RETENTION_MS: '60000',
+  };
+  await using cluster = await startWithDocs({ spare: 3, env: purges });
+  const [api, restored] = [cluster.client(), cluster.servers[2]!];
+  await api.vectors.upsert('docs', rowsOf('k', 60), { consistency: 'all' });
+  const [backup, before] = [`${restored.dataDir}-backup`, await identityOf(restored)];
+  await baseBackup(restored, backup, []);
+  await resize(cluster, 6);
+  await untilEdges(cluster, 2);
+  const map = await cluster.map('docs');
+  const [deleted, written] = rowsOf('k', 60).filter(({ id }) =>
+    map[shardOf(id, docs)]!.replicas.includes('n4'),
+  );
+  await api.vectors.delete('docs', deleted!.id, { consistency: 'all' });
+  const versions = async () =>
+    (await cluster.everywhere('select from pgquorum.version_docs where id = $1', [deleted!.id])).flat();
+  await eventually('the tombstone is purged', async () => (await versions()).length === 0);
+
+  await cluster.replicator.stop();
+  await restored.kill9();
+  await copyFolder(backup, restored.dataDir);
+  await restored.start();
+  await cluster.query(2, `update docs set metadata = '{"by": "n3"}' where id = $1`, [written!.id]);
+  await cluster.replicator.start();
+  await eventually(
+    'it goes on under its spare number',
+    async () => (await identityOf(restored)).number === before.spare,
+  );
+  await cluster.converged('docs');
+  expect(await versions()).toEqual([]);
+  expect(await api.vectors.get('docs', written!.id)).toMatchObject({ metadata: { by: 'n3' } });
+  await untilEdges(cluster, 2);
+}, 900_000);
+
+test('a move for which a server has too few slots is refused before anything is decided', async () => {
+  const servers = { settings: { max_wal_senders: '4' } };
+  await using cluster = await startWithDocs({ count: 6, servers });
+  await untilEdges(cluster, 2);
+  const before = await cluster.map('docs');
+  const { shard } = before.find(({ replicas }) => replicas.includes('n1'))!;
+  const { job } = await cluster.client().cluster.moveShard('docs', shard, { from: 'n1', to: 'n4' });
+  expect(await cluster.finished(job.id)).toMatchObject({
+    state: 'failed',
+    error: { code: 'too_few_slots', detail: expect.stringContaining('max_wal_senders') },
+  });
+  expect(await cluster.map('docs')).toEqual(before);
+  await untilEdges(cluster, 2);
+});

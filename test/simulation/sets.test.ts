@@ -1,0 +1,51 @@
+/**
+ * Runs the product's code for edges, moves and holders on nodes in memory (docs/internals/simulation.md#replica-sets).
+ * PGQUORUM_TEST_SEED and PGQUORUM_TEST_RUNS are as in requests.test.ts.
+ */
+import { randomInt } from 'node:crypto';
+import { expect, test } from '@jest/globals';
+import { random, sleep } from '#core/platform/runtime.ts';
+import { Prng } from './prng.ts';
+import { onVirtualClock } from './requests/clock.ts';
+import { History } from './sets/history.ts';
+
+const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
+const firstSeed = Number(process.env['PGQUORUM_TEST_SEED'] ?? (isLong ? randomInt(2 ** 31) : 1));
+const usualRuns = 6;
+const runs = Number(process.env['PGQUORUM_TEST_RUNS'] ?? (isLong ? 1000 : usualRuns));
+const hourMs = 3_600_000;
+
+/** Nine nodes become twelve, and nine again. A third of the histories has a collection on all nodes for a while. */
+async function play(seed: number) {
+  const history = new History(9, 700);
+  const { cluster } = history;
+  await history.create('docs', { replicationFactor: 3, shards: 12 });
+  history.beginFaults();
+  if (seed % 3 === 0) await history.create('small', { shards: 2 });
+  await sleep(10_000);
+  const restored = cluster.members[Math.floor(6 * random())]!;
+  const backup = restored.backup();
+  await history.grow(3);
+  if (seed % 3 === 0) await history.changeFactor('small', 3);
+  if (seed % 3 === 1) await history.changeFactor('docs', 2);
+  await Promise.all([
+    history.shrink(['n7', 'n8', 'n9']),
+    sleep(20_000 * random()).then(() => history.restore(restored, backup)),
+  ]);
+  return { violations: await history.finish(), counts: cluster.counts };
+}
+
+test('while 12 nodes join, leave, fail and are restored, every write reaches the replicas of its shard', async () => {
+  const happened = new Set<string>();
+  for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
+    const { violations, counts } = await onVirtualClock(new Prng(seed), hourMs, () => play(seed)).catch(
+      (cause: unknown) => {
+        throw new Error(`PGQUORUM_TEST_SEED=${seed}: ${String(cause)}`, { cause });
+      },
+    );
+    expect({ seed, violations }).toEqual({ seed, violations: [] });
+    for (const what of counts.keys()) happened.add(what);
+  }
+  const hard = ['hold-shards', 'release-shards', 'close-edges', 'missed while down', 'lost slot', 'cut off'];
+  if (runs >= usualRuns) expect([...happened]).toEqual(expect.arrayContaining(hard));
+}, 36_000_000);
