@@ -60,7 +60,8 @@ test('runs if the session means this node, or if the node holds all shards', asy
 });
 
 test('inserts and upserts rows of its own shards, and refuses those of others', async () => {
-  const upsert = `insert into docs values ($1, '[3,2,1]') on conflict (id) do update set embedding = excluded.embedding`;
+  const upsert = `insert into docs values ($1, '[3,2,1]')
+    on conflict (id) do update set embedding = excluded.embedding`;
   await user.query('begin');
   for (const key of [keyOf(0), keyOf(2, 1)]) await user.query(upsert, [key]);
   await expect(user.query(`update docs set metadata = '{}'`)).rejects.toMatchObject({ code: 'PQ023' });
