@@ -1,12 +1,13 @@
 /**
  * Sets up databases as nodes: gives each its identity and its topology, and creates the slots from which its peers
- * read. The first nodes found the cluster. Later ones are added by a decision of the cluster. This needs all nodes,
- * because each has slots on all others. Any number of processes may run it at once, and it finishes what a killed
+ * read. The first nodes found the cluster. Later ones are added by a decision of the cluster. This needs all nodes.
+ * Any number of processes may run it at once, and it finishes what a killed
  * process began.
  *
- * Invariant: a collection can exist only where all slots exist, so no write is older than the slot that must carry it.
- * A source is `creating` until its slot exists and its first position is stored. If a slot exists while its source is
- * still `creating`, nobody knows who created it. Then the slot is dropped and created again.
+ * Invariant: the founders have the slots of their first edges before a collection can exist. Later edges follow the
+ * topology (cluster/control/sources.pg.ts). A source is `creating` until its slot exists and its first position is
+ * stored. If a slot exists while its source is still `creating`, nobody knows who created it. Then the slot is dropped
+ * and created again.
  */
 import type pg from 'pg';
 import { readPublicationsId } from '../../changelog/wal/publication.pg.ts';

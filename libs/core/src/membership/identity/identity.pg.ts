@@ -2,6 +2,7 @@
  * Checks regularly that the database of a node is the one that its peers remember. Each round asks the node and all
  * peers that can be reached, and judges the answers (identity.ts). If it is the same database, the round confirms the
  * start of its server and sends a new token to the peers. Otherwise the node changes its number (renumber.pg.ts).
+ * In a large cluster, a confirmed node asks only its guardians (cluster/topology/edges.ts).
  * A node that is prepared for pg_upgrade stays unconfirmed until it is opened again (upgraded.pg.ts).
  *
  * If a peer is far and the rounds have found nothing new, short rounds follow. The token then travels with a probe of
