@@ -37,9 +37,13 @@ const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|chang
 const chaos = 'test/guarantees/chaos\\.slow\\.test\\.ts$';
 /** Containers run by themselves. Each one changes the network interfaces, and Chromium then aborts its requests. */
 const containers = 'test/containers/.*\\.slow\\.test\\.ts$';
-/** These files measure short times. They run one by one, because a wait for the processor would count too. */
+/**
+ * These files run one by one. Some measure short times, where a wait for the processor would count too. The last two
+ * have up to nine servers, which take all cores.
+ */
 const timed =
-  'test/(regions/(control|local|quorum-writes|reads-and-patches)|gateway/(breaker|large-requests))\\.slow\\.test\\.ts$';
+  'test/(regions/(control|local|quorum-writes|reads-and-patches)|gateway/(breaker|large-requests)|' +
+  'shards/sets|guarantees/resizing)\\.slow\\.test\\.ts$';
 const rest = `(?!${delayed}|${chaos}|${containers}|${timed}|test/soak/)${slow}`;
 const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|soak|tidy)';
 

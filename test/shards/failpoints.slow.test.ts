@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { moveJob } from '#core/shards/moves/jobs.pg.ts';
+import { moveJob } from '#core/shards/moves/jobs.ts';
 import { eventually } from '#testing/wait.ts';
 import { withClient } from '../harness/checkers/states.ts';
 import { failpointsOf } from '../guarantees/failpoints/places.ts';

@@ -7,7 +7,7 @@ import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { changeEntry } from '#core/shards/moves/change.ts';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
-import type { MoveArguments } from '#core/shards/moves/jobs.pg.ts';
+import type { MoveArguments } from '#core/shards/moves/jobs.ts';
 import { cancelMove, type MovePhase } from '#core/shards/moves/move.ts';
 import { newestEntry, shardsOn } from '#core/shards/moves/shards.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';

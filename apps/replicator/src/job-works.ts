@@ -18,13 +18,9 @@ import { addReplicaWork } from '#core/membership/joining/add-work.pg.ts';
 import { addReplicaJob, removeReplicaJob, resizeJob } from '#core/cluster/topology/replica-request.ts';
 import { removeReplicaWork, type RemoveWorkOptions } from '#core/membership/leaving/remove-work.pg.ts';
 import {
-  changeFactorJob,
   changeFactorWork,
-  moveJob,
   moveWork,
-  rebalanceJob,
   rebalanceWork,
-  takeShardsJob,
   takeShardsWork,
   type ShardJobSettings,
 } from '#core/shards/moves/jobs.pg.ts';
@@ -33,6 +29,7 @@ import { restoreJob } from '#core/backup/restore/restore-job.ts';
 import { restoreWork } from '#core/backup/restore/restore.pg.ts';
 import { syncJob, syncWork } from '#core/replication/resync/sync-job.pg.ts';
 import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
+import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/shards/moves/jobs.ts';
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
 import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';

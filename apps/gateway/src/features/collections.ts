@@ -8,7 +8,7 @@ import { parseAttach, parseDetach } from '#core/schema/attach/attach-request.ts'
 import { indexJob, type IndexArguments } from '#core/schema/ddl/index-job.pg.ts';
 import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { changeFactorJob } from '#core/shards/moves/jobs.pg.ts';
+import { changeFactorJob } from '#core/shards/moves/jobs.ts';
 import { readWriters } from '#core/shards/writers/requests.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';

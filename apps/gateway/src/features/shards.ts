@@ -7,7 +7,7 @@ import { hotShards, ReadRates, requestsOf } from '#core/shards/plan/load.ts';
 import { modeOf, stored } from '#core/shards/plan/state.ts';
 import { RebalanceSurvey } from '#core/shards/rebalance/survey.pg.ts';
 import { measureShards, type ShardMeasure } from '#core/shards/moves/measure.pg.ts';
-import { moveJob } from '#core/shards/moves/jobs.pg.ts';
+import { moveJob } from '#core/shards/moves/jobs.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';

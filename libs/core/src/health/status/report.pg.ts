@@ -29,7 +29,7 @@ import { reachedSql } from '../../replication/apply/reached.ts';
 import { addReplicaJob, removeReplicaJob, resizeJob } from '../../cluster/topology/replica-request.ts';
 import { indexedRowsMin } from '../../schema/indexes/tail-plan.ts';
 import { localTablesSql } from '../../schema/whole/local-tables.ts';
-import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.pg.ts';
+import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.ts';
 import { lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
 import { versionsSql } from '../../cluster/versions/processes.pg.ts';
 

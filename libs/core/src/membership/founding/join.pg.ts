@@ -4,7 +4,7 @@
  *
  * The steps run in this order. Each can be repeated, so after a kill at any point the next start of any process
  * finishes them.
- * 1. The peers get their slots on the node (found.pg.ts), so no write on it is older than the slot that must carry it.
+ * 1. The peers get their slots on the node (found.pg.ts). In a cluster with replica sets it may have no peer yet.
  * 2. The collections are created as they are on the other nodes, with the columns that users have added, but without
  *    indexes. All this is one transaction.
  * 3. Each edge into the node begins like an edge that has missed everything. It notes a position on the origin, reads

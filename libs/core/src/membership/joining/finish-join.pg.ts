@@ -32,7 +32,7 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { takeShardsJob } from '../../shards/moves/jobs.pg.ts';
+import { takeShardsJob } from '../../shards/moves/jobs.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { readTopology, storeTopology } from '../../cluster/control/tables.pg.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';

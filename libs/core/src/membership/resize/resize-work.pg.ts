@@ -9,7 +9,7 @@ import { newestTopology } from '../../cluster/control/store.pg.ts';
 import type { AddReplicaJob, RemoveReplicaJob, ResizeJob } from '../../cluster/topology/replica-request.ts';
 import { isRemoved, nodeNamed, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
 import { jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
-import type { TakeShardsJob } from '../../shards/moves/jobs.pg.ts';
+import type { TakeShardsJob } from '../../shards/moves/jobs.ts';
 import { placeNodes } from '../leaving/remove-work.pg.ts';
 
 export interface ResizeWorks {

@@ -4,13 +4,12 @@
  */
 import { decideOn, newestTopology } from '../../cluster/control/store.pg.ts';
 import { shardMaps, type Topology } from '../../cluster/topology/topology.ts';
-import { defineJob, jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
+import { jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import { sum } from '../../model/placement/parts.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { sleep } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { type Measure } from '../plan/plan.ts';
 import {
   isStepDone,
   movingEntries,
@@ -19,8 +18,9 @@ import {
   type ShardChange,
 } from '../plan/planner.ts';
 import { modeOf, revisionOf, stored, storing, type RebalanceSettings } from '../plan/state.ts';
+import type { ChangeFactorJob, MoveJob, RebalanceJob, TakeShardsJob } from './jobs.ts';
 import { awaitCleaning } from './move.ts';
-import { copyKey, Mover, type CopyPlaces, type MoverSettings } from './mover.pg.ts';
+import { copyKey, Mover, type MoverSettings } from './mover.pg.ts';
 import { shardsOn } from './shards.pg.ts';
 
 export type ShardJobSettings = MoverSettings & RebalanceSettings;
@@ -33,21 +33,6 @@ function waitIfNodeDown(cause: unknown): never {
 
 // move-shard
 // -----------------------------------------------------------------------------
-
-export interface MoveArguments extends ShardChange {
-  readonly from: string;
-  readonly to: string;
-  /** Who asked for it, for the history. */
-  readonly by?: string | undefined;
-}
-
-interface MoveJob {
-  readonly arguments: MoveArguments;
-  readonly unit: 'keys';
-  readonly checkpoint: { readonly copies: CopyPlaces; readonly keys: number };
-  readonly result: ShardChange;
-}
-export const moveJob = defineJob<MoveJob>({ kind: 'move-shard', unit: 'keys', rollsBack: true });
 
 export const moveWork =
   (settings: MoverSettings): JobWork<MoveJob> =>
@@ -72,20 +57,6 @@ export const moveWork =
 
 // take-shards
 // -----------------------------------------------------------------------------
-
-export interface TakeShardsJob {
-  readonly arguments: { readonly nodes: readonly string[] };
-  readonly unit: 'shards';
-  /** The nodes had `heldBefore` replicas when the job began. */
-  readonly checkpoint: { readonly copies: CopyPlaces; readonly taken: number; readonly heldBefore: number };
-  readonly result: { readonly nodes: readonly string[]; readonly shards: number };
-}
-/** New nodes get the shards that placement assigns to them. */
-export const takeShardsJob = defineJob<TakeShardsJob>({
-  kind: 'take-shards',
-  unit: 'shards',
-  rollsBack: true,
-});
 
 export const takeShardsWork =
   (settings: ShardJobSettings): JobWork<TakeShardsJob> =>
@@ -130,20 +101,6 @@ export const takeShardsWork =
 // change-factor
 // -----------------------------------------------------------------------------
 
-interface ChangeFactorJob {
-  readonly arguments: { readonly collection: string };
-  readonly unit: 'moves';
-  readonly checkpoint: { readonly copies: CopyPlaces; readonly moves: number };
-  readonly result: { readonly collection: string; readonly moves: number };
-}
-
-/** Gives the shards of a collection the replicas of its new factor. If it is cancelled, the request can be repeated. */
-export const changeFactorJob = defineJob<ChangeFactorJob>({
-  kind: 'change-factor',
-  unit: 'moves',
-  rollsBack: true,
-});
-
 /** A gateway may read any node by the former definition for a second (data/collections/directory.pg.ts). */
 const formerDefinitionMs = 3000;
 
@@ -172,25 +129,6 @@ export const changeFactorWork =
 
 // rebalance
 // -----------------------------------------------------------------------------
-
-interface RebalanceJob {
-  readonly arguments: {
-    readonly by: Measure;
-    readonly steps: readonly RebalanceStep[];
-    /** The revision of `rebalance-job` when the plan was made. Only one job can raise it. */
-    readonly revision: number;
-  };
-  readonly unit: 'keys';
-  /** `finished` only shows that the job makes progress. */
-  readonly checkpoint: { readonly copies: CopyPlaces; readonly finished: number };
-  readonly result:
-    ({ readonly by: Measure } & Record<'moved' | 'bytes' | 'preferred' | 'skipped', number>) | null;
-}
-/**
- * Executes the steps of a plan. The topology names the last rebalance that has begun, and a plan that is older than
- * that is refused. A job whose home is down cannot be asked, so a later job may take its place.
- */
-export const rebalanceJob = defineJob<RebalanceJob>({ kind: 'rebalance', unit: 'keys', rollsBack: true });
 
 export const rebalanceWork =
   (settings: ShardJobSettings): JobWork<RebalanceJob> =>

@@ -31,7 +31,7 @@ import {
   type ShardChange,
 } from '../plan/planner.ts';
 import { changeEntry } from './change.ts';
-import type { CopyPlace } from './copy-shard.ts';
+import type { CopyPlaces } from './jobs.ts';
 import { cancelMove, switchShard } from './move.ts';
 import type { ShardCluster } from './port.ts';
 import { shardCopier, shardsOn } from './shards.pg.ts';
@@ -68,9 +68,6 @@ export interface MoverOptions extends MoverSettings {
   /** Who asked for it, for the history. */
   readonly by?: string | undefined;
 }
-
-/** The positions of the copies that have begun, by `copyKey`. */
-export type CopyPlaces = Record<string, CopyPlace>;
 
 export const copyKey = ({ collection, shard, to }: ShardChange): string => `${collection} ${shard} ${to}`;
 

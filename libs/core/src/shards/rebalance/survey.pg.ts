@@ -16,7 +16,7 @@ import { settled } from '../../postgres/settled.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { nodeNamed, type LiveCollection, type Topology } from '../../cluster/topology/topology.ts';
 import { measureShards, type ShardMeasure } from '../moves/measure.pg.ts';
-import { rebalanceJob, takeShardsJob } from '../moves/jobs.pg.ts';
+import { rebalanceJob, takeShardsJob } from '../moves/jobs.ts';
 import type { Measure, PlanNode, RebalancePlan } from '../plan/plan.ts';
 import { planRebalance, type PlanShard } from '../plan/balance.ts';
 import { failedNodes, isUp, revisionOf, stored, type RebalanceSettings } from '../plan/state.ts';
