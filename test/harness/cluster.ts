@@ -329,12 +329,13 @@ export class Cluster implements AsyncDisposable {
   }
 
   /** Waits until the job has ended, in whatever way. */
-  finished(id: string): Promise<JobBody> {
-    return eventually(`job ${id} ends`, async () => {
+  finished(id: string, options?: WaitOptions): Promise<JobBody> {
+    const ended = async (): Promise<JobBody> => {
       const job = await this.job(id);
       if (['done', 'failed', 'cancelled'].includes(job.state)) return job;
       throw new Error(JSON.stringify(job));
-    });
+    };
+    return eventually(`job ${id} ends`, ended, options);
   }
 
   /** Runs one statement on a database, as the role of pgquorum. */

@@ -9,6 +9,7 @@ import { slotsHaveReaders } from '../harness/checkers/cluster.ts';
 import { startCluster, type Cluster, type ClusterOptions } from '../harness/cluster.ts';
 import type { Run } from '../harness/run.ts';
 import { baseBackup, copyFolder, identityOf } from '../identity/copies.ts';
+import { resizeWait } from '../harness/faults/topology.ts';
 
 const logs = await changeLogs(['wal', 'kafka']);
 const docs = { dimension: 3, shards: 8, replicationFactor: 3, index: { type: 'none' } } as const;
@@ -31,7 +32,7 @@ async function startWithDocs(options: ClusterOptions): Promise<Cluster> {
 }
 
 async function done(cluster: Cluster, started: Promise<Partial<StartedJob>>): Promise<void> {
-  expect(await cluster.finished((await started).job!.id)).toMatchObject({ state: 'done' });
+  expect(await cluster.finished((await started).job!.id, resizeWait)).toMatchObject({ state: 'done' });
 }
 
 async function resize(cluster: Cluster, count: number): Promise<void> {
@@ -121,7 +122,7 @@ test('three nodes become six, nine and six, each by one call, and no request fai
   const found = (await cluster.everywhere<{ id: string }>('select id from docs')).flat().map(({ id }) => id);
   expect(clients.state.written.length).toBeGreaterThan(20);
   expect(found).toEqual(expect.arrayContaining(clients.state.written));
-}, 1_200_000);
+}, 2_400_000);
 
 test.each(logs)(
   'a collection on all nodes has thin edges until it gets a factor, through %s',

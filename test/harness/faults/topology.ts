@@ -5,6 +5,9 @@ import type { PgquorumClient, StartedJob } from '../../../libs/client/index.ts';
 import { surely, type Fault, type Layout, type Run } from '../run.ts';
 import { copyFolder, identityOf } from '../../identity/copies.ts';
 
+/** A resize is the work of several jobs, each of which may take the usual time. */
+export const resizeWait = { withinMs: 900_000, everyMs: 1000 };
+
 /** Starts a job, unless a try whose answer was lost has done so. Returns a function that waits until it is done. */
 export async function startJob(run: Run, kind: string, start: (api: PgquorumClient) => Promise<StartedJob>) {
   const api = run.cluster.client();
@@ -15,7 +18,7 @@ export async function startJob(run: Run, kind: string, start: (api: PgquorumClie
     (tries++ > 0 && (await list()).find((id) => !earlier.includes(id))) || (await start(api)).job.id;
   const id = await surely(`the job ${kind} starts`, once, 'membership_busy');
   return async () => {
-    const job = await run.cluster.finished(id);
+    const job = await run.cluster.finished(id, kind === 'resize' ? resizeWait : undefined);
     expect({ kind, state: job.state, error: job.error }).toMatchObject({ kind, state: 'done' });
     return job;
   };

@@ -48,6 +48,8 @@ export async function startRenumbering(
   { number, former, reason, isComplete = false, continues = false }: RenumberingOptions,
 ): Promise<void> {
   await transaction(client, async () => {
+    // In the order of `adoptMembers`, which may run on a restored node at the same time.
+    await client.query('lock table pgquorum.member_lock in exclusive mode');
     const { rows } = await client.query<{ confirmed: boolean }>(
       `select ${confirmedSql} as confirmed from pgquorum.node n where n.number = $1 and n.former is null for update`,
       [own.number],
