@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { expect } from '@jest/globals';
 import { edgeBetween } from '#core/cluster/topology/edges.ts';
-import type { Topology } from '#core/cluster/topology/topology.ts';
+import { presentNodes, type Topology } from '#core/cluster/topology/topology.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { edgeSlot, logSlot } from '#core/model/names.ts';
 import { eventually } from '#testing/wait.ts';
@@ -77,7 +77,16 @@ export const slotsHaveReaders: Checker = async ({ cluster }) => {
   const sql = `select slot_name as name, active and wal_status <> 'lost' as read from pg_replication_slots
     where not temporary order by 1`;
   await eventually('the slots are those of their readers', async () => {
-    expect(await cluster.everywhere(sql)).toEqual(expected(await cluster.topology()));
+    const topology = await cluster.topology();
+    // A slot keeps its name when one of its nodes takes a new number.
+    const present = (number: string) =>
+      String(presentNodes(topology).find(({ former }) => former.includes(Number(number)))?.number ?? number);
+    const found = (await cluster.everywhere<{ name: string }>(sql)).map((slots) =>
+      slots
+        .map((slot) => ({ ...slot, name: slot.name.replaceAll(/(?<=_)\d+(?=_|$)/g, present) }))
+        .toSorted((a, b) => (a.name < b.name ? -1 : 1)),
+    );
+    expect(found).toEqual(expected(topology));
     return true;
   });
 };
