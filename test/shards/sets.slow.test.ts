@@ -110,10 +110,10 @@ test('three nodes become six, nine and six, each by one call, and no request fai
     expect(explain).toHaveLength(count / 3);
 
     // Of nine nodes, two do not vote. They know of leases too.
-    await using lease = await api.leases.acquire(`lease of ${count}`, { ttlMs: 60_000 });
+    await using lease = await api.leases.acquire(`lease-${count}`, { ttlMs: 60_000 });
     const fence = 'select pgquorum.fence($1, $2)';
     await eventually('each node knows the lease', () =>
-      cluster.everywhere(fence, [`lease of ${count}`, (lease as { epoch: string }).epoch]),
+      cluster.everywhere(fence, [`lease-${count}`, (lease as { epoch: string }).epoch]),
     );
   }
   await cluster.endUsers();
