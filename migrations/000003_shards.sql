@@ -196,9 +196,15 @@ create function pgquorum.refuse_part(of_collection text, what text) returns void
 declare
   held bigint;
   total bigint;
+  callers text;
 begin
   if current_setting('pgquorum.scope', true) = 'node' or current_setting('application_name') ^@ 'pgquorum ' then
     return;
+  end if;
+  get diagnostics callers = pg_context;
+  if what = 'UPDATE' and current_setting('pgquorum.inserting_' || of_collection, true) = 'on'
+    and concat(current_query(), callers) ~* '\mon\s+conflict\M' then
+    return; -- an upsert
   end if;
   select count(*) filter (where r.role = 'replica'), count(*) into held, total
     from pgquorum.shard_role r where r.collection = of_collection;

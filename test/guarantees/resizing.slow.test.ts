@@ -48,10 +48,16 @@ test('no guarantee breaks while nodes join, leave, fail and are restored during 
   await run.goesOn();
 
   const remove = add.map(({ name }) => name);
-  const shrunk = await startJob(run, 'resize', (api) => api.replication.resize({ remove }));
+  const shrink = () => startJob(run, 'resize', (api) => api.replication.resize({ remove }));
+  let shrunk = await shrink();
   await moving();
   run.say('n2 is restored while shards move');
   await run.under([nodeRestored(backup)], 1);
+  const unfinished = await cluster.everywhere(
+    `select from pgquorum.job where kind = 'resize' and state <> 'done'`,
+  );
+  // The job is gone if it was stored on the restored node.
+  if (unfinished.flat().length === 0) shrunk = await shrink();
   await shrunk();
   cluster.places = run.founders;
   for (const replicator of cluster.replicators.splice(3)) await replicator.stop();

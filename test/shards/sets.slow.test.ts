@@ -168,6 +168,8 @@ test('a node that is restored to a time before a move hands over what only it ha
   await api.vectors.upsert('docs', rowsOf('k', 60), { consistency: 'all' });
   const [backup, before] = [`${restored.dataDir}-backup`, await identityOf(restored)];
   await baseBackup(restored, backup, []);
+  // The horizon of the purge will cover the dots that the restored node draws again.
+  await cluster.query(2, `update docs set metadata = '{}'`);
   await resize(cluster, 6);
   await untilEdges(cluster, 2);
   const map = await cluster.map('docs');
@@ -184,7 +186,16 @@ test('a node that is restored to a time before a move hands over what only it ha
   await copyFolder(backup, restored.dataDir);
   await restored.start();
   await cluster.query(2, `update docs set metadata = '{"by": "n3"}' where id = $1`, [written!.id]);
+  const added = rowsOf('new', 60).find(({ id }) => map[shardOf(id, docs)]!.replicas.includes('n4'))!;
+  await cluster.query(2, `insert into docs values ($1, '[1,2,3]')`, [added.id]);
+  // An open transaction delays the new dots, so that the cleaner meets the old ones.
+  const open = await cluster.session(2);
+  await open.query('begin; select pg_current_xact_id()');
   await cluster.replicator.start();
+  const leaving = `select from pgquorum.shard_map where 'n4' = any (replicas)`;
+  await eventually('it has the new map', async () => (await cluster.query(2, leaving)).length > 0);
+  await sleep(10_000);
+  await open.query('commit');
   await eventually(
     'it goes on under its spare number',
     async () => (await identityOf(restored)).number === before.spare,
@@ -192,6 +203,7 @@ test('a node that is restored to a time before a move hands over what only it ha
   await cluster.converged('docs');
   expect(await versions()).toEqual([]);
   expect(await api.vectors.get('docs', written!.id)).toMatchObject({ metadata: { by: 'n3' } });
+  expect(await api.vectors.get('docs', added.id)).toMatchObject({ id: added.id });
   await untilEdges(cluster, 2);
 }, 900_000);
 

@@ -34,6 +34,9 @@ const partial = (table: string): string[] => [
   `delete from ${table} where id = '${keyOf(1)}'`,
   `update ${table} set metadata = '{}'`,
   `merge into ${table} using (select 1) s on true when matched then delete`,
+  `merge into ${table} using (select 1) s on true when matched then update set metadata = '{}'
+    when not matched then insert values ('new', '[1,2,3]')`,
+  `with i as (insert into ${table} values ('${keyOf(0, 1)}', '[1,2,3]')) update ${table} set metadata = '{}'`,
   `truncate ${table}`,
   `select from pgquorum.search('${table}', '[1,2,3]', 10)`,
 ];
@@ -64,6 +67,9 @@ test('inserts and upserts rows of its own shards, and refuses those of others', 
     on conflict (id) do update set embedding = excluded.embedding`;
   await user.query('begin');
   for (const key of [keyOf(0), keyOf(2, 1)]) await user.query(upsert, [key]);
+  await user.query(`create procedure pg_temp.put(text) language plpgsql as $$
+    begin ${upsert.replace('on conflict', 'ON  CONFLICT')}; end $$`);
+  await user.query('call pg_temp.put($1)', [keyOf(0)]);
   await expect(user.query(`update docs set metadata = '{}'`)).rejects.toMatchObject({ code: 'PQ023' });
   await user.query('rollback');
   await expect(user.query(upsert, [keyOf(1)])).rejects.toMatchObject({ code: 'PQ021' });

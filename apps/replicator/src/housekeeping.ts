@@ -4,11 +4,11 @@
  */
 import type pg from 'pg';
 import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
-import { dropClosedSlots } from '#core/cluster/control/sources.pg.ts';
 import { followPartitions, repartitioned } from '#core/collections/partitions.pg.ts';
 import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
 import { pruneMarkers } from '#core/cluster/transactions/markers.pg.ts';
 import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
+import { dropClosedSlots } from '#core/replication/resync/unused-slots.pg.ts';
 import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
 import { completeRecords } from '#core/data/conflicts/complete-records.pg.ts';
 import { countOpenConflicts, pruneConflicts } from '#core/data/conflicts/prune.pg.ts';

@@ -98,11 +98,7 @@ async function openRegions(
   return regions;
 }
 
-async function runUntilStopped(
-  settings: Settings,
-  folder: DataFolder,
-  { nodes: count, isJson }: UpOptions,
-): Promise<number> {
+async function runUntilStopped(settings: Settings, folder: DataFolder, given: UpOptions): Promise<number> {
   const stop = stopSignal();
   const record = new ProcessRecord(folder.childrenFile);
   removeClusterFile(folder.clusterFile);
@@ -115,7 +111,7 @@ async function runUntilStopped(
     ? new EmbeddedCluster({
         folder,
         ...settings,
-        count,
+        count: given.nodes,
         print,
         signal: stop.signal,
         onChange: (pids) => note({ servers: pids }),
@@ -148,7 +144,7 @@ async function runUntilStopped(
         print,
         onChange: (pids) => note({ children: pids }),
       });
-      await serve(applications, { settings, folder, nodes, topology, stop, isJson });
+      await serve(applications, { settings, folder, nodes, topology, stop, isJson: given.isJson });
     }
   } catch (cause) {
     if (!stop.signal.aborted) throw cause;

@@ -372,7 +372,7 @@ ${redrawCounters(table, event, rules)}${handleOpenConflicts(table, event, { rule
 /**
  * On a node that holds only some shards, these statements would leave the rows of the others as they are. An insert
  * with `on conflict do update` names its keys, so `refuseElsewhere` is enough for it. Its update trigger runs between
- * the guard, which has noted the insert, and its insert trigger.
+ * the guard, which has noted the insert, and its insert trigger. Only the text tells it from a merge that inserts.
  */
 function refusePart(table: CollectionTable, event: TriggerEvent): string {
   if (table.nonHostWrites === undefined) return '';
@@ -380,7 +380,8 @@ function refusePart(table: CollectionTable, event: TriggerEvent): string {
   if (event === 'insert') return `  perform set_config(${inserting}, '', true);\n`;
   const refusal = `perform pgquorum.refuse_part(${quoteText(table.collection)}, '${event.toUpperCase()}');`;
   return event === 'update'
-    ? `  if current_setting(${inserting}, true) is distinct from 'on' then ${refusal} end if;\n`
+    ? `  if current_setting(${inserting}, true) is distinct from 'on'
+    or strpos(current_query(), 'on conflict') = 0 then ${refusal} end if;\n`
     : `  ${refusal}\n`;
 }
 

@@ -12,7 +12,7 @@
  */
 import { backoffMs } from '../platform/backoff.ts';
 import type { NodeAddress } from '../platform/config/settings.ts';
-import { PgquorumError } from '../platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import {
   isUuid,
   limitDefault,
@@ -260,3 +260,7 @@ export function mergePages(
 /** The error for a job that has not failed. The job runs again in a few seconds, however often that takes. */
 export const jobWaits = (detail: string, cause?: unknown): PgquorumError =>
   new PgquorumError('not_ready', detail, { cause, extra: { waits: true } });
+
+/** Whether the job will fail with this error, and not run again. Nobody rolls back a job that has failed. */
+export const endsJob = (cause: unknown, { signal }: { readonly signal: AbortSignal }): boolean =>
+  !signal.aborted && isPgquorumError(cause) && !cause.entry.retry;

@@ -81,14 +81,17 @@ export function AddNode({ onClose }: { readonly onClose: () => void }) {
   );
 }
 
+const askToShrink = (names: readonly string[]): void =>
+  confirm({
+    title: `Remove ${names.join(', ')}?`,
+    text: 'Their shards and changes go to the other nodes. Their tables are no longer replicated.',
+    action: 'Remove the nodes',
+    typed: names[0]!,
+    run: () => client.replication.resize({ remove: names }).then(showJob),
+  });
+
 /** Several nodes join or leave with one plan for the shards. */
-export function Resize({
-  members,
-  onClose,
-}: {
-  readonly members: readonly Member[];
-  readonly onClose: () => void;
-}) {
+export function Resize({ members, onClose }: { members: readonly Member[]; onClose: () => void }) {
   const [joining, setJoining] = useState<readonly { name: string; zone: string; url: string }[]>([]);
   const [leaving, setLeaving] = useState<readonly string[]>([]);
   const field = (at: number, key: 'name' | 'zone' | 'url') => ({
@@ -97,20 +100,13 @@ export function Resize({
   });
   const add = joining.map(({ name, zone, url }) => ({ name, url: url.trim(), zone: zone || undefined }));
   const run = () =>
-    add.length > 0
-      ? client.replication.resize({ add }).then(showJob)
-      : confirm({
-          title: `Remove ${leaving.join(', ')}?`,
-          text: 'Their shards and changes go to the other nodes. Their tables are no longer replicated.',
-          action: 'Remove the nodes',
-          typed: leaving[0]!,
-          run: () => client.replication.resize({ remove: leaving }).then(showJob),
-        });
+    add.length > 0 ? client.replication.resize({ add }).then(showJob) : askToShrink(leaving);
+  const names = members.flatMap(({ name, role }) => (role === 'witness' ? [] : name));
   return (
     <Dialog
       wide
       title="Resize the cluster"
-      description="Add several nodes, or remove several. Each shard moves at most once, while everybody goes on writing."
+      description="Add several nodes, or remove several. The shards move once, while everybody goes on writing."
       onClose={onClose}
       submit={{ label: 'Resize', run, disabled: joining.length + leaving.length === 0 }}
     >
@@ -137,18 +133,16 @@ export function Resize({
       </div>
       {joining.length === 0 && (
         <div class="columns thirds">
-          {members
-            .filter(({ role }) => role !== 'witness')
-            .map(({ name }) => (
-              <Checkbox
-                key={name}
-                label={`Remove ${name}`}
-                checked={leaving.includes(name)}
-                onChange={(isOn) =>
-                  setLeaving(isOn ? [...leaving, name] : leaving.filter((one) => one !== name))
-                }
-              />
-            ))}
+          {names.map((name) => (
+            <Checkbox
+              key={name}
+              label={`Remove ${name}`}
+              checked={leaving.includes(name)}
+              onChange={(isOn) =>
+                setLeaving(isOn ? [...leaving, name] : leaving.filter((one) => one !== name))
+              }
+            />
+          ))}
         </div>
       )}
     </Dialog>

@@ -6,11 +6,8 @@ import type pg from 'pg';
 import { slotPrefix, type EdgeKind } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
-import type { Querying } from '../../postgres/driver/statements.pg.ts';
-import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { decidedEdgeSql } from '../../replication/apply/reached.ts';
 import type { Topology } from '../topology/topology.ts';
 
 const briefWait = { settings: { lock_timeout: '2s' } };
@@ -82,19 +79,4 @@ export async function watchSources(
     if (text !== known) onChange(JSON.parse(text) as WantedSource[]);
     known = text;
   });
-}
-
-/** SQL: the slots of this node whose edge is closed, and which their reader has left. */
-export const closedSlotsSql = `select r.slot_name from pg_replication_slots r, pgquorum.node n, pgquorum.member m
-  where r.database = current_database() and not r.active
-    and r.slot_name ~ ('^pgquorum_' || replace(n.cluster, '-', '_') || '_[0-9]+_' || m.number || '$')
-    and m.name <> n.name and ${decidedEdgeSql('m.name')} is null and n.edges_index >= 0`;
-
-export async function dropClosedSlots(client: Querying): Promise<void> {
-  await client
-    .query(`select pg_drop_replication_slot(c.slot_name) from (${closedSlotsSql}) c`)
-    .catch((cause: unknown) => {
-      // Another process was first, or the reader has come back for a moment. The next call drops what is left.
-      if (!hasCondition(cause, 'undefined_object', 'object_in_use')) throw cause;
-    });
 }

@@ -5,7 +5,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { PostgresLog, reachedOn } from '../../replication/drain/log-replica.pg.ts';
-import { dropClosedSlots } from '../control/sources.pg.ts';
+import { dropClosedSlots } from '../../replication/resync/unused-slots.pg.ts';
 import { decideOn, newestTopology } from '../control/store.pg.ts';
 import type { Command } from '../topology/decide.ts';
 import type { Topology } from '../topology/topology.ts';

@@ -33,8 +33,10 @@ describe('a database that was started', () => {
   });
 
   test('is the same when who remembers a token that it has forgotten has gone back', () => {
-    expect(kindOf(local(), [memory({ remembered: sent('t0', 200_000) })])).toBe('same');
-    expect(kindOf(local({ confirmed: true }), [memory({ remembered: sent('t0', 200_000) })])).toBe('same');
+    expect(kindOf(local(), [memory({ remembered: sent('t0', 200_000) }), memory()])).toBe('same');
+    expect(kindOf(local({ confirmed: true }), [memory({ remembered: sent('t0', 200_000) }), memory()])).toBe(
+      'same',
+    );
     expect(kindOf(local(), [memory({ remembered: sent('t9', 200_000, 1001n) })])).toBe('changed');
     expect(kindOf(local({ keptForMs: null }), [memory({ remembered: sent('t9', 200_000) })])).toBe('changed');
   });
@@ -45,7 +47,7 @@ describe('a database that was started', () => {
   });
 
   test('is not judged by what others remember of the number that it had before', () => {
-    expect(kindOf(local(), [memory({ remembered: sent('t9', 60_000, 5000n, 4) })])).toBe('same');
+    expect(kindOf(local(), [memory({ remembered: sent('t9', 60_000, 5000n, 4) }), memory()])).toBe('same');
   });
 
   test('was promoted when its timeline is another one', () => {
@@ -59,6 +61,8 @@ describe('a database that was started', () => {
   test('is confirmed only by a node that gets its tokens and has one, or by all that get them', () => {
     expect(kindOf(local(), [memory({ isGuardian: false })])).toBe('unknown');
     expect(kindOf(local(), [memory({ remembered: null })])).toBe('unknown');
+    const stale = memory({ remembered: sent('deleted', 90_000), readLsn: null });
+    expect(kindOf({ ...local(), keptForMs: 70_000 }, [stale])).toBe('unknown');
     expect(kindOf(local(), [memory({ remembered: null }), memory({ remembered: null })])).toBe('same');
     expect(kindOf(local(), [memory({ isGuardian: false, remembered: sent('lost', 60_000, 5000n) })])).toBe(
       'changed',

@@ -78,9 +78,12 @@ export function judge(
     const reason = lacking(local, memory);
     if (reason !== null) return { kind: 'changed', reason };
   }
-  // If all guardians answer and none has a token, none was ever sent to them.
+  // A token that this database has deleted shows nothing: a node that is a guardian again may have kept it. If all
+  // guardians answer and none has a newer one, none was ever sent to them.
   const guardians = memories.filter(({ isGuardian }) => isGuardian);
-  const canTell = guardians.some(({ remembered }) => remembered !== null || local.confirmed);
+  const canTell = guardians.some(
+    ({ remembered }) => local.confirmed || (remembered !== null && local.tokens.has(remembered.token)),
+  );
   if (!canTell && guardians.length < options.guardians) return { kind: 'unknown' };
   return !local.confirmed && local.timeline !== local.timelineNow
     ? {

@@ -40,7 +40,7 @@ import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { shardLeasePrefix } from '../../collections/writers.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import type { JobHandle, JobWork } from '../../jobs/job.ts';
+import { endsJob, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
@@ -170,6 +170,9 @@ class Removal implements AsyncDisposable {
     try {
       await this.#run(step);
     } catch (cause) {
+      // Otherwise the next removal would take this node for one that leaves with it.
+      if (step === 'move shards' && endsJob(cause, this.#job))
+        await placeNodes(this.#nodes, { names: [this.#given.node], from: 'leaving', to: null });
       if (hasCondition(cause, 'undefined_table', 'invalid_schema_name'))
         throw new PgquorumError('not_ready', 'another node has just left the cluster', { cause });
       throw cause;

@@ -8,7 +8,7 @@
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import type { AddReplicaJob, RemoveReplicaJob, ResizeJob } from '../../cluster/topology/replica-request.ts';
 import { isRemoved, nodeNamed, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
-import { jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
+import { endsJob, jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import type { TakeShardsJob } from '../../shards/moves/jobs.ts';
 import { placeNodes } from '../leaving/remove-work.pg.ts';
 
@@ -33,6 +33,11 @@ export const resizeWork =
     const { add, remove, by } = job.arguments;
     const steps = stepsOf(job, works, place);
     const { next: first = 0, inner: begun = null } = job.checkpoint ?? {};
+    const giveUp = async (): Promise<null> => {
+      await placeNodes(place.nodes, { names: remove, from: 'leaving', to: null }, by);
+      await placeNodes(place.nodes, { names: add.map(({ name }) => name), from: 'joining', to: 'asked' }, by);
+      return null;
+    };
     for (const [next, step] of steps.entries()) {
       if (next < first) continue;
       const progress = { done: next, total: steps.length, unit: 'steps' } as const;
@@ -44,16 +49,11 @@ export const resizeWork =
         checkpoint: (next === first ? begun : null) as never,
         report: (_, inner) => job.report(progress, inner === undefined ? undefined : { next, inner }),
         reportLast: (_, inner) => job.reportLast(progress, { next, inner }),
+      }).catch(async (cause: unknown) => {
+        if (endsJob(cause, job)) await giveUp();
+        throw cause;
       });
-      if (job.isRollback) {
-        await placeNodes(place.nodes, { names: remove, from: 'leaving', to: null }, by);
-        await placeNodes(
-          place.nodes,
-          { names: add.map(({ name }) => name), from: 'joining', to: 'asked' },
-          by,
-        );
-        return null;
-      }
+      if (job.isRollback) return giveUp();
       await job.report({ ...progress, done: next + 1 }, { next: next + 1, inner: null });
     }
     return { nodes: namesOf(await newestTopology(place.nodes)).length };

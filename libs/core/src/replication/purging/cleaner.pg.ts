@@ -17,6 +17,7 @@
  * than the deleted state. So a state with a time in the future (from a wrong clock) stays until that time has passed.
  */
 import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { causedRows } from '../apply/transaction/caused-changes.ts';
@@ -174,14 +175,19 @@ async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Pr
   return covered;
 }
 
-/** Call this in the transaction that deletes something. Returns false if this node holds the shard again. */
+/**
+ * Call this in the transaction that deletes something. Returns false if this node holds the shard again.
+ * It also does while the node may have been restored: its new writes have old dots, which the replicas seem to have
+ * seen.
+ */
 async function holdsNothing(
   client: pg.Client,
   entry: ShardEntry,
   lock: 'share' | 'update',
 ): Promise<boolean> {
   const { rows } = await client.query<{ role: ShardRole; epoch: string }>(
-    `select role, epoch::text as epoch from pgquorum.shard_role where collection = $1 and shard = $2 for ${lock}`,
+    `select r.role, r.epoch::text as epoch from pgquorum.shard_role r, pgquorum.node n
+     where r.collection = $1 and r.shard = $2 and ${confirmedSql} and n.former is null for ${lock} of r`,
     [entry.collection, entry.shard],
   );
   const role = rows[0]?.role;

@@ -15,6 +15,7 @@ import { edgeSlot } from '../../model/names.ts';
 import { decidedEdgeSql } from '../apply/reached.ts';
 import { recreateSlot, waitForRunningTransactions } from './recreate-slot.pg.ts';
 import type { MarkedPosition, SourceState } from '../../changelog/resync-state.pg.ts';
+import { dropSlotsOf } from './unused-slots.pg.ts';
 
 interface Place {
   readonly number: NodeNumber;
@@ -49,6 +50,7 @@ export async function markSlotPosition(
     await requireConfirmedOn(client, origin, signal);
     await refuseRemoved(client, target);
     await requireDecided(client, { origin, target }, source.since, signal);
+    await dropSlotsOf(client, target.name);
     const made = await recreateSlot(client, slot, { node: origin.address, signal, onWaiting });
     return {
       slot,

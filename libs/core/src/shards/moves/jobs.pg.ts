@@ -4,9 +4,9 @@
  */
 import { decideOn, newestTopology } from '../../cluster/control/store.pg.ts';
 import { shardMaps, type Topology } from '../../cluster/topology/topology.ts';
-import { jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
+import { endsJob, jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import { sum } from '../../model/placement/parts.ts';
-import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { sleep } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -158,8 +158,7 @@ export const rebalanceWork =
         .then(end)
         .catch(waitIfNodeDown);
     } catch (cause) {
-      // An error that will not go away ends the job. Roll its moves back here, because nobody else would.
-      if (!job.signal.aborted && isPgquorumError(cause) && !cause.entry.retry) await end();
+      if (endsJob(cause, job)) await end();
       throw cause;
     }
     const moves = [...finished].filter(({ kind }) => kind === 'move');
