@@ -307,6 +307,7 @@ export class TestCluster implements AsyncDisposable {
     const client = new pg.Client({
       connectionString: options.url ?? this.servers[place]!.url,
       application_name: 'a user',
+      ...(options.url === undefined && { options: '-c pgquorum.scope=node' }),
       ...options.config,
     });
     client.on('error', () => undefined); // the query that fails rejects

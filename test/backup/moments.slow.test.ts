@@ -196,7 +196,11 @@ test.each([
     let [round, lastRound] = [0, Infinity];
     const writing = (async () => {
       const clients = await Promise.all(
-        cluster.nodes.map((node) => connect(node, { application: 'a user' })),
+        cluster.nodes.map(async (node) => {
+          const session = await connect(node, { application: 'a user' });
+          await session.query('set pgquorum.scope = node');
+          return session;
+        }),
       );
       try {
         for (; round < lastRound; round += 1) {

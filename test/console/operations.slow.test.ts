@@ -583,6 +583,22 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await finish(page, 'Remove a node');
     await row(page, 'Nodes', 'n4').waitFor({ state: 'detached' });
 
+    const resize = page.getByRole('dialog', { name: 'Resize the cluster' });
+    await press(page, 'Resize');
+    await press(page, 'Add a database');
+    await page.getByLabel('Name 1').fill('n5');
+    await page.getByLabel('Postgres URL 1').fill(url.href);
+    await checkLook('resize');
+    await resize.getByRole('button', { name: 'Resize' }).click();
+    await finish(page, 'Add or remove nodes');
+    await row(page, 'Nodes', 'n5').waitFor();
+    await press(page, 'Resize');
+    await page.getByLabel('Remove n5').check();
+    await resize.getByRole('button', { name: 'Resize' }).click();
+    await confirm(page, 'Remove n5?', 'Remove the nodes', 'n5');
+    await finish(page, 'Add or remove nodes');
+    await row(page, 'Nodes', 'n5').waitFor({ state: 'detached' });
+
     await press(page, 'Add node');
     await page.getByLabel('Name').fill('tiebreak');
     await page.getByLabel('Postgres URL').fill(url.href);

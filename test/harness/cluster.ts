@@ -358,6 +358,7 @@ export class Cluster implements AsyncDisposable {
     const client = new pg.Client({ connectionString: url, application_name: name });
     client.on('error', () => undefined); // the query that fails rejects
     await client.connect();
+    if (typeof where === 'number') await client.query('set pgquorum.scope = node');
     return this.use(Object.assign(client, { [Symbol.asyncDispose]: () => client.end() }));
   }
 

@@ -26,6 +26,7 @@ beforeAll(async () => {
   for (const name of Object.keys(collections))
     await cluster.insist('POST', `/v1/collections/${name}/vectors?consistency=all`, { vectors });
   user = await cluster.session(0);
+  await user.query(`set pgquorum.scope = ''`); // as in a session that the harness has not opened
 });
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
