@@ -144,7 +144,7 @@ test('a restore neither changes other tables nor converts values without saying 
 test('parts are joined, with writes that were on their way, and spread over the new nodes', async () => {
   await using cluster = await foundTestCluster({ count: 3 });
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
-  const definition = { ...testDefinition, shards: 3, replicationFactor: 2 };
+  const definition = { ...testDefinition, shards: 3, replicationFactor: 2, nonHostWrites: 'accept' } as const;
   const replicas = [
     ['n1', 'n2'],
     ['n2', 'n3'],
@@ -179,7 +179,7 @@ test('parts are joined, with writes that were on their way, and spread over the 
 
   await using one = await foundTestCluster({ count: 1 });
   expect((await restoreInto(one, taking)).warnings).toContain(
-    'parts has the replication factor 1 instead of 2',
+    'parts keeps its replication factor, but each shard is on 1 of the nodes until more join',
   );
   expect(await whole(one)).toEqual(converged);
 

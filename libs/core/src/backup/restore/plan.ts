@@ -254,7 +254,9 @@ function planCollection(
     return { source: source.name, name, created: { definition, replicas: [] } };
   const factor = Math.min(definition.replicationFactor, nodes.length);
   if (factor < definition.replicationFactor)
-    warnings.push(`${name} has ${factor} replicas of each shard until more nodes join`);
+    warnings.push(
+      `${name} keeps its replication factor, but each shard is on ${factor} of the nodes until more join`,
+    );
   if (live.length < factor)
     throw new PgquorumError('replicas_unavailable', `${name} needs ${factor} nodes that can be reached`);
   const usable = live.map((node) => node.name);
