@@ -9,7 +9,6 @@ import { placedExactly } from '../harness/checkers/placed.ts';
 const definition = {
   dimension: 3,
   shards: 3,
-  replicationFactor: 2,
   nonHostWrites: 'accept',
   index: { type: 'none' },
 };
@@ -43,8 +42,8 @@ async function setMode(cluster: Cluster, node: number, mode: string): Promise<vo
   });
 }
 
-async function fill(cluster: Cluster): Promise<void> {
-  await cluster.call('PUT', '/v1/collections/docs', definition);
+async function fill(cluster: Cluster, replicationFactor = 2): Promise<void> {
+  await cluster.call('PUT', '/v1/collections/docs', { ...definition, replicationFactor });
   await cluster.query(
     0,
     `insert into docs (id, embedding) select 'k' || i, '[1,2,3]' from generate_series(1, 30) i`,
@@ -53,7 +52,8 @@ async function fill(cluster: Cluster): Promise<void> {
 
 test('after a join, `suggest` tells a plan and moves nothing, and `on` carries it out', async () => {
   await using cluster = await startCluster({ spare: 1 });
-  await fill(cluster);
+  // The new node joins the one set, in which its weight counts.
+  await fill(cluster, 3);
   await setMode(cluster, 0, 'suggest');
   const before = await replicasOn(cluster, 0);
   const { name, url, zone } = cluster.nodes[3]!;
