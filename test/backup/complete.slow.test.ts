@@ -141,7 +141,11 @@ describe.each(['wal', 'kafka'] as const)('with the log %s', (log) => {
   });
 
   test('if all nodes are archived, a parked change is restored from the archive of its origin', async () => {
-    await cluster.call('PUT', '/v1/collections/parts', { ...definition, replicationFactor: 2 });
+    await cluster.call('PUT', '/v1/collections/parts', {
+      ...definition,
+      replicationFactor: 2,
+      nonHostWrites: 'accept',
+    });
     await eventually('all nodes are archived', async () => {
       const { archive } = await healthOf(cluster.gateway);
       const sql = 'select from pgquorum.archive';
