@@ -64,7 +64,7 @@ export class Replicas {
   #joiner(request: AddRequest, added: AddedBy): { node: AddArguments; secret: AddSecret } {
     const { name, zone, weight, allow, takesShards } = request;
     if ([...this.nodes.all, ...this.nodes.witnesses].some((node) => node.name === name))
-      throw new PgquorumError('node_exists', `node ${name}`);
+      throw new PgquorumError('node_exists', `node ${name} is in the cluster already`);
     refuseLostName(this.nodes.topology, name);
     const others = this.nodes.all.map(({ address }) => address);
     return {
