@@ -1,7 +1,7 @@
 /**
  * Measures whether a row costs more in a larger cluster. The clusters are those of `npm start` with 3, 6 and 12 nodes,
  * and one collection with the factor 3. Each replica set gets the same load, at a fixed rate that does not saturate the
- * machine. Then a small table on all nodes is added, and all is measured again. It needs `ss` of iproute2.
+ * machine. All is also measured with a small table on all nodes. It needs `ss` of iproute2.
  *
  *     npx node dist/bench/scale-out.bench.js [3] [6] [12]
  */
@@ -16,9 +16,9 @@ const seconds = size('SECONDS', 15);
 /** The time after the last write until the cluster counts as idle. */
 const settleSeconds = size('SETTLE_SECONDS', 35);
 const dimension = 768;
-/** For each replica set. */
-const perSecond = { upserts: 40, batches: 1 };
 const batchRows = 200;
+/** For each replica set. A faster machine can take more. */
+const perSecond = { upserts: size('UPSERTS', 10), batches: size('BATCH_ROWS', 80) / batchRows };
 
 const labels = {
   upsertMs: 'processor for a single upsert, ms',
@@ -102,7 +102,7 @@ async function load(cluster: StartedCluster, asked: { rows: number; rate: number
   };
 }
 
-async function measure(cluster: StartedCluster): Promise<Figures> {
+async function measureIdle(cluster: StartedCluster) {
   const api = new PgquorumClient({ url: cluster.addresses.http });
   const { leader } = await api.cluster.leader();
   await sleep(settleSeconds * 1000);
@@ -117,22 +117,40 @@ async function measure(cluster: StartedCluster): Promise<Figures> {
   }));
   const ofFollowers = (field: 'percent' | 'transactions' | 'slots' | 'connections'): number =>
     median(idle.filter(({ name }) => name !== leader).map((node) => node[field]));
-  const idleShare = (after.cpuMs - before.cpuMs) / ms;
-  await load(cluster, { rows: 1, rate: perSecond.upserts, idleShare }); // warms the processes up
-  const single = await load(cluster, { rows: 1, rate: perSecond.upserts, idleShare });
-  const batched = await load(cluster, { rows: batchRows, rate: perSecond.batches, idleShare });
-  const { explain } = await api.vectors.search('docs', { embedding: vectors[0]!, explain: true });
   return {
-    upsertMs: single.ms,
-    rowMs: batched.ms,
-    links: batched.links,
-    asked: explain!.length,
+    idleShare: (after.cpuMs - before.cpuMs) / ms,
     idlePercent: ofFollowers('percent'),
     idleTransactions: ofFollowers('transactions'),
     slots: ofFollowers('slots'),
     connections: ofFollowers('connections'),
     leaderPercent: idle.find(({ name }) => name === leader)!.percent,
   };
+}
+
+async function measureWork(cluster: StartedCluster, { idleShare }: { readonly idleShare: number }) {
+  const api = new PgquorumClient({ url: cluster.addresses.http });
+  const single = await load(cluster, { rows: 1, rate: perSecond.upserts, idleShare });
+  const batched = await load(cluster, { rows: batchRows, rate: perSecond.batches, idleShare });
+  const { explain } = await api.vectors.search('docs', { embedding: vectors[0]!, explain: true });
+  return { upsertMs: single.ms, rowMs: batched.ms, links: batched.links, asked: explain!.length };
+}
+
+/** Each variant begins with an empty collection, because the vector index has work for a while after a load. */
+async function measure(cluster: StartedCluster): Promise<[sharded: Figures, withTable: Figures]> {
+  const { collections } = new PgquorumClient({ url: cluster.addresses.http });
+  await collections.put('docs', { dimension, shards: 64, replicationFactor: 3 });
+  const idle = await measureIdle(cluster);
+  await load(cluster, { rows: 1, rate: perSecond.upserts, ...idle }); // warms the processes up
+  const work = await measureWork(cluster, idle);
+  await collections.drop('docs');
+  await collections.put('docs', { dimension, shards: 64, replicationFactor: 3 });
+  await collections.put('small', { dimension: 3, shards: 4 });
+  const idleWithTable = await measureIdle(cluster);
+  await load(cluster, { rows: 1, rate: perSecond.upserts, ...idleWithTable });
+  return [
+    { ...idle, ...work },
+    { ...idleWithTable, ...(await measureWork(cluster, idleWithTable)) },
+  ];
 }
 
 /** The greatest value that meets each goal. `least` are the figures of the smallest cluster. */
@@ -151,11 +169,7 @@ let least: Figures | undefined;
 for (const nodes of chosen(['3', '6', '12']).map(Number)) {
   title(`${nodes} nodes`);
   await using cluster = await StartedCluster.start(nodes);
-  const { collections } = new PgquorumClient({ url: cluster.addresses.http });
-  await collections.put('docs', { dimension, shards: 64, replicationFactor: 3 });
-  const sharded = await measure(cluster);
-  await collections.put('small', { dimension: 3, shards: 4 });
-  const withTable = await measure(cluster);
+  const [sharded, withTable] = await measure(cluster);
   const goals = goalsOf(nodes, (least ??= sharded));
   for (const [key, name] of Object.entries(labels) as [keyof Figures, string][]) {
     const [value, most] = [sharded[key], goals[key]];
