@@ -6,6 +6,7 @@
  *     npx node dist/bench/scale-out.bench.js [3] [6] [12]
  */
 import { execFileSync } from 'node:child_process';
+import { availableParallelism } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { PgquorumClient } from '../libs/client/index.ts';
@@ -94,10 +95,12 @@ async function load(cluster: StartedCluster, asked: { rows: number; rate: number
   await sleep(2000);
   const after = await look(cluster);
   const [rows, ms] = [count * asked.rows, after.atMs - before.atMs];
-  say(`  ${rows} rows kept ${((after.cpuMs - before.cpuMs) / ms).toFixed(2)} cores busy`);
+  const cores = (after.cpuMs - before.cpuMs) / ms;
+  const isSaturated = Math.max(cores, asked.idleShare) > 0.8 * availableParallelism();
+  say(`  ${rows} rows kept ${cores.toFixed(2)} cores busy${isSaturated ? ': too many for a figure' : ''}`);
   const bytes = sum(after.nodes.map(({ sentBytes }, at) => sentBytes - before.nodes[at]!.sentBytes));
   return {
-    ms: (after.cpuMs - before.cpuMs - asked.idleShare * ms) / rows,
+    ms: isSaturated ? NaN : ((cores - asked.idleShare) * ms) / rows,
     links: bytes / rows / (4 * dimension),
   };
 }
