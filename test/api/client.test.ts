@@ -323,6 +323,7 @@ test('there is a method for every route', async () => {
     () => client.replication.replicas(),
     () => client.replication.addReplica({ name: 'n1', url: 'postgres://nowhere' }),
     () => client.replication.removeReplica('nobody', { lost: true }),
+    () => client.replication.resize({ remove: ['nobody'] }),
     () => client.replication.syncReplica('nobody'),
     () => client.replication.schemaChanges(),
     () => client.replication.replicateSchemaChanges({ schemas: ['public'] }),
