@@ -214,6 +214,8 @@ test('without both replicas of a shard a search is refused, or answered in part 
       k: 40,
       ...given,
     });
+  // A gateway begins to serve when it has heard from some nodes. Those behind the proxies may answer later.
+  await eventually('the gateway uses all nodes', async () => (await search()).status === 200);
   const whole = { shardsSearched: 8, shardsTotal: 8, partial: false };
   expect(await search({ allowPartial: true })).toMatchObject({ status: 200, body: whole });
 
