@@ -15,7 +15,11 @@ const env = { PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '3000', PGQUORUM_ELECTION_TIMEOU
 
 test('no guarantee breaks while nodes join, leave, fail and are restored during moves', async () => {
   await using cluster = await startCluster({
-    ...{ spare: 3, servers: true, replicators: 'each', children: 'all', supervised: true },
+    spare: 3,
+    servers: true,
+    replicators: 'each',
+    children: 'all',
+    supervised: true,
     env,
   });
   await cluster.ready();

@@ -34,7 +34,13 @@ test('a write by SQL where the shard is not held reaches the replicas, and then 
 
 test('a gateway makes such collections and moves their shards, and refuses what makes no sense', async () => {
   const { gateway, clients } = cluster;
-  const body = { dimension: 3, shards: 2, nonHostWrites: 'accept', replicationFactor: 2, index: { type: 'none' } };
+  const body = {
+    dimension: 3,
+    shards: 2,
+    nonHostWrites: 'accept',
+    replicationFactor: 2,
+    index: { type: 'none' },
+  };
   expect(await gateway.send('PUT', '/v1/collections/asked', { body })).toMatchObject({
     status: 201,
     body: { definition: { replicationFactor: 2 } },

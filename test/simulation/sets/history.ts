@@ -139,7 +139,10 @@ export class History {
     const key = JSON.stringify(move);
     const { copier, signal } = cluster;
     await switchShard({
-      ...{ shards: cluster.portOf(leader), copier, signal, move },
+      shards: cluster.portOf(leader),
+      copier,
+      signal,
+      move,
       copied: this.#copies.get(key) ?? null,
       onPhase: async (_, place) => {
         if (place !== null) this.#copies.set(key, place);

@@ -155,7 +155,7 @@ export class SetNode {
         this.rowsOf(write).add(write.id);
       source.position += 1;
     }
-    for (const collection of [...source.missed]) {
+    for (const collection of Array.from(source.missed)) {
       const places = this.#applied.filter((one) => one.collection === collection);
       await call(origin, () => undefined);
       // The answer is merged at once, so that no miss is recorded between the copy and its end.
