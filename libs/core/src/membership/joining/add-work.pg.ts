@@ -47,11 +47,11 @@ export const addReplicaWork =
     let checkpoint = job.checkpoint;
     if (checkpoint === null) {
       const there = nodeNamed(await newestTopology(known), name);
-      // The check is skipped if an earlier run of this job has already registered the node.
+      const isRegistered = there !== undefined; // by an earlier run of this job
       if (there !== undefined && (there.role === 'witness' || openAddress(there.url!, others) !== url))
         throw new PgquorumError('node_exists', `node ${name}`);
       const found = await withoutSchemaChanges(pause, async () => {
-        await checkJoinable({ joiner, nodes: known, needs, allow, pgBin, signal: job.signal });
+        await checkJoinable({ joiner, nodes: known, needs, allow, pgBin, isRegistered, signal: job.signal });
         return foundCluster({
           ...needs,
           nodes: [...others, joiner],

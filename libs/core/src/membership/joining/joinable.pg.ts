@@ -26,6 +26,8 @@ import { tryTables } from '../../schema/tables/own-tables.pg.ts';
 export interface JoinableOptions extends SchemasOptions {
   readonly needs: PreflightNeeds;
   readonly allow: { readonly sequences: boolean };
+  /** An earlier try has registered the node. Any process may be creating its tables now, so none is tried. */
+  readonly isRegistered?: boolean;
 }
 
 /** Throws `preflight_failed` with all problems. */
@@ -85,6 +87,7 @@ async function databaseProblems(options: JoinableOptions, isServerFit: boolean):
     found.push(...problems);
     if (collection.definition.attached === undefined && problems.length === 0) own.push(collection);
   }
+  if (options.isRegistered === true) return found;
   return [...found, ...(await trialProblems(here, members[0]!.client, own))];
 }
 
