@@ -303,7 +303,7 @@ test('G5: a publication that names partitions instead of their table is correcte
   });
   await equal('one_pay', 'one.pay');
   expect(await textsOf(0, 'select distinct amount from one.pay')).toEqual(['(77)']);
-  expect(await textsOf(1, 'select pubviaroot from pg_publication')).toEqual(['(t)']);
+  expect(await textsOf(1, 'select pubviaroot from pg_publication')).toEqual(['(t)', '(t)']);
   await cluster.healthy();
 });
 
