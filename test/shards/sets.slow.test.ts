@@ -1,6 +1,7 @@
 /** Clusters of several replica sets: which edges they have, and what must hold although most pairs have none. */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { expect, test } from '@jest/globals';
+import { randomUUID } from 'node:crypto';
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { changeLogs } from '#testing/change-logs.ts';
 import { eventually } from '#testing/wait.ts';
@@ -81,6 +82,24 @@ function startClients(cluster: Cluster) {
   return cluster.use({ state, [Symbol.asyncDispose]: stop });
 }
 
+/** Of nine nodes, two do not vote. They too must let the holder of a lease write, and stop a former holder. */
+async function expectFences(cluster: Cluster, name: string): Promise<void> {
+  const fence = 'select pgquorum.fence($1, $2)';
+  const hold = async (): Promise<string> => {
+    await using lease = await cluster.client().leases.acquire(name, { ttlMs: 60_000 });
+    const { epoch } = lease as { epoch: string };
+    await eventually('each node knows the lease', () => cluster.everywhere(fence, [name, epoch]));
+    return epoch;
+  };
+  const former = await hold();
+  await using _ = await cluster.client().leases.acquire(name, { ttlMs: 60_000 });
+  for (const place of cluster.places)
+    await eventually('the node stops the former holder', async () => {
+      await expect(cluster.query(place, fence, [name, former])).rejects.toMatchObject({ code: 'PQ040' });
+      return true;
+    });
+}
+
 test('three nodes become six, nine and six, each by one call, and no request fails', async () => {
   await using cluster = await startWithDocs({ spare: 6 });
   const api = cluster.client();
@@ -109,12 +128,7 @@ test('three nodes become six, nine and six, each by one call, and no request fai
     });
     expect(explain).toHaveLength(count / 3);
 
-    // Of nine nodes, two do not vote. They know of leases too.
-    await using lease = await api.leases.acquire(`lease-${count}`, { ttlMs: 60_000 });
-    const fence = 'select pgquorum.fence($1, $2)';
-    await eventually('each node knows the lease', () =>
-      cluster.everywhere(fence, [`lease-${count}`, (lease as { epoch: string }).epoch]),
-    );
+    await expectFences(cluster, `lease-${count}`);
   }
   await cluster.endUsers();
   expect(clients.state.failures).toEqual([]);
@@ -207,17 +221,40 @@ test('a node that is restored to a time before a move hands over what only it ha
   await untilEdges(cluster, 2);
 }, 900_000);
 
-test('a move for which a server has too few slots is refused before anything is decided', async () => {
-  const servers = { settings: { max_wal_senders: '4' } };
-  await using cluster = await startWithDocs({ count: 6, servers });
-  await untilEdges(cluster, 2);
-  const before = await cluster.map('docs');
-  const { shard } = before.find(({ replicas }) => replicas.includes('n1'))!;
-  const { job } = await cluster.client().cluster.moveShard('docs', shard, { from: 'n1', to: 'n4' });
-  expect(await cluster.finished(job.id)).toMatchObject({
-    state: 'failed',
-    error: { code: 'too_few_slots', detail: expect.stringContaining('max_wal_senders') },
+describe('two sets without an edge between them', () => {
+  let cluster: Cluster;
+  beforeAll(async () => {
+    cluster = await startWithDocs({ count: 6, servers: { settings: { max_wal_senders: '4' } } });
+    await untilEdges(cluster, 2);
   });
-  expect(await cluster.map('docs')).toEqual(before);
-  await untilEdges(cluster, 2);
+  afterAll(() => cluster?.[Symbol.asyncDispose]());
+
+  test('a move for which a server has too few slots is refused before anything is decided', async () => {
+    const before = await cluster.map('docs');
+    const { shard } = before.find(({ replicas }) => replicas.includes('n1'))!;
+    const { job } = await cluster.client().cluster.moveShard('docs', shard, { from: 'n1', to: 'n4' });
+    expect(await cluster.finished(job.id)).toMatchObject({
+      state: 'failed',
+      error: { code: 'too_few_slots', detail: expect.stringContaining('max_wal_senders') },
+    });
+    expect(await cluster.map('docs')).toEqual(before);
+    await untilEdges(cluster, 2);
+  });
+
+  test('a prepared part is committed if only the other set knows that its transaction was', async () => {
+    const [map, id] = [await cluster.map('docs'), randomUUID()];
+    const row = rowsOf('k', 60).find((one) => map[shardOf(one.id, docs)]!.replicas.includes('n1'))!;
+    await cluster.query(3, `insert into pgquorum.transaction_marker values ($1, 'n4', true, '{}', now())`, [
+      id,
+    ]);
+    await cluster.query(
+      0,
+      `begin; insert into docs values ('${row.id}', '[1,2,3]'); prepare transaction 'pgquorum:${id}:n1'`,
+    );
+    await eventually(
+      'the part is ended',
+      async () => (await cluster.query(0, 'select from pg_prepared_xacts')).length === 0,
+    );
+    expect(await cluster.query(0, 'select id from docs')).toEqual([{ id: row.id }]);
+  });
 });
