@@ -11,6 +11,7 @@ import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import pg from 'pg';
+import { KeptConnections } from '#core/postgres/kept-connections.pg.ts';
 
 let fresh: Awaited<ReturnType<typeof freshNodes>>;
 let node: { readonly name: string; readonly url: string; readonly zone: string; readonly weight: number };
@@ -88,4 +89,23 @@ test.each([
   );
   expect(cause).toBeInstanceOf(Error);
   expect(troubleError(cause)?.code).toBe(code);
+});
+
+test('a kept connection is used again, unless its session has ended or its work has failed', async () => {
+  const kept = new KeptConnections();
+  const sessions = async () =>
+    (await query(node, `select from pg_stat_activity where application_name = 'kept'`)).length;
+  const pidAfter = (text: string): Promise<number> =>
+    kept.use(node, { application: 'kept' }, async (client) => {
+      await client.query(text);
+      return (await client.query<{ pid: number }>('select pg_backend_pid() as pid')).rows[0]!.pid;
+    });
+  const first = await pidAfter('select');
+  expect(await pidAfter('select')).toBe(first);
+  await query(node, 'select pg_terminate_backend($1, 10000)', [first]);
+  const second = await pidAfter('select');
+  await expect(pidAfter('begin; select 1 / 0')).rejects.toMatchObject({ code: '22012' });
+  expect([first, second]).not.toContain(await pidAfter('select'));
+  await kept[Symbol.asyncDispose]();
+  await eventually('all are closed', async () => (await sessions()) === 0);
 });

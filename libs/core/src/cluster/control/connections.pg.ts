@@ -9,6 +9,7 @@ import { connect, closeClient } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { openAddress } from '../topology/sealed-address.ts';
 import type { TopologyNode } from '../topology/topology.ts';
+import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
 const options = {
   application: 'pgquorum control',
@@ -21,15 +22,23 @@ const options = {
 /** After an election, a follower needs only its connection to the leader. */
 const unusedMs = 20_000;
 
+interface Ready {
+  readonly client: pg.Client;
+  readonly url: string;
+  readonly giveBack: (() => void) | undefined;
+}
+
 export class ControlConnections implements AsyncDisposable {
   readonly #listed: readonly NodeAddress[];
+  readonly #kept: KeptConnections | undefined;
   readonly #opened = new Map<string, Promise<pg.Client>>();
   readonly #usedAtMs = new Map<string, number>();
   /** The results of the promises above, and the addresses that they lead to. */
-  readonly #ready = new WeakMap<Promise<pg.Client>, { readonly client: pg.Client; readonly url: string }>();
+  readonly #ready = new WeakMap<Promise<pg.Client>, Ready>();
 
   /** Nodes that are not listed are reached at the address that the topology has. */
-  constructor(listed: readonly NodeAddress[]) {
+  constructor(listed: readonly NodeAddress[], kept?: KeptConnections) {
+    this.#kept = kept;
     this.#listed = listed;
   }
 
@@ -45,12 +54,18 @@ export class ControlConnections implements AsyncDisposable {
     const open = this.#opened.get(name);
     if (open !== undefined) return open;
     // These connections do not count towards the limit of a gateway: a decision must not wait for other work.
-    const opening = connect({ name, url: address.url, expected: address.expected }, options);
+    const server = { name, url: address.url, expected: address.expected };
     const forget = (): void => void (this.#opened.get(name) === opening && this.#opened.delete(name));
-    opening.then(
-      (client) => this.#ready.set(opening, { client: client.once('end', forget), url: address.url }),
-      forget,
-    );
+    const lending =
+      this.#kept?.lend(server, options) ??
+      connect(server, options).then((client) => ({ client, giveBack: undefined }));
+    const opening: Promise<pg.Client> = lending.then(({ client, giveBack }) => {
+      client.once('end', forget);
+      const back = giveBack && (() => (client.off('end', forget), giveBack()));
+      this.#ready.set(opening, { client, url: address.url, giveBack: back });
+      return client;
+    });
+    opening.catch(forget);
     this.#opened.set(name, opening);
     return opening;
   }
@@ -67,6 +82,14 @@ export class ControlConnections implements AsyncDisposable {
     const isUnused = (name: string): boolean =>
       name !== except && monotonicMs() - this.#usedAtMs.get(name)! > unusedMs;
     await Promise.all([...this.#opened.keys()].filter(isUnused).map((name) => this.close(name)));
+  }
+
+  /** Leaves the open connections to their keeper, if there is one. No Raft member may have run on them. */
+  giveBack(): void {
+    for (const [name, opening] of this.#opened) {
+      const giveBack = this.#ready.get(opening)?.giveBack;
+      if (giveBack !== undefined && this.#opened.delete(name)) giveBack();
+    }
   }
 
   async close(name: string): Promise<void> {

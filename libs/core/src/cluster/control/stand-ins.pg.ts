@@ -35,6 +35,10 @@ export class StandIns {
     this.#connections = connections;
   }
 
+  get wereAsked(): boolean {
+    return this.#nodes.length > 0;
+  }
+
   /** Skips nodes whose member another process runs. */
   async standIn(nodes: readonly NodeAddress[]): Promise<void> {
     this.#nodes = [...new Set([...this.#nodes, ...nodes])];

@@ -46,6 +46,7 @@ import {
   requireUsable,
   versionNeeded,
 } from '../topology/cluster-version.ts';
+import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
 export interface ReachedMember extends MemberStatus {
   readonly address: NodeAddress;
@@ -95,6 +96,7 @@ const hasLeader = ({ voting, isMajority }: Voting): boolean =>
 
 export class TopologyStore implements AsyncDisposable {
   readonly #connections: ControlConnections;
+  readonly #kept: KeptConnections | undefined;
   readonly #given: readonly string[];
   readonly #standIns: StandIns;
   /** A node that fails is deleted from this map, so that nothing waits for it twice. */
@@ -106,10 +108,11 @@ export class TopologyStore implements AsyncDisposable {
   #prepared: { readonly found: Voting; readonly untilMs: number } | undefined;
 
   /** Any node of the cluster is enough. The topology has the addresses of the others. */
-  constructor(nodes: readonly (NodeAddress | { readonly address: NodeAddress })[]) {
+  constructor(nodes: readonly (NodeAddress | { readonly address: NodeAddress })[], kept?: KeptConnections) {
     const addresses = nodes.map((node) => ('address' in node ? node.address : node));
     this.#given = addresses.map(({ name }) => name);
-    this.#connections = new ControlConnections(addresses);
+    this.#kept = kept;
+    this.#connections = new ControlConnections(addresses, kept);
     this.#standIns = new StandIns(this.#connections);
     this.#nodes = new Map(addresses.map((address) => [address.name, address]));
   }
@@ -219,12 +222,11 @@ export class TopologyStore implements AsyncDisposable {
   async reconcileNodes(): Promise<void> {
     const reached = await this.#reachWritable();
     const topology = this.#known;
+    const use = this.#kept?.use.bind(this.#kept) ?? withConnection;
     await settled(
       reached.map(async ({ address, member }) => {
         try {
-          await withConnection(address, reconcileConnection, (client) =>
-            reconcilePlacement(client, topology, member),
-          );
+          await use(address, reconcileConnection, (client) => reconcilePlacement(client, topology, member));
         } catch (cause) {
           if (!isOutOfService(cause) && !hasCondition(cause, 'lock_not_available')) throw cause;
         }
@@ -477,6 +479,7 @@ export class TopologyStore implements AsyncDisposable {
   /** Stops its stand-ins and closes its connections, so that another store can stand in. It may be used again. */
   async release(): Promise<void> {
     await this.#standIns.stop();
+    if (!this.#standIns.wereAsked) this.#connections.giveBack();
     await this.#connections[Symbol.asyncDispose]();
   }
 

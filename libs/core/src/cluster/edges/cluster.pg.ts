@@ -1,4 +1,4 @@
-/** The port of port.ts with Postgres. It holds no connection between its calls. */
+/** The port of port.ts with Postgres. It holds no connection between its calls, unless it is given a keeper. */
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import type { EdgeKind } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -6,10 +6,11 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { PostgresLog, reachedOn } from '../../replication/drain/log-replica.pg.ts';
 import { dropClosedSlots } from '../../replication/resync/unused-slots.pg.ts';
-import { decideOn, newestTopology } from '../control/store.pg.ts';
+import { TopologyStore } from '../control/store.pg.ts';
 import type { Command } from '../topology/decide.ts';
 import type { Topology } from '../topology/topology.ts';
 import type { ClusterPort, EdgeReplica, Reach } from './port.ts';
+import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
 const openSourcesSql = `select m.name, s.read_kind as kind from pgquorum.source s
   join pgquorum.member m on m.number = s.origin where s.log <> 'capture' and s.state <> 'creating'`;
@@ -36,27 +37,45 @@ export class PostgresEdges extends PostgresLog implements EdgeReplica {
 export class PostgresCluster<R extends EdgeReplica> implements ClusterPort<R> {
   readonly #addresses: readonly NodeAddress[];
   readonly #replicaOf: (session: Session<ClusterNode>) => R;
+  readonly #kept: KeptConnections | undefined;
 
-  constructor(addresses: readonly NodeAddress[], replicaOf: (session: Session<ClusterNode>) => R) {
+  constructor(
+    addresses: readonly NodeAddress[],
+    replicaOf: (session: Session<ClusterNode>) => R,
+    kept?: KeptConnections,
+  ) {
     this.#addresses = addresses;
     this.#replicaOf = replicaOf;
+    this.#kept = kept;
   }
 
-  topology(): Promise<Topology> {
-    return newestTopology(this.#addresses);
+  async topology(): Promise<Topology> {
+    await using store = new TopologyStore(this.#addresses, this.#kept);
+    return await store.read();
   }
 
-  decide(command: Command, by?: string): Promise<Topology> {
-    return decideOn(this.#addresses, command, by);
+  async decide(command: Command, by?: string): Promise<Topology> {
+    await using store = new TopologyStore(this.#addresses, this.#kept);
+    return await store.decide(command, by);
   }
 
   async reach(names: readonly string[]): Promise<Reach<R>> {
     await using held = new AsyncDisposableStack();
     const addresses = this.#addresses.filter(({ name }) => names.includes(name));
-    const sessions = held.use(new Sessions(addresses, peerConnection));
-    const live = (await reachedOn(await sessions.onLive())).map(this.#replicaOf);
-    const kept = held.move();
-    return { live, [Symbol.asyncDispose]: () => kept.disposeAsync() };
+    const kept = this.#kept;
+    const lend =
+      kept &&
+      ((name: string) =>
+        kept.lend(
+          addresses.find((one) => one.name === name)!,
+          peerConnection,
+        ));
+    const sessions = held.use(new Sessions(addresses, peerConnection, lend));
+    const open = await sessions.onLive();
+    const live = (await reachedOn(open)).map(this.#replicaOf);
+    held.defer(() => open.forEach((session) => sessions.giveBack(session)));
+    const reached = held.move();
+    return { live, [Symbol.asyncDispose]: () => reached.disposeAsync() };
   }
 }
 

@@ -35,6 +35,7 @@ import type { CopyPlaces } from './jobs.ts';
 import { cancelMove, switchShard } from './move.ts';
 import type { ShardCluster } from './port.ts';
 import { shardCopier, shardsOn } from './shards.pg.ts';
+import { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
 export const moverLease = 'pgquorum:shard-mover';
 
@@ -106,15 +107,17 @@ export class Mover implements AsyncDisposable {
    * `release`. Throws `jobWaits` if the lease is held for a task that is at least as urgent, or if it is lost.
    */
   async run(goal: Goal, tracker: MoveTracker = {}): Promise<void> {
+    await using kept = new KeptConnections();
+    const shards = shardsOn(this.#options.nodes, kept);
     for (;;) {
-      const facts = await this.#readFacts();
+      const facts = await this.#readFacts(kept);
       await tracker.onRound?.(facts.topology);
       const round = planRound(goal, facts);
       const { updates, moves } = round;
       if (updates.length + moves.length === 0) return;
       if (this.#held === null) await this.acquire();
       else if (updates.length > 0) await this.update(updates);
-      else await this.#moveAll(goal, round, tracker);
+      else await this.#moveAll(goal, round, { ...tracker, shards });
     }
   }
 
@@ -165,9 +168,9 @@ export class Mover implements AsyncDisposable {
     await this.#leases.close();
   }
 
-  async #readFacts(): Promise<ClusterFacts> {
+  async #readFacts(kept: KeptConnections): Promise<ClusterFacts> {
     const { nodes, placement } = this.#options;
-    await using store = new TopologyStore(nodes);
+    await using store = new TopologyStore(nodes, kept);
     // A new replica must have heard of its switch before its shard changes again (`roleAfter`).
     if (this.#held !== null) await store.reconcileNodes();
     const reachable = (await store.members()).map(({ name }) => name);
@@ -185,7 +188,11 @@ export class Mover implements AsyncDisposable {
     await changeEntry(this.#shards, { from: entry, to: { replicas, next: null }, signal });
   }
 
-  async #moveAll(goal: Goal, { moves, later = 0 }: Round, tracker: MoveTracker): Promise<void> {
+  async #moveAll(
+    goal: Goal,
+    { moves, later = 0 }: Round,
+    { shards, ...tracker }: MoveTracker & { readonly shards: ShardCluster },
+  ): Promise<void> {
     const { signal } = this.#held!;
     const { copies = {} } = tracker;
     const waiting = [...moves];
@@ -195,7 +202,7 @@ export class Mover implements AsyncDisposable {
       const key = copyKey(move);
       await this.#checkLease();
       await switchShard({
-        shards: this.#shards,
+        shards,
         copier: shardCopier({ ...this.#options, signal }),
         by: this.#options.by,
         signal,

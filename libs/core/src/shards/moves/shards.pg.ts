@@ -23,6 +23,7 @@ import { emptyReport } from '../../replication/verify/report.ts';
 import type { ShardCluster, ShardCopier, ShardPlace, ShardReplica, ShardStanding } from './port.ts';
 import type { Logger } from 'pino';
 import { recordMissed } from '../../replication/apply/parking/parking.pg.ts';
+import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
 /** How long to wait for writers. Short, because new writers wait behind this. */
 const briefWait = { settings: { lock_timeout: 2000, statement_timeout: 2000 } };
@@ -77,10 +78,11 @@ const sessionsOf = (nodes: readonly Own[]): Session<ClusterNode>[] => nodes.map(
 class PostgresShards extends PostgresCluster<Own> implements ShardCluster<Own> {
   readonly nodes: readonly ClusterNode[];
 
-  constructor(nodes: readonly ClusterNode[]) {
+  constructor(nodes: readonly ClusterNode[], kept?: KeptConnections) {
     super(
       nodes.map(({ address }) => address),
       (session) => new PostgresShardReplica(session),
+      kept,
     );
     this.nodes = nodes;
   }
@@ -113,7 +115,8 @@ class PostgresShards extends PostgresCluster<Own> implements ShardCluster<Own> {
   }
 }
 
-export const shardsOn = (nodes: readonly ClusterNode[]): ShardCluster => new PostgresShards(nodes);
+export const shardsOn = (nodes: readonly ClusterNode[], kept?: KeptConnections): ShardCluster =>
+  new PostgresShards(nodes, kept);
 
 export interface CopierSettings {
   readonly cluster: string;
