@@ -28,6 +28,15 @@ const simulatedSets = {
 
 export const mistakes = [
   {
+    guarantee: 'Durable',
+    name: 'dead-letter-counts-for-a-call',
+    file: `${core}/cluster/edges/sql-waits.pg.ts`,
+    text: 'if (problem !== null) return { problem };',
+    replacement: 'if (problem !== null && applied === null) return { problem };',
+    testFile: 'test/writes/sql-waits.test.ts',
+    test: 'a node that has refused the row does not count, although it has read past it',
+  },
+  {
     guarantee: 'Convergent',
     name: 'late-edge-copies-nothing',
     file: `${core}/replication/resync/prepare-edge.ts`,

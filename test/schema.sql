@@ -127,6 +127,68 @@ $$;
 
 COMMENT ON FUNCTION pgquorum.advance_dot(at_least bigint) IS 'Moves the sequence of counters forward to at least this one. Needed when the sequence went back: a key has already seen a higher counter of this node.';
 
+--
+-- Name: applied_position(bigint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.applied_position(of_origin bigint, edges_index bigint) RETURNS bigint
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return (select case
+    when t.placed >= edges_index and exists (
+      select from pgquorum.member m where m.number = of_origin and not m.retired and not m.spare and not exists (
+        select from pgquorum.topology_part e where e.kind = 'edges' and e.name = t.name and e.value -> 'peers' ? m.name
+      )
+    ) then 9223372036854775807
+    else (
+      select max((select min(case g.log when 'kafka' then coalesce(g.commit_lsn, 0) else g.position end)
+        from pgquorum.progress g where g.origin = s.origin and g.log = s.log))
+      from pgquorum.source s where s.origin = of_origin and s.state = 'ready'
+        and (s.read_kind = 'full' or s.kind = 'thin' and t.placed >= edges_index)
+    ) end from (select) one left join pgquorum.topology t on true);
+end
+$$;
+
+--
+-- Name: FUNCTION applied_position(of_origin bigint, edges_index bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.applied_position(of_origin bigint, edges_index bigint) IS 'This node has read all that concerns it of what the origin committed before this position. Null during a resync. edges_index is the last decision about the edges of the origin.';
+
+--
+-- Name: ask_replicas(boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.ask_replicas(is_repeat boolean, OUT ticket bigint, OUT number integer) RETURNS record
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  answered bigint := greatest(
+    pg_sequence_last_value('pgquorum.wait_quorum'), pg_sequence_last_value('pgquorum.wait_all'), 0
+  );
+begin
+  -- A dump reads the sequences one after the other. So after its restore, an answer may be ahead of the tickets.
+  loop
+    ticket := nextval('pgquorum.wait_ticket');
+    exit when ticket > answered;
+  end loop;
+  -- A replicator that is busy finds further tickets by itself.
+  if is_repeat or ticket <= coalesce(pg_sequence_last_value('pgquorum.wait_taken'), 0) + 1 then
+    perform pg_notify('pgquorum_wait', '');
+  end if;
+  select i.number into strict number from pgquorum.identity i;
+end
+$$;
+
+--
+-- Name: FUNCTION ask_replicas(is_repeat boolean, OUT ticket bigint, OUT number integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.ask_replicas(is_repeat boolean, OUT ticket bigint, OUT number integer) IS 'A part of pgquorum.await_replicas: draws a ticket.';
+
 SET default_tablespace = '';
 
 SET default_table_access_method = heap;
@@ -197,6 +259,115 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.await_decision(of_id uuid, within_ms double precision) IS 'The decision, as soon as this node has it.';
+
+--
+-- Name: await_position(bigint, bigint, bigint, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.await_position(of_origin bigint, wanted bigint, edges_index bigint, within_ms integer, OUT applied bigint, OUT problem text) RETURNS record
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  began timestamptz := clock_timestamp();
+begin
+  loop
+    applied := pgquorum.applied_position(of_origin, edges_index);
+    exit when applied >= wanted or clock_timestamp() >= began + within_ms * interval '1 millisecond';
+    perform pgquorum.pause_since(began);
+  end loop;
+  -- A change is set aside before the position passes it, so this must be read afterwards.
+  problem := case when applied is null then 'has no complete edge from that node, or is resyncing'
+    else pgquorum.why_unapplied(of_origin) end;
+end
+$$;
+
+--
+-- Name: FUNCTION await_position(of_origin bigint, wanted bigint, edges_index bigint, within_ms integer, OUT applied bigint, OUT problem text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.await_position(of_origin bigint, wanted bigint, edges_index bigint, within_ms integer, OUT applied bigint, OUT problem text) IS 'Waits for a position of the origin. Unless there is a problem, this node has all changes before the result.';
+
+--
+-- Name: await_replicas(text, integer); Type: PROCEDURE; Schema: pgquorum; Owner: -
+--
+
+CREATE PROCEDURE pgquorum.await_replicas(IN level text DEFAULT 'quorum'::text, IN timeout_ms integer DEFAULT 10000)
+    LANGUAGE plpgsql
+    AS $$
+declare
+  due timestamptz := clock_timestamp() + timeout_ms * interval '1 millisecond';
+  asked record;
+  again record;
+begin
+  if lower(level) in ('quorum', 'all') is not true or timeout_ms > 0 is not true then
+    raise exception 'pgquorum.await_replicas needs the level quorum or all, and a timeout above 0'
+      using errcode = 'invalid_parameter_value';
+  end if;
+  -- In a transaction block this fails. The call would not cover the writes of that transaction.
+  commit;
+  set transaction isolation level read committed;
+  asked := pgquorum.ask_replicas(false);
+  loop
+    -- This sends the notification.
+    commit;
+    set transaction isolation level read committed;
+    exit when pgquorum.replicas_have(asked.ticket, lower(level), due);
+    again := pgquorum.ask_replicas(true);
+    if again.number <> asked.number then
+      raise exception 'this node has taken a new number, because its database was restored or replaced'
+        using errcode = 'PQ070', hint = 'Check that the writes of this session still stand, and repeat the call.';
+    end if;
+  end loop;
+end
+$$;
+
+--
+-- Name: PROCEDURE await_replicas(IN level text, IN timeout_ms integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON PROCEDURE pgquorum.await_replicas(IN level text, IN timeout_ms integer) IS 'Call this after a commit. It returns when a majority of the replicas, or all, have the commits on disk.';
+
+--
+-- Name: await_token(text, integer); Type: PROCEDURE; Schema: pgquorum; Owner: -
+--
+
+CREATE PROCEDURE pgquorum.await_token(IN token text, IN timeout_ms integer DEFAULT 10000)
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  began timestamptz := clock_timestamp();
+  one record;
+  found_here record;
+begin
+  if current_setting('transaction_isolation') in ('repeatable read', 'serializable') then
+    raise exception 'a transaction with the isolation level % cannot see new writes',
+      current_setting('transaction_isolation') using errcode = 'active_sql_transaction',
+      hint = 'Call pgquorum.await_token before it, in a transaction with the level read committed.';
+  end if;
+  for one in select p.* from pgquorum.token_positions(token) p, pgquorum.identity i
+    where p.origin is distinct from i.number
+  loop
+    loop
+      found_here := pgquorum.await_position(one.origin, one.wanted, one.edges_index, least(timeout_ms, 100));
+      exit when found_here.applied >= one.wanted and found_here.problem is null;
+      if (clock_timestamp() < began + timeout_ms * interval '1 millisecond') is not true then
+        raise exception 'this node does not have the writes of the token yet' using errcode = 'PQ071',
+          detail = format('It %s.', coalesce(found_here.problem, 'is behind the node that wrote them')),
+          hint = 'Try again, or read on the node that wrote them.';
+      end if;
+      perform pgquorum.pause_since(began);
+    end loop;
+  end loop;
+end
+$$;
+
+--
+-- Name: PROCEDURE await_token(IN token text, IN timeout_ms integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON PROCEDURE pgquorum.await_token(IN token text, IN timeout_ms integer) IS 'Returns when this node has the writes of a token from pgquorum.write_token, as far as it holds their shards.';
 
 --
 -- Name: base_type(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3538,6 +3709,21 @@ $$;
 COMMENT ON FUNCTION pgquorum.pause_event() IS 'Makes an event when a collection is paused, for another reason, or no longer.';
 
 --
+-- Name: pause_since(timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.pause_since(began timestamp with time zone) RETURNS void
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    RETURN pg_sleep(LEAST(((0.001)::double precision + (date_part('epoch'::text, (clock_timestamp() - began)) / (20)::double precision)), (0.02)::double precision));
+
+--
+-- Name: FUNCTION pause_since(began timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.pause_since(began timestamp with time zone) IS 'Sleeps between two checks of a wait that began then.';
+
+--
 -- Name: place_moved_triggers(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4446,6 +4632,42 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.repartitioned_by_migration() IS 'The collections of replicated schemas whose partitions have changed.';
+
+--
+-- Name: replicas_have(bigint, text, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.replicas_have(of_ticket bigint, level text, due timestamp with time zone) RETURNS boolean
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  began timestamptz := clock_timestamp();
+  answer regclass := case level when 'all' then 'pgquorum.wait_all'::regclass else 'pgquorum.wait_quorum' end;
+begin
+  loop
+    if pg_sequence_last_value(answer) >= of_ticket then return true; end if;
+    if clock_timestamp() >= due then
+      raise exception 'the commits of this session have not reached % in time',
+        case level when 'all' then 'all replicas' else 'a majority of the replicas' end
+        using errcode = 'PQ070', detail = coalesce(
+          (select string_agg(format('Node %s %s.', p.node, p.problem), ' ' order by p.node)
+            from pgquorum.wait_problem p where p.ticket >= of_ticket),
+          case when pg_sequence_last_value('pgquorum.wait_taken') >= of_ticket then 'The replicas have not answered.'
+            else 'The replicator of this node does not answer.' end
+        ), hint = 'The commits stand, but may be lost with this node. Repeat the call, and not the transaction.';
+    end if;
+    if clock_timestamp() >= began + interval '250 milliseconds' then return false; end if;
+    perform pgquorum.pause_since(began);
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION replicas_have(of_ticket bigint, level text, due timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.replicas_have(of_ticket bigint, level text, due timestamp with time zone) IS 'A part of pgquorum.await_replicas: waits for the answer. False if the caller should ask again.';
 
 --
 -- Name: request_lease(text, text, integer, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5616,6 +5838,32 @@ $$;
 COMMENT ON FUNCTION pgquorum.throttle_event() IS 'Makes an event when this node learns of new bandwidth limits.';
 
 --
+-- Name: token_positions(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.token_positions(token text) RETURNS TABLE(origin bigint, wanted bigint, edges_index bigint)
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  body jsonb;
+begin
+  body := convert_from(decode(rpad(translate(token, '-_', '+/'), (length(token) + 3) / 4 * 4, '='), 'base64'), 'UTF8');
+  if body ? 'w' then raise data_exception; end if;
+  return query select (p ->> 0)::bigint, (p ->> 1)::bigint, (p ->> 2)::bigint from jsonb_array_elements(body -> 'p') p;
+  if not found then raise data_exception; end if;
+exception when data_exception then
+  raise exception 'the token must be a result of pgquorum.write_token' using errcode = 'invalid_parameter_value';
+end
+$$;
+
+--
+-- Name: FUNCTION token_positions(token text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.token_positions(token text) IS 'A part of pgquorum.await_token: decodes a token.';
+
+--
 -- Name: tree_of(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -5940,6 +6188,32 @@ $$;
 COMMENT ON FUNCTION pgquorum.why_quiet(of_table oid, event jsonb) IS 'Why a row that another node has written before this change might not fit the table after it. Null if it only adds.';
 
 --
+-- Name: why_unapplied(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.why_unapplied(of_origin bigint) RETURNS text
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return coalesce(
+    (select format('has a dead letter in collection %s', d.collection) from pgquorum.dead_letter d
+      where d.origin = of_origin limit 1),
+    (select format('has missed changes of collection %s', u.collection) from pgquorum.pause u
+      where u.origin = of_origin and u.missed limit 1),
+    (select format('has parked changes of collection %s', k.collection) from pgquorum.parked k
+      where k.origin = of_origin limit 1)
+  );
+end
+$$;
+
+--
+-- Name: FUNCTION why_unapplied(of_origin bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.why_unapplied(of_origin bigint) IS 'Null if this node has applied all that it has read of the origin.';
+
+--
 -- Name: why_unfit(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -6118,6 +6392,38 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) IS 'Called by the triggers of leased collections. Raises an error unless this node writes all these shards, and so does the commit. Returns the epoch for the new versions of each shard.';
+
+--
+-- Name: write_token(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.write_token() RETURNS text
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  token text;
+begin
+  if pg_current_xact_id_if_assigned() is not null then
+    raise exception 'a token cannot cover a transaction that has not committed'
+      using errcode = 'active_sql_transaction', hint = 'Commit first, and then call pgquorum.write_token.';
+  end if;
+  select jsonb_build_object('c', '*', 'p', jsonb_build_array(jsonb_build_array(
+      i.number, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::text,
+      coalesce((select e.value -> 'index' from pgquorum.topology t
+        join pgquorum.topology_part e on e.kind = 'edges' and e.name = t.name), '0')
+    ))) into strict token from pgquorum.identity i;
+  -- Otherwise the other nodes would pass the position only with the next heartbeat.
+  if not current_setting('transaction_read_only')::boolean then perform pgquorum.ask_replicas(false); end if;
+  return translate(encode(convert_to(replace(token, ' ', ''), 'UTF8'), 'base64'), E'+/=\n', '-_');
+end
+$$;
+
+--
+-- Name: FUNCTION write_token(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.write_token() IS 'Call this after a commit. The token stands for all commits of this node.';
 
 --
 -- Name: writer_turn_key(text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -8932,6 +9238,90 @@ COMMENT ON COLUMN pgquorum.verified.differences IS 'How many were found since th
 COMMENT ON COLUMN pgquorum.verified.rounds IS 'The rounds by which the purge horizon of the shard rises.';
 
 --
+-- Name: wait_all; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.wait_all
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE wait_all; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.wait_all IS 'All replicas have all that was committed before this ticket.';
+
+--
+-- Name: wait_problem; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.wait_problem (
+    node text NOT NULL COLLATE pg_catalog."C",
+    ticket bigint NOT NULL,
+    problem text NOT NULL COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE wait_problem; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.wait_problem IS 'Why a node did not count for this ticket. A call that fails reports it.';
+
+--
+-- Name: wait_quorum; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.wait_quorum
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE wait_quorum; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.wait_quorum IS 'A majority of the replicas has all that was committed before this ticket.';
+
+--
+-- Name: wait_taken; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.wait_taken
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE wait_taken; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.wait_taken IS 'The last ticket that the replicator has seen.';
+
+--
+-- Name: wait_ticket; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED SEQUENCE pgquorum.wait_ticket
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE wait_ticket; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.wait_ticket IS 'The last ticket that a call of pgquorum.await_replicas has drawn.';
+
+--
 -- Name: watched; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -9466,6 +9856,13 @@ ALTER TABLE ONLY pgquorum.unfolded
 
 ALTER TABLE ONLY pgquorum.verified
     ADD CONSTRAINT verified_pkey PRIMARY KEY (collection, shard);
+
+--
+-- Name: wait_problem wait_problem_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.wait_problem
+    ADD CONSTRAINT wait_problem_pkey PRIMARY KEY (node);
 
 --
 -- Name: watched watched_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

@@ -95,12 +95,16 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
         and has_function_privilege(p.oid, 'execute') order by 1`,
     );
     expect(callable.rows.map((row) => row.name)).toEqual([
+      'ask_replicas',
+      'await_token',
       'crdt_assign',
       'crdt_change',
       'crdt_get',
       'fence',
       'own_lease_requests',
+      'replicas_have',
       'search_near',
+      'write_token',
     ]);
     const unpinned = await client.query(
       `select p.proname from pg_proc p where p.pronamespace = 'pgquorum'::regnamespace

@@ -135,3 +135,11 @@ export const healthSays = (cluster: Cluster, pattern: RegExp): Promise<string> =
     },
     { everyMs: 250 },
   );
+
+export const frameworkPackages = [
+  'django==5.2.20',
+  'wagtail==8.1.1',
+  'alembic==1.20.1',
+  'sqlalchemy==2.1.9',
+  'psycopg[binary]==3.3.9',
+];

@@ -14,17 +14,10 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { runCli } from '../cli/run.ts';
 import type { Cluster } from '../harness/cluster.ts';
-import { appUrl, asApp, schemasConverged, startApplication } from './application.ts';
+import { appUrl, asApp, frameworkPackages, schemasConverged, startApplication } from './application.ts';
 import { DrizzleProject } from './drizzle.ts';
 
-const packages = [
-  'django==5.2.20',
-  'wagtail==8.1.1',
-  'alembic==1.20.1',
-  'sqlalchemy==2.1.9',
-  'psycopg[binary]==3.3.9',
-];
-const found = await pythonWith('migrations', packages);
+const found = await pythonWith('migrations', frameworkPackages);
 if (found.kind === 'unavailable') process.stderr.write(`skipped: migrations in Python (${found.reason})\n`);
 const python = found.kind === 'available' ? found.python : '';
 const manage = [python, join(projectRoot, 'test/schemas/manage.py')] as const;

@@ -43,6 +43,7 @@ import { runClashes } from '#core/data/clashes/settle.pg.ts';
 import { runReferenceChecks } from '#core/replication/verify/orphans.pg.ts';
 import { ResolverModules } from '#core/data/conflicts/resolver-modules.ts';
 import { runResolvers } from '#core/data/conflicts/resolvers.pg.ts';
+import { runSqlWaits } from '#core/cluster/edges/sql-waits.pg.ts';
 
 interface Numbered {
   readonly name: string;
@@ -133,6 +134,18 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     everyMs: 500,
     does: 'holds leases for its SQL sessions',
     run: serveSqlHolders,
+  },
+  {
+    name: 'sql-waits',
+    everyMs: 0,
+    does: 'answers its SQL sessions that wait for replicas',
+    run:
+      ({ nodes, metrics }) =>
+      (schedule, node) => {
+        const onAnswered = (level: string, tookMs: number): void =>
+          metrics.sqlWaitSeconds.observe({ node: node.name, level }, tookMs / 1000);
+        return runSqlWaits({ node, nodes, onAnswered }, schedule);
+      },
   },
   {
     name: 'writer',

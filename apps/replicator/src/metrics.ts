@@ -6,6 +6,7 @@ export class ReplicationMetrics {
   readonly conflicts: Counter<'origin' | 'target' | 'collection' | 'kind'>;
   readonly openConflicts: Gauge<'node' | 'collection'>;
   readonly batchSeconds: Histogram<'origin' | 'target'>;
+  readonly sqlWaitSeconds: Histogram<'node' | 'level'>;
   readonly fed: Counter<'origin'>;
   readonly archived: Counter<'node'>;
   readonly published: Counter<'origin' | 'format'>;
@@ -45,6 +46,7 @@ export class ReplicationMetrics {
       registers,
     });
     this.batchSeconds = batchHistogram(registry);
+    this.sqlWaitSeconds = sqlWaitHistogram(registry);
     this.fed = new Counter({
       name: 'pgquorum_changes_fed_total',
       help: 'Changes of an origin appended to its topic, heartbeats included.',
@@ -182,6 +184,15 @@ const batchHistogram = (registry: Registry): Histogram<'origin' | 'target'> =>
     help: 'Duration of an apply transaction.',
     labelNames: ['origin', 'target'],
     buckets: [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5],
+    registers: [registry],
+  });
+
+const sqlWaitHistogram = (registry: Registry): Histogram<'node' | 'level'> =>
+  new Histogram({
+    name: 'pgquorum_await_replicas_seconds',
+    help: 'Time until the replicas had the commits for which SQL sessions waited. Concurrent calls count once.',
+    labelNames: ['node', 'level'],
+    buckets: [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5],
     registers: [registry],
   });
 

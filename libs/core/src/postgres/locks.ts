@@ -54,6 +54,8 @@ export type NodeLockName =
   | 'shards'
   /** Holds leases for the SQL sessions of the node. */
   | 'sql leases'
+  /** Answers the SQL sessions of the node that wait for replicas. */
+  | 'sql waits'
   /** Holds the leases of the shards that the node writes. */
   | 'writer'
   /** Publishes events when nodes and edges change. */

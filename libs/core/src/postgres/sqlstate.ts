@@ -106,6 +106,8 @@ const conditions = {
   schema_node_elsewhere: ['PQ063', 'operator'],
   schema_change_needs_quiet: ['PQ064', 'operator'],
   schema_change_refused: ['PQ065', 'operator'],
+  not_on_replicas: ['PQ070', 'operator'],
+  token_not_reached: ['PQ071', 'operator'],
 } as const satisfies Record<string, readonly [sqlstate: string, ErrorClass]>;
 
 export type Condition = keyof typeof conditions;

@@ -123,9 +123,9 @@ export function joinTokens(a: Token | null, b: Token | null): Token | null {
 export const tokenText = (token: Token | null): string | null =>
   token === null || (token.writes.length === 0 && token.positions.length === 0) ? null : encodeToken(token);
 
-/** The versions in a token say nothing about the keys of another collection. */
+/** The versions in a token say nothing about the keys of another collection. A token from SQL has only a position. */
 export function checkTokenOf(token: Token, collection: string): void {
-  if (token.collection !== collection)
+  if (token.collection !== collection && (token.collection !== '*' || token.writes.length > 0))
     throw new PgquorumError('invalid_token', `token: belongs to collection ${token.collection}`);
 }
 

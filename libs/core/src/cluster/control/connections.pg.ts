@@ -5,14 +5,13 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { connect, closeClient } from '../../postgres/connect.pg.ts';
+import { connect, closeClient, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { openAddress } from '../topology/sealed-address.ts';
 import type { TopologyNode } from '../topology/topology.ts';
 import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
 const options = {
-  application: 'pgquorum control',
   patience: 'brief',
   answerWithinMs: 5000,
   pipeline: true,
@@ -30,6 +29,7 @@ interface Ready {
 
 export class ControlConnections implements AsyncDisposable {
   readonly #listed: readonly NodeAddress[];
+  readonly #options: ConnectOptions;
   readonly #kept: KeptConnections | undefined;
   readonly #opened = new Map<string, Promise<pg.Client>>();
   readonly #usedAtMs = new Map<string, number>();
@@ -37,7 +37,14 @@ export class ControlConnections implements AsyncDisposable {
   readonly #ready = new WeakMap<Promise<pg.Client>, Ready>();
 
   /** Nodes that are not listed are reached at the address that the topology has. */
-  constructor(listed: readonly NodeAddress[], kept?: KeptConnections) {
+  constructor(
+    listed: readonly NodeAddress[],
+    {
+      kept,
+      application = 'pgquorum control',
+    }: { kept?: KeptConnections | undefined; application?: string } = {},
+  ) {
+    this.#options = { ...options, application };
     this.#kept = kept;
     this.#listed = listed;
   }
@@ -57,8 +64,8 @@ export class ControlConnections implements AsyncDisposable {
     const server = { name, url: address.url, expected: address.expected };
     const forget = (): void => void (this.#opened.get(name) === opening && this.#opened.delete(name));
     const lending =
-      this.#kept?.lend(server, options) ??
-      connect(server, options).then((client) => ({ client, giveBack: undefined }));
+      this.#kept?.lend(server, this.#options) ??
+      connect(server, this.#options).then((client) => ({ client, giveBack: undefined }));
     const opening: Promise<pg.Client> = lending.then(({ client, giveBack }) => {
       client.once('end', forget);
       const back = giveBack && (() => (client.off('end', forget), giveBack()));

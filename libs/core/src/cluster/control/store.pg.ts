@@ -112,7 +112,7 @@ export class TopologyStore implements AsyncDisposable {
     const addresses = nodes.map((node) => ('address' in node ? node.address : node));
     this.#given = addresses.map(({ name }) => name);
     this.#kept = kept;
-    this.#connections = new ControlConnections(addresses, kept);
+    this.#connections = new ControlConnections(addresses, { kept });
     this.#standIns = new StandIns(this.#connections);
     this.#nodes = new Map(addresses.map((address) => [address.name, address]));
   }

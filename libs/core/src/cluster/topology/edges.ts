@@ -77,6 +77,26 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
   return needed;
 }
 
+/**
+ * The replicas of all shards that may have been written on this node, and the future replicas of those that move. Nodes
+ * that are still joining do not count, as for a write of a gateway.
+ */
+export function replicaSetsOf(topology: Topology, name: string): string[][] {
+  const lives = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
+  const sets = lives.flatMap(({ definition, map }) =>
+    map
+      .filter((entry) => definition.nonHostWrites === 'accept' || everyHolder(entry).includes(name))
+      .flatMap(({ replicas, next }) => (next === null ? [replicas] : [replicas, next])),
+  );
+  if (lives.some(({ map }) => map.length === 0) || schemaChangesOf(topology) !== null)
+    sets.push(
+      presentNodes(topology).flatMap((node) =>
+        node.role === 'witness' || node.joining === 'copying' ? [] : node.name,
+      ),
+    );
+  return [...new Map(sets.map((set) => [set.toSorted().join(), set.toSorted()])).values()];
+}
+
 function storedEdges({ edges }: Topology): Map<string, PairEdge & DecidedEdge> {
   const stored = new Map<string, PairEdge & DecidedEdge>();
   for (const [a, { peers }] of edges)

@@ -28,16 +28,10 @@ export const decidedEdgeSql = (name: string): string => `(${ownEdgesSql} -> 'pee
 
 /**
  * SQL: whether this node has all that concerns it of what an origin had committed at a barrier. `barrier` is a row with
- * `origin`, `position` and `index`. Only a node that has carried out the origin's edges can know that a thin edge, or
- * none at all, is enough. A retired number may have writes that were lost, so it needs an edge.
+ * `origin`, `position` and `index`.
  */
-export function hasAppliedSql(barrier: string): string {
-  const isPlaced = `(select t.placed >= ${barrier}.index from pgquorum.topology t)`;
-  return `(exists (select from pgquorum.source s where s.origin = ${barrier}.origin
-      and ${hasReachedSql('s', `${barrier}.position`)} and (s.read_kind = 'full' or s.kind = 'thin' and ${isPlaced}))
-    or exists (select from pgquorum.member m where m.number = ${barrier}.origin and not m.retired and not m.spare
-      and ${decidedEdgeSql('m.name')} is null and ${isPlaced}))`;
-}
+export const hasAppliedSql = (barrier: string): string =>
+  `coalesce(pgquorum.applied_position(${barrier}.origin, ${barrier}.index) >= ${barrier}.position, false)`;
 
 export interface Reached {
   readonly position: bigint;

@@ -20,7 +20,7 @@ export interface Reached {
 const barrierSql = `select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as position,
   ${edgesIndexSql} as index`;
 
-const beatSql =
+export const beatSql =
   'update pgquorum.heartbeat h set at = clock_timestamp() from pgquorum.node n where h.number = n.number';
 
 const lackingSql = `select b.origin from unnest($1::integer[], $2::bigint[], $3::bigint[]) b(origin, position, index)
@@ -30,7 +30,7 @@ const unappliedSql = `select where exists (select from pgquorum.parked where col
     and ($2::text[] is null or key = any($2)))
   or exists (select from pgquorum.pause where collection = any($1) and missed and origin <> all($3::int[]))`;
 
-const expediteSql = `select pg_notify('${expediteChannel}', o) from unnest($1::text[]) o where not pg_is_in_recovery()`;
+export const expediteSql = `select pg_notify('${expediteChannel}', o) from unnest($1::text[]) o where not pg_is_in_recovery()`;
 
 export class PostgresLog implements LogReplica {
   readonly name: string;

@@ -7,8 +7,11 @@ import { advance, type Marks, type ProgressMark, type Reached } from '../reached
 
 /** How often an edge that applies changes writes its progress. */
 const busyMsMax = 100;
-/** After `expedite`: how often an edge writes its progress, and for how long. */
-const expedited = { everyMs: 25, forMs: 1000 };
+/**
+ * After `expedite`: how often an edge writes its progress, and for how long. A barrier ends with a commit. Other
+ * positions must wait longer, because each write of progress moves the position for the opposite edge.
+ */
+const expedited = { everyMs: 25, afterCommitMs: 2, forMs: 1000 };
 
 export interface ProgressOptions {
   /** How often an idle edge writes its progress. */
@@ -33,7 +36,10 @@ export class EdgeProgress {
   /** The time until progress must be written in a transaction of its own. Null if there is nothing to write. */
   get dueInMs(): number | null {
     if (this.#pending.size === 0) return null;
-    const everyMs = this.#uncounted > 0 ? this.#busyMs : this.#idleMs;
+    const isUrgent =
+      monotonicMs() < this.#expeditedUntilMs &&
+      [...this.#pending.values()].some(({ commitTimeMs }) => commitTimeMs > 0);
+    const everyMs = isUrgent ? expedited.afterCommitMs : this.#uncounted > 0 ? this.#busyMs : this.#idleMs;
     return Math.max(0, this.#writtenMs + everyMs - monotonicMs());
   }
 

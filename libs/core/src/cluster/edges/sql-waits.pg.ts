@@ -1,0 +1,269 @@
+/**
+ * The loop `sql-waits` of a replicator. It answers the calls of pgquorum.await_replicas on its node
+ * (migrations/000019_sql_waits.sql).
+ *
+ * Invariant: the position of a round is read after its ticket, so it covers the commits of all sessions that drew a
+ * ticket up to that one. A peer counts if it has applied the log up to that position, has set no change of this node
+ * aside, and has flushed its WAL afterwards.
+ *
+ * The question to a peer leaves together with the commit, and waits there. So a call takes one round trip. A session
+ * asks again four times a second, so nothing here is repeated, and nothing has to survive a restart.
+ */
+import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
+import { clearTimer, monotonicMs, setTimer } from '../../platform/runtime.ts';
+import { isDatabaseError } from '../../postgres/classify.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { connectionProblem } from '../../postgres/connect.pg.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { edgesIndexSql } from '../../replication/apply/reached.ts';
+import { beatSql, expediteSql } from '../../replication/drain/log-replica.pg.ts';
+import { ControlConnections } from '../control/connections.pg.ts';
+import { readTopology } from '../control/tables.pg.ts';
+import { replicaSetsOf } from '../topology/edges.ts';
+import { Tickets, waitLevels, type Round, type WaitLevel } from './tickets.ts';
+
+export interface SqlWaitsOptions {
+  readonly node: ClusterNode;
+  readonly nodes: readonly ClusterNode[];
+  readonly onAnswered: (level: WaitLevel, tookMs: number) => void;
+}
+
+const channel = 'pgquorum_wait';
+/** The next round begins when a majority has answered, or after this time. So rounds overlap if the peers are far. */
+const overlapMs = 20;
+/** A peer answers its questions in order, and waits this long for each. Together they stay below its timeout. */
+const questions = { max: 16, waitMs: 200 };
+/** A peer with a problem is left alone for this time. */
+const restMs = 200;
+/** An edge stays expedited for a second. */
+const expediteEveryMs = 400;
+/** After this time without a call, the connections are closed. */
+const idleMs = 300_000;
+
+/** The heartbeat moves the positions of the peers beyond the barrier. Its commit flushes the WAL of this node. */
+const roundSql = `with taken as materialized (
+    select setval('pgquorum.wait_taken', w.ticket) as ticket
+    from (select pg_sequence_last_value('pgquorum.wait_ticket') as ticket offset 0) w where w.ticket > $1
+  ), beat as (${beatSql} and exists (select from taken))
+  select k.ticket::float8, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::text as position,
+    ${edgesIndexSql} as "edgesIndex", t.index::float8,
+    ${confirmedSql} and n.former is null and n.number = $2 as "isConfirmed"
+  from taken k, pgquorum.node n, pgquorum.topology t`;
+
+const questionSql = `select a.applied, a.problem from pgquorum.await_position($1, $2, $3, ${questions.waitMs}) a`;
+/** The topology is read after the wait. */
+const flushedSql = `select t.index::float8, (select count(*) from (${flushIfBehindSql}) f) from pgquorum.topology t`;
+
+const answerSql = (level: WaitLevel): string => `select setval('pgquorum.wait_${level}', $1)`;
+const problemSql = `insert into pgquorum.wait_problem (node, ticket, problem) values ($1, $2, $3)
+  on conflict (node) do update set ticket = excluded.ticket, problem = excluded.problem`;
+
+interface Begun {
+  readonly ticket: number;
+  readonly position: string;
+  readonly edgesIndex: number;
+  readonly index: number;
+  readonly isConfirmed: boolean;
+}
+
+interface Peer {
+  readonly node: ClusterNode;
+  questions: number;
+  restsUntilMs: number;
+  expeditedAtMs: number;
+  hasProblem: boolean;
+}
+
+/** Runs until the signal aborts or an error occurs. It sends no statement while nobody calls. */
+export async function runSqlWaits(options: SqlWaitsOptions, schedule: Schedule): Promise<void> {
+  await NodeLock.hold(options.node.address, 'sql waits', schedule, async (lock) => {
+    await using waits = new SqlWaits(options);
+    const ended = new AbortController();
+    const signal = AbortSignal.any([schedule.signal, ended.signal]);
+    signal.addEventListener('abort', () => waits.notice(), { once: true });
+    lock.whenLost().catch((cause: unknown) => waits.fail(cause));
+    try {
+      await lock.listen(channel, () => waits.notice(), signal);
+      await every({ ...schedule, signal }, () => waits.step(signal));
+    } finally {
+      ended.abort();
+    }
+  });
+}
+
+class SqlWaits implements AsyncDisposable {
+  readonly #options: SqlWaitsOptions;
+  readonly #connections = new ControlConnections([], { application: 'pgquorum sql waits' });
+  readonly #tickets: Tickets;
+  readonly #peers: readonly Peer[];
+  /** The questions that have no answer yet. They never reject. */
+  readonly #asking = new Set<Promise<void>>();
+  #lastTicket = 0;
+  #mayHaveTickets = false;
+  #failure: Error | undefined;
+  #isDisposed = false;
+  #onChange: (() => void) | undefined;
+
+  constructor(options: SqlWaitsOptions) {
+    this.#options = options;
+    this.#tickets = new Tickets(options.node.name);
+    const fresh = { questions: 0, restsUntilMs: 0, expeditedAtMs: -Infinity, hasProblem: false };
+    this.#peers = options.nodes.map((node) => ({ node, ...fresh }));
+  }
+
+  notice(): void {
+    this.#mayHaveTickets = true;
+    this.#onChange?.();
+  }
+
+  /** The next step throws the error. */
+  fail(cause: unknown): void {
+    this.#failure ??= cause as Error;
+    this.notice();
+  }
+
+  /** Waits for a call, and begins a round for it. */
+  async step(signal: AbortSignal): Promise<void> {
+    if (!(await this.#waitFor(() => this.#mayHaveTickets, idleMs)))
+      return this.#connections[Symbol.asyncDispose]();
+    if (signal.aborted) return;
+    if (this.#failure !== undefined) throw this.#failure;
+    this.#mayHaveTickets = false;
+    const { name, number } = this.#options.node;
+    const [begun] = await this.#onOwn<Begun>('round', roundSql, [this.#lastTicket, number]);
+    if (begun === undefined) return;
+    // Sessions that draw a ticket during this statement may send no notification.
+    [this.#lastTicket, this.#mayHaveTickets] = [begun.ticket, true];
+    // After a restore, the peers have positions of this number that belong to other commits.
+    if (!begun.isConfirmed) {
+      await this.#onOwn('problem', problemSql, [
+        name,
+        begun.ticket,
+        'has not been confirmed since its server started',
+      ]);
+      return;
+    }
+    const round = { ticket: begun.ticket, position: BigInt(begun.position), beganMs: monotonicMs() };
+    await this.#learnTopology(begun.index);
+    this.#tickets.begin(round);
+    const counting = this.#tickets.peers;
+    for (const peer of this.#peers)
+      if (
+        counting.includes(peer.node.name) &&
+        peer.questions < questions.max &&
+        monotonicMs() >= peer.restsUntilMs
+      )
+        this.#track(this.#ask(peer, round, begun.edgesIndex));
+    await this.#answer();
+    await this.#waitFor(() => this.#tickets.isAnswered('quorum', round), overlapMs);
+  }
+
+  /** Returns false if the time is over first. */
+  async #waitFor(condition: () => boolean, withinMs: number): Promise<boolean> {
+    if (condition()) return true;
+    const { promise, resolve } = Promise.withResolvers<boolean>();
+    const timer = setTimer(() => resolve(false), withinMs);
+    this.#onChange = () => void (condition() && resolve(true));
+    return promise.finally(() => clearTimer(timer));
+  }
+
+  #track(work: Promise<void>): void {
+    const tracked: Promise<void> = work
+      .catch((cause: unknown) => this.fail(cause))
+      .finally(() => this.#asking.delete(tracked));
+    this.#asking.add(tracked);
+  }
+
+  async #ask(peer: Peer, round: Round, edgesIndex: number): Promise<void> {
+    const { name } = peer.node;
+    peer.questions += 1;
+    const answer = await this.#question(peer, round, edgesIndex).finally(() => (peer.questions -= 1));
+    if (this.#isDisposed) return;
+    if ('problem' in answer) peer.restsUntilMs = monotonicMs() + restMs;
+    else {
+      await this.#learnTopology(answer.index);
+      this.#tickets.heard(name, answer);
+      await this.#answer();
+    }
+    const problem =
+      'problem' in answer ? answer.problem : answer.position < round.position ? 'is behind' : null;
+    if (problem !== null) await this.#onOwn('problem', problemSql, [name, this.#lastTicket, problem]);
+    else if (peer.hasProblem)
+      await this.#onOwn('no problem', 'delete from pgquorum.wait_problem where node = $1', [name]);
+    peer.hasProblem = problem !== null;
+  }
+
+  async #question(
+    peer: Peer,
+    { position }: Round,
+    edgesIndex: number,
+  ): Promise<{ position: bigint; index: number } | { problem: string }> {
+    const { name, number } = this.#options.node;
+    try {
+      const client = await this.#connections.on(peer.node.address);
+      const expedites = monotonicMs() > peer.expeditedAtMs + expediteEveryMs;
+      if (expedites) peer.expeditedAtMs = monotonicMs();
+      // Three transactions, but one round trip.
+      const [, [found], [flushed]] = await settled([
+        expedites ? rowsOf(client, 'expedite', expediteSql, [[name]]) : undefined,
+        rowsOf<{ applied: string; problem: string | null }>(client, 'question', questionSql, [
+          number,
+          String(position),
+          edgesIndex,
+        ]),
+        rowsOf<{ index: number }>(client, 'flushed', flushedSql, []),
+      ]);
+      const { applied, problem } = found!;
+      if (problem !== null) return { problem };
+      // A peer that knows of no edge from this node answers with the greatest number.
+      return { position: BigInt(applied) < position ? BigInt(applied) : position, index: flushed!.index };
+    } catch (cause) {
+      if (!isDatabaseError(cause)) throw cause;
+      return { problem: `does not answer (${connectionProblem(cause)})` };
+    }
+  }
+
+  async #learnTopology(index: number): Promise<void> {
+    if (index <= this.#tickets.index) return;
+    const { name, address } = this.#options.node;
+    const topology = await readTopology(await this.#connections.on(address));
+    this.#tickets.useSets(topology.index, replicaSetsOf(topology, name));
+  }
+
+  async #answer(): Promise<void> {
+    const storing = waitLevels.map(async (level) => {
+      const round = this.#tickets.advance(level);
+      if (round === undefined) return;
+      await this.#onOwn(level, answerSql(level), [round.ticket]);
+      this.#options.onAnswered(level, monotonicMs() - round.beganMs);
+    });
+    this.#onChange?.();
+    await settled(storing);
+  }
+
+  async #onOwn<R extends object>(name: string, text: string, values: unknown[]): Promise<R[]> {
+    return rowsOf<R>(await this.#connections.on(this.#options.node.address), name, text, values);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#isDisposed = true;
+    await this.#connections[Symbol.asyncDispose]();
+    await Promise.all(this.#asking);
+    // An answer that was being handled may have opened one again.
+    await this.#connections[Symbol.asyncDispose]();
+  }
+}
+
+async function rowsOf<R extends object>(
+  client: pg.Client,
+  name: string,
+  text: string,
+  values: unknown[],
+): Promise<R[]> {
+  return (await runPrepared<R>(client, { name, text, values })).rows;
+}

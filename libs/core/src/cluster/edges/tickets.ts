@@ -1,0 +1,78 @@
+/**
+ * Decides which tickets of SQL sessions are answered (sql-waits.pg.ts). A round gives the tickets up to its own a
+ * position in the WAL. It has a level when enough replicas have that position on disk. Pure.
+ */
+import { everyReplica, isMet, type ReplicaLists } from '../../model/consistency.ts';
+
+export const waitLevels = ['quorum', 'all'] as const;
+export type WaitLevel = (typeof waitLevels)[number];
+
+export interface Round {
+  readonly ticket: number;
+  readonly position: bigint;
+  readonly beganMs: number;
+}
+
+/** While a replica is down, no round gets the level `all`. A later round also answers the tickets of a forgotten one. */
+const roundsMax = 4096;
+
+export class Tickets {
+  readonly #own: string;
+  /** Oldest first. */
+  readonly #rounds: Round[] = [];
+  readonly #positions = new Map<string, bigint>();
+  readonly #answered = { quorum: 0, all: 0 };
+  /** Null until the first topology. */
+  #known: { readonly index: number; readonly sets: ReplicaLists } | null = null;
+
+  constructor(own: string) {
+    this.#own = own;
+  }
+
+  get index(): number {
+    return this.#known?.index ?? -1;
+  }
+
+  /** The other nodes that count. */
+  get peers(): string[] {
+    return everyReplica(this.#known?.sets ?? []).filter((name) => name !== this.#own);
+  }
+
+  /** `index` is that of the topology. An older one is ignored. */
+  useSets(index: number, sets: ReplicaLists): void {
+    if (index > this.index) this.#known = { index, sets };
+  }
+
+  /** The position must be on the disk of this node. */
+  begin(round: Round): void {
+    this.#positions.set(this.#own, round.position);
+    if (this.#rounds.push(round) > roundsMax) this.#rounds.shift();
+  }
+
+  /** A peer with a newer topology does not count. It may have given up a shard, and skipped its changes. */
+  heard(peer: string, { position, index }: { readonly position: bigint; readonly index: number }): void {
+    if (index <= this.index) this.#positions.set(peer, position);
+  }
+
+  isAnswered(level: WaitLevel, { ticket }: Round): boolean {
+    return this.#answered[level] >= ticket;
+  }
+
+  /** Returns the newest round that has got the level since the last call. */
+  advance(level: WaitLevel): Round | undefined {
+    const sets = this.#known?.sets;
+    let newest: Round | undefined;
+    for (const round of this.#rounds) {
+      if (this.isAnswered(level, round)) continue;
+      const having = [...this.#positions].flatMap(([name, position]) =>
+        position >= round.position ? name : [],
+      );
+      if (sets === undefined || !isMet(level, sets, new Set(having))) break;
+      newest = round;
+    }
+    if (newest !== undefined) this.#answered[level] = newest.ticket;
+    while (this.#rounds[0] !== undefined && waitLevels.every((one) => this.isAnswered(one, this.#rounds[0]!)))
+      this.#rounds.shift();
+    return newest;
+  }
+}

@@ -1,0 +1,243 @@
+-- Waiting for other nodes in SQL: docs/guides/durable-commits.md.
+--
+-- A session that waits for replicas draws a ticket. The replicator of the node reads the last ticket, and then takes a
+-- barrier in the WAL. When enough replicas have applied the log up to the barrier, it stores the ticket in the sequence
+-- of that level (libs/core/src/cluster/edges/sql-waits.pg.ts). So sessions write no rows, and share all the work.
+
+create unlogged sequence pgquorum.wait_ticket;
+comment on sequence pgquorum.wait_ticket is 'The last ticket that a call of pgquorum.await_replicas has drawn.';
+create unlogged sequence pgquorum.wait_taken;
+comment on sequence pgquorum.wait_taken is 'The last ticket that the replicator has seen.';
+create unlogged sequence pgquorum.wait_quorum;
+comment on sequence pgquorum.wait_quorum is 'A majority of the replicas has all that was committed before this ticket.';
+create unlogged sequence pgquorum.wait_all;
+comment on sequence pgquorum.wait_all is 'All replicas have all that was committed before this ticket.';
+
+create unlogged table pgquorum.wait_problem (
+  node text collate "C" not null,
+  ticket bigint not null,
+  problem text collate "C" not null,
+  constraint wait_problem_pkey primary key (node)
+);
+comment on table pgquorum.wait_problem is 'Why a node did not count for this ticket. A call that fails reports it.';
+
+-- What a node has of an origin
+-- -----------------------------------------------------------------------------
+
+-- Only a node that has carried out the origin's edges can know that a thin edge, or none at all, is enough. A retired
+-- number may have writes that were lost, so it needs an edge.
+create function pgquorum.applied_position(of_origin bigint, edges_index bigint) returns bigint
+  language plpgsql stable set search_path = pg_catalog, pg_temp as $$
+begin
+  return (select case
+    when t.placed >= edges_index and exists (
+      select from pgquorum.member m where m.number = of_origin and not m.retired and not m.spare and not exists (
+        select from pgquorum.topology_part e where e.kind = 'edges' and e.name = t.name and e.value -> 'peers' ? m.name
+      )
+    ) then 9223372036854775807
+    else (
+      select max((select min(case g.log when 'kafka' then coalesce(g.commit_lsn, 0) else g.position end)
+        from pgquorum.progress g where g.origin = s.origin and g.log = s.log))
+      from pgquorum.source s where s.origin = of_origin and s.state = 'ready'
+        and (s.read_kind = 'full' or s.kind = 'thin' and t.placed >= edges_index)
+    ) end from (select) one left join pgquorum.topology t on true);
+end
+$$;
+comment on function pgquorum.applied_position(bigint, bigint) is
+  'This node has read all that concerns it of what the origin committed before this position. Null during a resync.'
+  ' edges_index is the last decision about the edges of the origin.';
+
+-- The message of a dead letter may contain values, and any role can see this text.
+create function pgquorum.why_unapplied(of_origin bigint) returns text
+  language plpgsql stable set search_path = pg_catalog, pg_temp as $$
+begin
+  return coalesce(
+    (select format('has a dead letter in collection %s', d.collection) from pgquorum.dead_letter d
+      where d.origin = of_origin limit 1),
+    (select format('has missed changes of collection %s', u.collection) from pgquorum.pause u
+      where u.origin = of_origin and u.missed limit 1),
+    (select format('has parked changes of collection %s', k.collection) from pgquorum.parked k
+      where k.origin = of_origin limit 1)
+  );
+end
+$$;
+comment on function pgquorum.why_unapplied(bigint) is
+  'Null if this node has applied all that it has read of the origin.';
+
+-- The pauses of a wait grow slowly, so that it ends at most a twentieth too late.
+create function pgquorum.pause_since(began timestamptz) returns void
+  language sql volatile set search_path = pg_catalog, pg_temp
+  return pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 20, 0.02));
+comment on function pgquorum.pause_since(timestamptz) is 'Sleeps between two checks of a wait that began then.';
+
+create function pgquorum.await_position(
+  of_origin bigint, wanted bigint, edges_index bigint, within_ms integer, out applied bigint, out problem text
+) language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  began timestamptz := clock_timestamp();
+begin
+  loop
+    applied := pgquorum.applied_position(of_origin, edges_index);
+    exit when applied >= wanted or clock_timestamp() >= began + within_ms * interval '1 millisecond';
+    perform pgquorum.pause_since(began);
+  end loop;
+  -- A change is set aside before the position passes it, so this must be read afterwards.
+  problem := case when applied is null then 'has no complete edge from that node, or is resyncing'
+    else pgquorum.why_unapplied(of_origin) end;
+end
+$$;
+comment on function pgquorum.await_position(bigint, bigint, bigint, integer) is
+  'Waits for a position of the origin. Unless there is a problem, this node has all changes before the result.';
+
+-- Waiting for replicas
+-- -----------------------------------------------------------------------------
+
+create function pgquorum.ask_replicas(is_repeat boolean, out ticket bigint, out number integer)
+  language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+declare
+  answered bigint := greatest(
+    pg_sequence_last_value('pgquorum.wait_quorum'), pg_sequence_last_value('pgquorum.wait_all'), 0
+  );
+begin
+  -- A dump reads the sequences one after the other. So after its restore, an answer may be ahead of the tickets.
+  loop
+    ticket := nextval('pgquorum.wait_ticket');
+    exit when ticket > answered;
+  end loop;
+  -- A replicator that is busy finds further tickets by itself.
+  if is_repeat or ticket <= coalesce(pg_sequence_last_value('pgquorum.wait_taken'), 0) + 1 then
+    perform pg_notify('pgquorum_wait', '');
+  end if;
+  select i.number into strict number from pgquorum.identity i;
+end
+$$;
+comment on function pgquorum.ask_replicas(boolean) is 'A part of pgquorum.await_replicas: draws a ticket.';
+
+create function pgquorum.replicas_have(of_ticket bigint, level text, due timestamptz) returns boolean
+  language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+declare
+  began timestamptz := clock_timestamp();
+  answer regclass := case level when 'all' then 'pgquorum.wait_all'::regclass else 'pgquorum.wait_quorum' end;
+begin
+  loop
+    if pg_sequence_last_value(answer) >= of_ticket then return true; end if;
+    if clock_timestamp() >= due then
+      raise exception 'the commits of this session have not reached % in time',
+        case level when 'all' then 'all replicas' else 'a majority of the replicas' end
+        using errcode = 'PQ070', detail = coalesce(
+          (select string_agg(format('Node %s %s.', p.node, p.problem), ' ' order by p.node)
+            from pgquorum.wait_problem p where p.ticket >= of_ticket),
+          case when pg_sequence_last_value('pgquorum.wait_taken') >= of_ticket then 'The replicas have not answered.'
+            else 'The replicator of this node does not answer.' end
+        ), hint = 'The commits stand, but may be lost with this node. Repeat the call, and not the transaction.';
+    end if;
+    if clock_timestamp() >= began + interval '250 milliseconds' then return false; end if;
+    perform pgquorum.pause_since(began);
+  end loop;
+end
+$$;
+comment on function pgquorum.replicas_have(bigint, text, timestamptz) is
+  'A part of pgquorum.await_replicas: waits for the answer. False if the caller should ask again.';
+
+-- This procedure commits, so it can have no settings of its own. It runs with the rights of its caller.
+create procedure pgquorum.await_replicas(level text default 'quorum', timeout_ms integer default 10000)
+  language plpgsql as $$
+declare
+  due timestamptz := clock_timestamp() + timeout_ms * interval '1 millisecond';
+  asked record;
+  again record;
+begin
+  if lower(level) in ('quorum', 'all') is not true or timeout_ms > 0 is not true then
+    raise exception 'pgquorum.await_replicas needs the level quorum or all, and a timeout above 0'
+      using errcode = 'invalid_parameter_value';
+  end if;
+  -- In a transaction block this fails. The call would not cover the writes of that transaction.
+  commit;
+  set transaction isolation level read committed;
+  asked := pgquorum.ask_replicas(false);
+  loop
+    -- This sends the notification.
+    commit;
+    set transaction isolation level read committed;
+    exit when pgquorum.replicas_have(asked.ticket, lower(level), due);
+    again := pgquorum.ask_replicas(true);
+    if again.number <> asked.number then
+      raise exception 'this node has taken a new number, because its database was restored or replaced'
+        using errcode = 'PQ070', hint = 'Check that the writes of this session still stand, and repeat the call.';
+    end if;
+  end loop;
+end
+$$;
+comment on procedure pgquorum.await_replicas(text, integer) is
+  'Call this after a commit. It returns when a majority of the replicas, or all, have the commits on disk.';
+
+-- Tokens, in the format of libs/core/src/replica/token.ts
+-- -----------------------------------------------------------------------------
+
+create function pgquorum.write_token() returns text
+  language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+declare
+  token text;
+begin
+  if pg_current_xact_id_if_assigned() is not null then
+    raise exception 'a token cannot cover a transaction that has not committed'
+      using errcode = 'active_sql_transaction', hint = 'Commit first, and then call pgquorum.write_token.';
+  end if;
+  select jsonb_build_object('c', '*', 'p', jsonb_build_array(jsonb_build_array(
+      i.number, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::text,
+      coalesce((select e.value -> 'index' from pgquorum.topology t
+        join pgquorum.topology_part e on e.kind = 'edges' and e.name = t.name), '0')
+    ))) into strict token from pgquorum.identity i;
+  -- Otherwise the other nodes would pass the position only with the next heartbeat.
+  if not current_setting('transaction_read_only')::boolean then perform pgquorum.ask_replicas(false); end if;
+  return translate(encode(convert_to(replace(token, ' ', ''), 'UTF8'), 'base64'), E'+/=\n', '-_');
+end
+$$;
+comment on function pgquorum.write_token() is
+  'Call this after a commit. The token stands for all commits of this node.';
+
+create function pgquorum.token_positions(token text) returns table (origin bigint, wanted bigint, edges_index bigint)
+  language plpgsql immutable set search_path = pg_catalog, pg_temp as $$
+declare
+  body jsonb;
+begin
+  body := convert_from(decode(rpad(translate(token, '-_', '+/'), (length(token) + 3) / 4 * 4, '='), 'base64'), 'UTF8');
+  if body ? 'w' then raise data_exception; end if;
+  return query select (p ->> 0)::bigint, (p ->> 1)::bigint, (p ->> 2)::bigint from jsonb_array_elements(body -> 'p') p;
+  if not found then raise data_exception; end if;
+exception when data_exception then
+  raise exception 'the token must be a result of pgquorum.write_token' using errcode = 'invalid_parameter_value';
+end
+$$;
+comment on function pgquorum.token_positions(text) is 'A part of pgquorum.await_token: decodes a token.';
+
+create procedure pgquorum.await_token(token text, timeout_ms integer default 10000)
+  language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+declare
+  began timestamptz := clock_timestamp();
+  one record;
+  found_here record;
+begin
+  if current_setting('transaction_isolation') in ('repeatable read', 'serializable') then
+    raise exception 'a transaction with the isolation level % cannot see new writes',
+      current_setting('transaction_isolation') using errcode = 'active_sql_transaction',
+      hint = 'Call pgquorum.await_token before it, in a transaction with the level read committed.';
+  end if;
+  for one in select p.* from pgquorum.token_positions(token) p, pgquorum.identity i
+    where p.origin is distinct from i.number
+  loop
+    loop
+      found_here := pgquorum.await_position(one.origin, one.wanted, one.edges_index, least(timeout_ms, 100));
+      exit when found_here.applied >= one.wanted and found_here.problem is null;
+      if (clock_timestamp() < began + timeout_ms * interval '1 millisecond') is not true then
+        raise exception 'this node does not have the writes of the token yet' using errcode = 'PQ071',
+          detail = format('It %s.', coalesce(found_here.problem, 'is behind the node that wrote them')),
+          hint = 'Try again, or read on the node that wrote them.';
+      end if;
+      perform pgquorum.pause_since(began);
+    end loop;
+  end loop;
+end
+$$;
+comment on procedure pgquorum.await_token(text, integer) is
+  'Returns when this node has the writes of a token from pgquorum.write_token, as far as it holds their shards.';

@@ -1,0 +1,147 @@
+/** pgquorum.await_replicas and the tokens of SQL. Each node has its own replicator, so that a test can stop one. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+
+let cluster: Cluster;
+let keys = 0;
+
+beforeAll(async () => {
+  cluster = await startCluster({ replicators: 'each', collections: { docs: {} } });
+  await cluster.ready();
+});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
+
+async function write(id = `k${++keys}`, table = 'docs'): Promise<string> {
+  await cluster.query(0, `insert into ${table} (id, embedding) values ($1, '[1,2,3]')`, [id]);
+  return id;
+}
+const awaitReplicas = (level: string, timeoutMs = 120_000) =>
+  cluster.query(0, 'call pgquorum.await_replicas($1, $2)', [level, timeoutMs]);
+const has = async (place: number, id: string): Promise<boolean> =>
+  (await cluster.query(place, 'select from docs where id = $1', [id])).length === 1;
+const tokenNow = async (): Promise<string> =>
+  (await cluster.query<{ token: string }>(0, 'select pgquorum.write_token() as token'))[0]!.token;
+
+/** On a busy machine, the reason may be known only after the first calls have ended. */
+const expectFailure = (level: string, detail: string | RegExp) =>
+  eventually('the call fails with its reason', async () => {
+    const outcome = await awaitReplicas(level, 700).then(
+      () => 'it has returned',
+      (cause: unknown) =>
+        void expect(cause).toMatchObject({ code: 'PQ070', detail: expect.stringMatching(detail) }),
+    );
+    return { outcome };
+  }).then(({ outcome }) => expect(outcome).toBeUndefined());
+
+async function whileStopped(place: number, work: () => Promise<unknown>): Promise<void> {
+  await cluster.replicators[place]!.stop();
+  await work().finally(() => cluster.replicators[place]!.start());
+}
+
+test('the replicas have each commit when its call returns', async () => {
+  const client = async (): Promise<void> => {
+    await using session = await cluster.session(0);
+    for (let turn = 0; turn < 5; turn++) {
+      const id = `k${++keys}`;
+      await session.query(`insert into docs (id, embedding) values ($1, '[1,2,3]')`, [id]);
+      await session.query(`call pgquorum.await_replicas('all', 120000)`);
+      expect(await Promise.all([has(1, id), has(2, id)])).toEqual([true, true]);
+    }
+  };
+  await Promise.all(Array.from({ length: 4 }, client));
+});
+
+test('a majority does not need the third node, and a call for all says which node is behind', async () => {
+  let waiting: Promise<unknown> | undefined;
+  let id = '';
+  await whileStopped(2, async () => {
+    id = await write();
+    await awaitReplicas('quorum');
+    expect(await has(1, id)).toBe(true);
+    await expectFailure('all', /^Node n3 is behind\.$/);
+    waiting = awaitReplicas('all');
+  });
+  await waiting;
+  expect(await has(2, id)).toBe(true);
+});
+
+test('a call fails while the replicator of its node is stopped, and one that waits outlasts the restart', async () => {
+  let waiting: Promise<unknown> | undefined;
+  await whileStopped(0, async () => {
+    await write();
+    await expectFailure('quorum', 'The replicator of this node does not answer');
+    waiting = awaitReplicas('quorum');
+  });
+  await waiting;
+});
+
+test('a node that has refused the row does not count, although it has read past it', async () => {
+  await cluster.query(2, `alter table docs add constraint refuses check (id <> 'refused')`);
+  await write('refused');
+  const token = await tokenNow();
+  await awaitReplicas('quorum');
+  await expectFailure('all', /^Node n3 has (a dead letter in|parked changes of) collection docs\.$/);
+  await expect(cluster.query(2, 'call pgquorum.await_token($1, 300)', [token])).rejects.toMatchObject({
+    code: 'PQ071',
+  });
+  await cluster.query(2, 'alter table docs drop constraint refuses');
+  await eventually('the row arrives', async () => {
+    const { deadLetters } = cluster.client();
+    for (const { id } of (await deadLetters.list()).items) await deadLetters.replay(id);
+    return has(2, 'refused');
+  });
+  await awaitReplicas('all');
+});
+
+test('a token is awaited on another node, in SQL and by the API', async () => {
+  let [id, token] = ['', ''];
+  await whileStopped(2, async () => {
+    [id, token] = [await write(), await tokenNow()];
+    await cluster.query(0, 'call pgquorum.await_token($1, 1)', [token]);
+    await expect(cluster.query(2, 'call pgquorum.await_token($1, 200)', [token])).rejects.toMatchObject({
+      code: 'PQ071',
+      detail: 'It is behind the node that wrote them.',
+    });
+    expect(await cluster.client().vectors.get('docs', id, { token })).toMatchObject({ id });
+  });
+  await cluster.query(2, 'call pgquorum.await_token($1, 120000)', [token]);
+  expect(await has(2, id)).toBe(true);
+});
+
+test.each([
+  ['begin; call pgquorum.await_replicas()', '2D000'],
+  [`call pgquorum.await_replicas('one')`, '22023'],
+  ['call pgquorum.await_replicas(null)', '22023'],
+  ['call pgquorum.await_replicas(timeout_ms => null)', '22023'],
+  [`begin; insert into docs (id) values ('open'); select pgquorum.write_token()`, '25001'],
+  [`begin isolation level repeatable read; call pgquorum.await_token(pgquorum.write_token())`, '25001'],
+  [`call pgquorum.await_token('no token')`, '22023'],
+  [`call pgquorum.await_token('e30')`, '22023'],
+  ['call pgquorum.await_token(null)', '22023'],
+])('a call that could promise nothing is refused: %s', async (text, code) => {
+  await expect(cluster.query(0, text)).rejects.toMatchObject({ code });
+});
+
+test('a role without any grant may wait, also with the isolation level serializable as its default', async () => {
+  await using session = await cluster.session(cluster.nodes[0]!.superUrl);
+  await session.query('set role pg_checkpoint');
+  await session.query('call pgquorum.await_token(pgquorum.write_token())');
+  await session.query(`set default_transaction_isolation = 'serializable'`);
+  await session.query('call pgquorum.await_replicas(timeout_ms => 120000)');
+});
+
+test('a node that skips a shard does not count for it', async () => {
+  await cluster.create('pairs', { replicationFactor: 2 });
+  const map = await cluster.map('pairs');
+  const ids = Array.from({ length: 50 }, (_, at) => `p${at}`);
+  const id = ids.find((one) => !map[shardOf(one, testDefinition)]!.replicas.includes('n2'))!;
+  await whileStopped(2, async () => {
+    await write(id, 'pairs');
+    await expectFailure('quorum', 'Node n3 is behind');
+  });
+  await awaitReplicas('quorum');
+  expect(await cluster.query(2, 'select id from pairs')).toEqual([{ id }]);
+});
