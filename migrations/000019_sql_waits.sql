@@ -64,10 +64,13 @@ $$;
 comment on function pgquorum.why_unapplied(bigint) is
   'Null if this node has applied all that it has read of the origin.';
 
--- The pauses of a wait grow slowly, so that it ends at most a twentieth too late.
+-- Each check wakes a process. So the pauses grow quickly to 8 ms, which is little beside the way to another region.
 create function pgquorum.pause_since(began timestamptz) returns void
-  language sql volatile set search_path = pg_catalog, pg_temp
-  return pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 20, 0.02));
+  language plpgsql as $$
+begin
+  perform pg_sleep(least(0.002 + date_part('epoch', clock_timestamp() - began) / 3, 0.008));
+end
+$$;
 comment on function pgquorum.pause_since(timestamptz) is 'Sleeps between two checks of a wait that began then.';
 
 create function pgquorum.await_position(

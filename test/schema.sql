@@ -3713,9 +3713,12 @@ COMMENT ON FUNCTION pgquorum.pause_event() IS 'Makes an event when a collection 
 --
 
 CREATE FUNCTION pgquorum.pause_since(began timestamp with time zone) RETURNS void
-    LANGUAGE sql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    RETURN pg_sleep(LEAST(((0.001)::double precision + (date_part('epoch'::text, (clock_timestamp() - began)) / (20)::double precision)), (0.02)::double precision));
+    LANGUAGE plpgsql
+    AS $$
+begin
+  perform pg_sleep(least(0.002 + date_part('epoch', clock_timestamp() - began) / 3, 0.008));
+end
+$$;
 
 --
 -- Name: FUNCTION pause_since(began timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
