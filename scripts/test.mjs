@@ -38,12 +38,12 @@ const chaos = 'test/guarantees/chaos\\.slow\\.test\\.ts$';
 /** Containers run by themselves. Each one changes the network interfaces, and Chromium then aborts its requests. */
 const containers = 'test/containers/.*\\.slow\\.test\\.ts$';
 /**
- * These files run one by one. Some measure short times, where a wait for the processor would count too. The last two
+ * These files run one by one. Some measure short times, where a wait for the processor would count too. The last three
  * have up to nine servers, which take all cores.
  */
 const timed =
   'test/(regions/(control|local|quorum-writes|reads-and-patches)|gateway/(breaker|large-requests)|' +
-  'shards/sets|guarantees/resizing)\\.slow\\.test\\.ts$';
+  'shards/(sets|edges)|guarantees/resizing)\\.slow\\.test\\.ts$';
 const rest = `(?!${delayed}|${chaos}|${containers}|${timed}|test/soak/)${slow}`;
 const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|soak|tidy)';
 

@@ -316,7 +316,7 @@ begin
     again := pgquorum.ask_replicas(true);
     if again.number <> asked.number then
       raise exception 'this node has taken a new number, because its database was restored or replaced'
-        using errcode = 'PQ070', hint = 'Check that the writes of this session still stand, and repeat the call.';
+        using errcode = 'PQ072', hint = 'Check that the writes of this session still stand, and repeat the call.';
     end if;
   end loop;
 end
@@ -339,22 +339,34 @@ CREATE PROCEDURE pgquorum.await_token(IN token text, IN timeout_ms integer DEFAU
 declare
   began timestamptz := clock_timestamp();
   one record;
-  found_here record;
+  applied bigint;
+  problem text;
 begin
   if current_setting('transaction_isolation') in ('repeatable read', 'serializable') then
     raise exception 'a transaction with the isolation level % cannot see new writes',
       current_setting('transaction_isolation') using errcode = 'active_sql_transaction',
       hint = 'Call pgquorum.await_token before it, in a transaction with the level read committed.';
   end if;
-  for one in select p.* from pgquorum.token_positions(token) p, pgquorum.identity i
-    where p.origin is distinct from i.number
-  loop
+  for one in select p.* from pgquorum.token_positions(token) p loop
+    if exists (select from pgquorum.member m where m.number = one.origin and m.retired) then
+      raise exception 'the node of the token was removed, restored or replaced' using errcode = 'PQ072',
+        hint = 'Its writes are on the other nodes, or lost. Discard the token.';
+    end if;
     loop
-      found_here := pgquorum.await_position(one.origin, one.wanted, one.edges_index, least(timeout_ms, 100));
-      exit when found_here.applied >= one.wanted and found_here.problem is null;
+      -- A node that is not confirmed may have been restored to a time before its own token.
+      select case when n.started is distinct from pg_postmaster_start_time()
+        then 'has not been confirmed since its server started' end
+        into problem from pgquorum.node n where n.number = one.origin;
+      if found then
+        exit when problem is null;
+      else
+        select a.applied, a.problem into applied, problem
+          from pgquorum.await_position(one.origin, one.wanted, one.edges_index, least(timeout_ms, 100)) a;
+        exit when applied >= one.wanted and problem is null;
+      end if;
       if (clock_timestamp() < began + timeout_ms * interval '1 millisecond') is not true then
         raise exception 'this node does not have the writes of the token yet' using errcode = 'PQ071',
-          detail = format('It %s.', coalesce(found_here.problem, 'is behind the node that wrote them')),
+          detail = format('It %s.', coalesce(problem, 'is behind the node that wrote them')),
           hint = 'Try again, or read on the node that wrote them.';
       end if;
       perform pgquorum.pause_since(began);

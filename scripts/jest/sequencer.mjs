@@ -6,13 +6,14 @@
  * whole clusters busy for as long as they run, so several at once waste processor time and starve each other.
  *
  * Jest's default order uses the times of the last run, which a new clone does not have. If a long test is missing in
- * this list, the run only takes longer, and the parts are less even.
+ * this list, the run only takes longer, and the parts are less even. The first line has files that run alone. It begins
+ * with a short one, because the first part also gets the longest file of the containers.
  */
 import { readFileSync } from 'node:fs';
 import { mistakes } from '../mistakes.mjs';
 
 const longest = `
-  shards/sets guarantees/resizing
+  regions/control shards/sets guarantees/resizing shards/edges
   python/package schemas/applications containers/cluster servers/cases regions/idle simulation/leases console/operations
   schemas/fuzz transactions/in-doubt leases/takeovers schemas/clashes console/collections transactions/recovery
   documents/whole-database upgrade/rolling backup/moments schemas/replay shards/filling attach/foreign-clients
@@ -21,7 +22,7 @@ const longest = `
   verify/continuous kafka/outage transactions/bank backup/schedule gateway/starvation membership/add-node
   schemas/restore deployment/package guarantees/convergence upgrade/data-folder cluster/unwritable-node
   leases/leased-collections backup/restore-procedure health/control membership/open-cluster documents/ten-minutes
-  kafka/change-formats schemas/origin upgrade/too-old cluster/control-plane regions/control health/causes backup/restore
+  kafka/change-formats schemas/origin upgrade/too-old cluster/control-plane health/causes backup/restore
   cluster/liveness shards/rebalance-automatic transactions/histories membership/lost-node console/overview
   containers/embedded backup/complete gateway/failover transactions/locks membership/remove-node apply/trouble
   schemas/tables backup/archive-faults guarantees/five-nodes kafka/data-loss shards/moves leases/leases

@@ -147,6 +147,8 @@ describe('in three regions', () => {
       });
       return true;
     });
+    const token = 'call pgquorum.await_token(pgquorum.write_token(), 100)';
+    await expect(cluster.query(0, token)).rejects.toMatchObject({ code: 'PQ071' });
     cluster.regions.reconnect();
     await commit('back', 'all');
     expect(await idsOn(cluster, 2)).toContain('back');

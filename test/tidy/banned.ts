@@ -223,6 +223,8 @@ const banned: readonly Banned[] = [
     pattern: /pg_notify|\bnotify\s+\w/i,
     instead: 'nothing: PREPARE TRANSACTION refuses a transaction that used it',
     where: /^libs\/core\/src\/collections\/|^migrations\//,
+    // No trigger calls its functions. They run after the commit.
+    except: /_sql_waits\.sql$/,
     broken: { path: 'migrations/000009_x.sql', text: `perform pg_notify('a', 'b');` },
   },
   {

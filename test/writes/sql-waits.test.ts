@@ -4,6 +4,8 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import { encodeToken } from '#core/replica/token.ts';
 
 let cluster: Cluster;
 let keys = 0;
@@ -109,6 +111,35 @@ test('a token is awaited on another node, in SQL and by the API', async () => {
   });
   await cluster.query(2, 'call pgquorum.await_token($1, 120000)', [token]);
   expect(await has(2, id)).toBe(true);
+});
+
+test('a row that the server has not published does not count until it is copied', async () => {
+  await cluster.query(0, 'alter publication pgquorum drop table docs, pgquorum.version_docs');
+  const id = await write();
+  await awaitReplicas('all');
+  expect([await has(1, id), await has(2, id)]).toEqual([true, true]);
+});
+
+test('a call waits until the node knows the replicas of a new collection', async () => {
+  await cluster.query(0, `insert into pgquorum.reconciled (collection, revision) values ('ahead', 1)`);
+  await expectFailure('quorum', 'Node n1 does not know the replicas of a new collection');
+  await cluster.query(0, `delete from pgquorum.reconciled where collection = 'ahead'`);
+  await awaitReplicas('quorum');
+});
+
+test('the token of a retired number is refused at once', async () => {
+  await cluster.query(
+    2,
+    `insert into pgquorum.member (number, name, zone, retired) values (99, 'gone', 'z', true)`,
+  );
+  const token = encodeToken({
+    collection: '*',
+    writes: [],
+    positions: [{ origin: 99 as NodeNumber, position: '1', index: 0 }],
+  });
+  await expect(cluster.query(2, 'call pgquorum.await_token($1, 120000)', [token])).rejects.toMatchObject({
+    code: 'PQ072',
+  });
 });
 
 test.each([

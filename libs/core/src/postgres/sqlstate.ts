@@ -108,6 +108,7 @@ const conditions = {
   schema_change_refused: ['PQ065', 'operator'],
   not_on_replicas: ['PQ070', 'operator'],
   token_not_reached: ['PQ071', 'operator'],
+  number_retired: ['PQ072', 'operator'],
 } as const satisfies Record<string, readonly [sqlstate: string, ErrorClass]>;
 
 export type Condition = keyof typeof conditions;

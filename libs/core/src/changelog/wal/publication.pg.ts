@@ -34,6 +34,12 @@ const checkSql = `select c.name, array_agg(format('alter publication %I add tabl
   where ${publicationsIdSql} is not null
   and (t.member is null or t.member <> all(c.published)) group by c.name order by c.name`;
 
+/** SQL: whether the server may have skipped changes, and its readers have not been told yet. */
+export const mayHaveSkippedSql = `(exists (${checkSql}) or ${publicationNames.length} > (select count(*)
+    from pg_publication p where p.pubname = any ('{${publicationNames.join()}}')
+    and p.pubinsert and p.pubupdate and p.pubviaroot)
+  or exists (select from pgquorum.source s where s.log = 'capture' and s.publication <> ${publicationsIdSql}))`;
+
 /**
  * Returns the collections for which changes were not published. Throws if a table is locked for long, or cannot be
  * published any more.

@@ -26,6 +26,7 @@ import { ControlConnections } from '../control/connections.pg.ts';
 import { readTopology } from '../control/tables.pg.ts';
 import { replicaSetsOf } from '../topology/edges.ts';
 import { Tickets, waitLevels, type Round, type WaitLevel } from './tickets.ts';
+import { mayHaveSkippedSql, publicationsIdSql } from '../../changelog/wal/publication.pg.ts';
 
 export interface SqlWaitsOptions {
   readonly node: ClusterNode;
@@ -45,6 +46,18 @@ const expediteEveryMs = 400;
 /** After this time without a call, the connections are closed. */
 const idleMs = 300_000;
 
+/**
+ * SQL: why the positions of this node prove nothing now.
+ * - After a restore, the peers have positions of this number that belong to other commits.
+ * - A collection is committed a moment before the topology that names its replicas.
+ */
+const ownProblemSql = `case
+  when not ${confirmedSql} or n.former is not null or n.number <> $2
+    then 'has not been confirmed since its server started'
+  when ${mayHaveSkippedSql} then 'has tables that are not fully published'
+  when exists (select from pgquorum.reconciled r left join pgquorum.topology_collection c on c.name = r.collection
+    where r.revision > coalesce(c.revision, 0)) then 'does not know the replicas of a new collection yet' end`;
+
 /** The heartbeat moves the positions of the peers beyond the barrier. Its commit flushes the WAL of this node. */
 const roundSql = `with taken as materialized (
     select setval('pgquorum.wait_taken', w.ticket) as ticket
@@ -52,10 +65,13 @@ const roundSql = `with taken as materialized (
   ), beat as (${beatSql} and exists (select from taken))
   select k.ticket::float8, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::text as position,
     ${edgesIndexSql} as "edgesIndex", t.index::float8,
-    ${confirmedSql} and n.former is null and n.number = $2 as "isConfirmed"
+    ${publicationsIdSql} as publication, ${ownProblemSql} as problem
   from taken k, pgquorum.node n, pgquorum.topology t`;
 
-const questionSql = `select a.applied, a.problem from pgquorum.await_position($1, $2, $3, ${questions.waitMs}) a`;
+/** An edge notices only after some seconds that the publications of its origin were created again. */
+const questionSql = `select a.applied, coalesce(a.problem, (select 'has missed changes' from pgquorum.source s
+    where s.origin = $1 and s.log = 'wal' and s.publication <> $4)) as problem
+  from pgquorum.await_position($1::bigint, $2, $3, ${questions.waitMs}) a`;
 /** The topology is read after the wait. */
 const flushedSql = `select t.index::float8, (select count(*) from (${flushIfBehindSql}) f) from pgquorum.topology t`;
 
@@ -68,7 +84,8 @@ interface Begun {
   readonly position: string;
   readonly edgesIndex: number;
   readonly index: number;
-  readonly isConfirmed: boolean;
+  readonly publication: number | null;
+  readonly problem: string | null;
 }
 
 interface Peer {
@@ -139,13 +156,8 @@ class SqlWaits implements AsyncDisposable {
     if (begun === undefined) return;
     // Sessions that draw a ticket during this statement may send no notification.
     [this.#lastTicket, this.#mayHaveTickets] = [begun.ticket, true];
-    // After a restore, the peers have positions of this number that belong to other commits.
-    if (!begun.isConfirmed) {
-      await this.#onOwn('problem', problemSql, [
-        name,
-        begun.ticket,
-        'has not been confirmed since its server started',
-      ]);
+    if (begun.problem !== null) {
+      await this.#onOwn('problem', problemSql, [name, begun.ticket, begun.problem]);
       return;
     }
     const round = { ticket: begun.ticket, position: BigInt(begun.position), beganMs: monotonicMs() };
@@ -158,7 +170,7 @@ class SqlWaits implements AsyncDisposable {
         peer.questions < questions.max &&
         monotonicMs() >= peer.restsUntilMs
       )
-        this.#track(this.#ask(peer, round, begun.edgesIndex));
+        this.#track(this.#ask(peer, round, begun));
     await this.#answer();
     await this.#waitFor(() => this.#tickets.isAnswered('quorum', round), overlapMs);
   }
@@ -179,10 +191,10 @@ class SqlWaits implements AsyncDisposable {
     this.#asking.add(tracked);
   }
 
-  async #ask(peer: Peer, round: Round, edgesIndex: number): Promise<void> {
+  async #ask(peer: Peer, round: Round, begun: Begun): Promise<void> {
     const { name } = peer.node;
     peer.questions += 1;
-    const answer = await this.#question(peer, round, edgesIndex).finally(() => (peer.questions -= 1));
+    const answer = await this.#question(peer, round, begun).finally(() => (peer.questions -= 1));
     if (this.#isDisposed) return;
     if ('problem' in answer) peer.restsUntilMs = monotonicMs() + restMs;
     else {
@@ -201,7 +213,7 @@ class SqlWaits implements AsyncDisposable {
   async #question(
     peer: Peer,
     { position }: Round,
-    edgesIndex: number,
+    { edgesIndex, publication }: Begun,
   ): Promise<{ position: bigint; index: number } | { problem: string }> {
     const { name, number } = this.#options.node;
     try {
@@ -215,6 +227,7 @@ class SqlWaits implements AsyncDisposable {
           number,
           String(position),
           edgesIndex,
+          publication,
         ]),
         rowsOf<{ index: number }>(client, 'flushed', flushedSql, []),
       ]);

@@ -13,7 +13,7 @@ export interface Round {
   readonly beganMs: number;
 }
 
-/** While a replica is down, no round gets the level `all`. A later round also answers the tickets of a forgotten one. */
+/** While a replica is down, no round gets the level `all`. A later round also answers for a forgotten one. */
 const roundsMax = 4096;
 
 export class Tickets {

@@ -30,7 +30,8 @@ const unappliedSql = `select where exists (select from pgquorum.parked where col
     and ($2::text[] is null or key = any($2)))
   or exists (select from pgquorum.pause where collection = any($1) and missed and origin <> all($3::int[]))`;
 
-export const expediteSql = `select pg_notify('${expediteChannel}', o) from unnest($1::text[]) o where not pg_is_in_recovery()`;
+export const expediteSql = `select pg_notify('${expediteChannel}', o) from unnest($1::text[]) o
+  where not pg_is_in_recovery()`;
 
 export class PostgresLog implements LogReplica {
   readonly name: string;
