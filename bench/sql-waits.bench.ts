@@ -86,7 +86,8 @@ async function inTurns(
   for (let round = 0; round <= rounds; round += 1)
     for (const way of chosen) {
       if (way === 'native') await synchronize(pair, `native_${ways.native.table}`);
-      const figure = (await measure(pair, clients, way).finally(() => synchronize(pair, '')))[what];
+      const figure = (await measure(pair, clients, way))[what];
+      await synchronize(pair, '');
       if (round > 0) found.get(way)!.push(figure);
       say(`  round ${round}, ${way}: ${whole(figure)} ${what === 'ms' ? 'ms' : 'commits/s'}`);
     }

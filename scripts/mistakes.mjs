@@ -50,7 +50,8 @@ export const mistakes = [
     file: `${core}/shards/moves/copy-shard.ts`,
     text: 'await joining.recordMissed({ collection, origin: number, reason });',
     replacement: 'await joining.recordMissed({ collection, origin: -number, reason });',
-    ...simulatedSets,
+    testFile: simulatedSets.testFile,
+    test: 'a new replica gets a write that it has skipped, and that only a node that is down has',
   },
   {
     guarantee: 'Convergent',

@@ -8,6 +8,8 @@ import { random, sleep } from '#core/platform/runtime.ts';
 import { Prng } from './prng.ts';
 import { onVirtualClock } from './requests/clock.ts';
 import { History } from './sets/history.ts';
+import { peersOf } from '#core/cluster/topology/edges.ts';
+import { shardMaps } from '#core/cluster/topology/topology.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const firstSeed = Number(process.env['PGQUORUM_TEST_SEED'] ?? (isLong ? randomInt(2 ** 31) : 1));
@@ -38,10 +40,9 @@ async function play(seed: number) {
 test('while 12 nodes join, leave, fail and are restored, every write reaches the replicas of its shard', async () => {
   const happened = new Set<string>();
   for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
+    // A history that never ends is a violation too.
     const { violations, counts } = await onVirtualClock(new Prng(seed), hourMs, () => play(seed)).catch(
-      (cause: unknown) => {
-        throw new Error(`PGQUORUM_TEST_SEED=${seed}: ${String(cause)}`, { cause });
-      },
+      (cause: Error) => ({ violations: [String(cause.stack)], counts: new Map<string, number>() }),
     );
     expect({ seed, violations }).toEqual({ seed, violations: [] });
     for (const what of counts.keys()) happened.add(what);
@@ -49,3 +50,26 @@ test('while 12 nodes join, leave, fail and are restored, every write reaches the
   const hard = ['hold-shards', 'release-shards', 'close-edges', 'missed while down', 'lost slot', 'cut off'];
   if (runs >= usualRuns) expect([...happened]).toEqual(expect.arrayContaining(hard));
 }, 36_000_000);
+
+test('a new replica gets a write that it has skipped, and that only a node that is down has', async () => {
+  const violations = await onVirtualClock(new Prng(1), hourMs, async () => {
+    const history = new History(4, 700);
+    const { cluster } = history;
+    history.isWriting = false;
+    await history.create('docs', { replicationFactor: 3, shards: 12 });
+    await sleep(10_000);
+    const { collection, shard, replicas } = shardMaps(cluster.topology).get('docs')![0]!;
+    const to = cluster.members.find(({ name }) => !replicas.includes(name))!.name;
+    const node = cluster.nodes.get(replicas.find((name) => peersOf(cluster.topology, to).includes(name))!)!;
+    const others = replicas.filter((name) => name !== node.name);
+    for (const name of others) cluster.stalled.add(`${node.name} ${name}`);
+    history.writes.set(1, { ...node.write({ collection, shard }, 1), node });
+    await sleep(5000);
+    node.isUp = false;
+    await history.move({ collection, shard, from: others[0]!, to });
+    node.isUp = true;
+    cluster.stalled.clear();
+    return history.finish();
+  });
+  expect(violations).toEqual([]);
+});

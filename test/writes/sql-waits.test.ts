@@ -28,19 +28,26 @@ const tokenNow = async (): Promise<string> =>
   (await cluster.query<{ token: string }>(0, 'select pgquorum.write_token() as token'))[0]!.token;
 
 /** On a busy machine, the reason may be known only after the first calls have ended. */
-const expectFailure = (level: string, detail: string | RegExp) =>
-  eventually('the call fails with its reason', async () => {
-    const outcome = await awaitReplicas(level, 700).then(
-      () => 'it has returned',
-      (cause: unknown) =>
-        void expect(cause).toMatchObject({ code: 'PQ070', detail: expect.stringMatching(detail) }),
-    );
-    return { outcome };
-  }).then(({ outcome }) => expect(outcome).toBeUndefined());
+async function expectFailure(level: string, detail: string | RegExp): Promise<void> {
+  const { hasFailed } = await eventually('the call fails with its reason', async () => {
+    try {
+      await awaitReplicas(level, 700);
+      return { hasFailed: false };
+    } catch (cause) {
+      expect(cause).toMatchObject({ code: 'PQ070', detail: expect.stringMatching(detail) });
+      return { hasFailed: true };
+    }
+  });
+  expect(hasFailed).toBe(true);
+}
 
 async function whileStopped(place: number, work: () => Promise<unknown>): Promise<void> {
   await cluster.replicators[place]!.stop();
-  await work().finally(() => cluster.replicators[place]!.start());
+  try {
+    await work();
+  } finally {
+    await cluster.replicators[place]!.start();
+  }
 }
 
 test('the replicas have each commit when its call returns', async () => {

@@ -116,6 +116,10 @@ export class History {
     await this.#reach({ kind: 'factor', collection: name });
   }
 
+  async move(move: ShardChange): Promise<void> {
+    await this.#insist(() => this.#move(move));
+  }
+
   /** As the mover. It is killed now and then, and continues from its checkpoints. */
   #reach(goal: Goal): Promise<unknown> {
     const { cluster } = this;

@@ -16,7 +16,7 @@ export interface Session<N extends Place = Place> {
 /** An open connection of a pool. If it is closed instead of given back, the pool forgets it. */
 export interface Loan {
   readonly client: pg.Client;
-  giveBack(): void;
+  readonly giveBack: () => void;
 }
 
 /** Returns null if the caller should open a connection of its own. */
