@@ -52,7 +52,7 @@ test('while 12 nodes join, leave, fail and are restored, every write reaches the
 }, 36_000_000);
 
 test('a new replica gets a write that it has skipped, and that only a node that is down has', async () => {
-  const violations = await onVirtualClock(new Prng(1), hourMs, async () => {
+  const violations = onVirtualClock(new Prng(1), hourMs, async () => {
     const history = new History(4, 700);
     const { cluster } = history;
     history.isWriting = false;
@@ -71,5 +71,6 @@ test('a new replica gets a write that it has skipped, and that only a node that 
     cluster.stalled.clear();
     return history.finish();
   });
-  expect(violations).toEqual([]);
+  // The old replica keeps its rows while the new one lacks any. The history would then never end.
+  await expect(violations).resolves.toEqual([]);
 });
