@@ -173,8 +173,8 @@ export class Load implements AsyncDisposable {
   }
 }
 
-/** The node is not the writer, has just started, or is being removed. */
-const refusals: readonly (string | null)[] = ['PQ022', 'PQ042', 'PQ013'];
+/** The node is not the writer, has just given the shard away, has just started, or is being removed. */
+const refusals: readonly (string | null)[] = ['PQ022', 'PQ021', 'PQ042', 'PQ013'];
 
 export const losersOn = (node: TestNode, collection: string) =>
   query<{ key: string; count: number }>(
