@@ -15,6 +15,15 @@ const handlers = Symbol.for('EVENT_HANDLERS');
 /** Folders with the logs of the file's clusters (test/harness/cluster.ts). They are kept if a test has failed. */
 const logFolders = (globalThis[Symbol.for('pgquorum.logFolders')] ??= []);
 
+/**
+ * For a block that fails, and whose disposal fails too. The code of swc uses this name without declaring it.
+ * Jest shows only the message and the cause.
+ */
+globalThis._SuppressedError = function (error, suppressed) {
+  const both = new SuppressedError(error, suppressed, `a disposal has failed too: ${error?.stack ?? error}`);
+  return Object.assign(both, { cause: suppressed });
+};
+
 /** Nobody tells a worker that a file was its last. So the warm cluster ends if no file begins within this time. */
 const warmForMs = 300;
 let warmTimer;
