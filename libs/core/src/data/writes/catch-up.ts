@@ -18,6 +18,7 @@ import { keyOf, type KeyItem, type Unchanged } from '../../replica/writes.ts';
 import { RowsNeeded } from '../../replication/apply/target/outcomes.ts';
 import { enough, type Router } from '../routing/router.ts';
 import type { LevelContext } from './acknowledgement.ts';
+import { isFitToWrite } from './write-order.ts';
 
 /**
  * A patch must build on all writes that a majority of these replicas has. Beyond ONE they are those of the shard. At
@@ -34,7 +35,7 @@ export function baseReplicas(
   const replicas = placement.replicasOf(collection, shard);
   const [nearest] = nodes.inOrder(replicas, 'nearest');
   if (nearest === undefined || nearest === node || nodes.inOrder(replicas)[0] !== node) return null;
-  return nearest.takesWrites && !nearest.commits.isStalled ? [[node.name, nearest.name]] : null;
+  return isFitToWrite(nearest) ? [[node.name, nearest.name]] : null;
 }
 
 /** Some keys on the node that is to write them. A majority of each of the sets has to be asked. */
