@@ -96,6 +96,20 @@ describe.each(placementKinds)('%s', (kind) => {
   const expectAbout = (found: number, wanted: number) =>
     expect(Math.abs(found - wanted)).toBeLessThan(wanted / 3);
 
+  test('a removal rolls back a move between other nodes, because its job may be stored on the node that goes', () => {
+    const before = clusterOf(4, 4, 2);
+    const { collection, shard, epoch, replicas } = mapOf(before).find((one) => !one.replicas.includes('n4'))!;
+    const successors = ['n1', 'n2', 'n3'];
+    const next = [replicas[0]!, successors.find((name) => !replicas.includes(name))!];
+    const topology = afterCommands(before, [
+      { kind: 'change-shard', collection, shard, epoch, replicas, next },
+    ]);
+    const facts = { topology, placement, reachable: [], nowMs: 0 };
+    expect(planRound({ kind: 'leave', nodes: ['n4'], successors }, facts).updates).toMatchObject([
+      { entry: { shard }, replicas },
+    ]);
+  });
+
   test('three nodes become six, nine and six, each row moves once, and every step keeps all zones', () => {
     const six = grown(clusterOf(3, 3, 3), [4, 5, 6], 3);
     expect(groupsOf(six.topology)).toEqual(['n1 n2 n3', 'n4 n5 n6']);

@@ -187,10 +187,13 @@ function planPlacing(goal: PlacingGoal, { topology, placement }: ClusterFacts): 
       return { entry, ...(isOwn ? nextStep(entry, placing) : { move: null, route: '' }) };
     });
   });
-  const inTheWay = planned.filter(({ entry, move }) =>
-    move === null
-      ? [...joined, ...leaving].some((name) => name === addedBy(entry))
-      : entry.next !== null && !hasBegun(entry, move),
+  // A removal also ends the moves of other jobs, because such a job may be stored on the node that goes.
+  const inTheWay = planned.filter(
+    ({ entry, move }) =>
+      entry.next !== null &&
+      (move === null
+        ? goal.kind === 'leave' || joined.some((name) => name === addedBy(entry))
+        : !hasBegun(entry, move)),
   );
   // Moves between two sets connect all their nodes. So one pair of sets comes after the other.
   const [route] = planned.flatMap((one) => (one.move === null ? [] : one.route)).toSorted();
