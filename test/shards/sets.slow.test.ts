@@ -31,7 +31,10 @@ function startClients(cluster: Cluster) {
   return cluster.use({ state, [Symbol.asyncDispose]: stop });
 }
 
-/** Of nine nodes, two do not vote. They too must let the holder of a lease write, and stop a former holder. */
+/**
+ * On every node, pgquorum.fence must accept the epoch of the lease's holder, and refuse an older one. That includes the
+ * two of nine nodes that do not vote.
+ */
 async function expectFences(cluster: Cluster, name: string): Promise<void> {
   const fence = 'select pgquorum.fence($1, $2)';
   const hold = async (): Promise<string> => {

@@ -1,6 +1,6 @@
 /**
- * Keeps connections open between the steps of a long piece of work. A new connection costs its server as much as a
- * hundred small statements, and each move of a shard would open several to every node.
+ * Keeps connections open between the steps of a long piece of work. A new connection costs its server much
+ * more than a statement, and each move of a shard would open several to every node.
  *
  * A connection that is given back must have no transaction, lock or setting of its own.
  */
