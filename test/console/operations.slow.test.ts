@@ -548,7 +548,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('a database is added once it is ready, changes its role, and is removed, and so is a witness', async () => {
-    await using fresh = await startServers({ count: 1, fsync: true, originPrivileges: true });
+    await using fresh = await startServers({ count: 2, fsync: true, originPrivileges: true });
     const url = new URL(fresh.nodes[0]!.url);
     const { page, checkLook } = await visit('nodes');
     await press(page, 'Add node');
@@ -587,7 +587,8 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await press(page, 'Resize');
     await press(page, 'Add a database');
     await page.getByLabel('Name 1').fill('n5');
-    await page.getByLabel('Postgres URL 1').fill(url.href);
+    // A removed node keeps its tables, so its database cannot join again.
+    await page.getByLabel('Postgres URL 1').fill(fresh.nodes[1]!.url);
     await checkLook('resize');
     await resize.getByRole('button', { name: 'Resize' }).click();
     await finish(page, 'Add or remove nodes');
