@@ -1042,6 +1042,10 @@ begin
         format('table %s could not stay a collection: %s', of_table::regclass, reason),
         'Or detach the collection first: pgquorum detach ' || whole);
     end if;
+    perform pgquorum.refuse_schema_change(format('in table %s, %s', c.relation, w.reason),
+      'First change its counters and groups with pgquorum.set_merge().')
+      from pgquorum.collection c, pgquorum.why_not_merged(c.relation, c.definition -> 'conflicts') w (reason)
+      where c.name = whole and w.reason is not null;
   end if;
   -- The other nodes would check the new rows of this table against their old rows of that one.
   perform pgquorum.refuse_schema_change(

@@ -534,6 +534,29 @@ $_$;
 COMMENT ON FUNCTION pgquorum.changed_collection(here pgquorum.collection, event jsonb) IS 'The entry of pgquorum.schema_change.collections for a collection whose table has changed. Null if it needs none.';
 
 --
+-- Name: changes_between(jsonb, jsonb, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.changes_between(old_row jsonb, new_row jsonb, counters text[]) RETURNS jsonb
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return (
+    select jsonb_build_array(coalesce(jsonb_agg(n.key), '[]'), jsonb_object_agg(n.key, case
+      when n.key = any (counters) and jsonb_typeof(n.value) = 'number' and jsonb_typeof(old_row -> n.key) = 'number'
+      then n.value::numeric - (old_row -> n.key)::numeric end))
+    from jsonb_each(new_row) n where n.value::text <> (old_row -> n.key)::text);
+end
+$$;
+
+--
+-- Name: FUNCTION changes_between(old_row jsonb, new_row jsonb, counters text[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.changes_between(old_row jsonb, new_row jsonb, counters text[]) IS 'One pair for columns_after. A trigger uses this slower way until it is renewed for the columns that its table has.';
+
+--
 -- Name: check_holders(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -869,6 +892,55 @@ CREATE FUNCTION pgquorum.clock_join(a jsonb, b jsonb) RETURNS jsonb
 --
 
 COMMENT ON FUNCTION pgquorum.clock_join(a jsonb, b jsonb) IS 'The clock that has seen what either of the two has seen.';
+
+--
+-- Name: columns_after(jsonb, smallint, bigint, bigint, jsonb, smallint, bigint, bigint, boolean, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint) RETURNS jsonb
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  state jsonb := crdt -> 'columns';
+  changed text;
+  amount jsonb;
+  name text;
+  cell jsonb;
+begin
+  if changes is null then return crdt; end if;
+  if state ->> 'of' is distinct from concat(origin, '.', counter) then
+    state := jsonb_build_object('base', concat(origin, '.', counter, '.', hlc), 'set', '{}'::jsonb,
+      'cells', '{}'::jsonb);
+  end if;
+  for change in 0 .. jsonb_array_length(changes) - 1 loop
+    for place in 0 .. jsonb_array_length(changes -> change -> 0) - 1 loop
+      changed := changes -> change -> 0 ->> place;
+      amount := changes -> change -> 1 -> changed;
+      if assigns or jsonb_typeof(amount) is distinct from 'number' then
+        state := jsonb_set(state, array['set', changed], to_jsonb(concat(me, '.', drawn, '.', new_hlc)));
+        continue;
+      end if;
+      name := concat(split_part(state ->> 'base', '.', 1), '.', split_part(state ->> 'base', '.', 2), ' ', me, ' ',
+        changed);
+      cell := coalesce(state -> 'cells' -> name, '[0, "0"]');
+      state := jsonb_set(state, array['cells', name],
+        jsonb_build_array(drawn, ((cell ->> 1)::numeric + amount::numeric)::text) || case
+          when unconfirmed_dot is null then '[]'
+          when cell -> 2 is not null and (cell -> 0)::bigint > unconfirmed_dot then cell - 0 - 0
+          else cell - 3 - 2 end);
+    end loop;
+  end loop;
+  return coalesce(crdt, '{}') || jsonb_build_object('columns',
+    state - 'isMerged' || jsonb_build_object('of', concat(me, '.', drawn)));
+end
+$$;
+
+--
+-- Name: FUNCTION columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint) IS 'The column crdt of a version after an update. changes has a pair for each time that the statement has updated the row: the changed columns, and the differences of the counters. With assigns, counters are set like other columns.';
 
 --
 -- Name: columns_mark(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2525,6 +2597,10 @@ begin
         format('table %s could not stay a collection: %s', of_table::regclass, reason),
         'Or detach the collection first: pgquorum detach ' || whole);
     end if;
+    perform pgquorum.refuse_schema_change(format('in table %s, %s', c.relation, w.reason),
+      'First change its counters and groups with pgquorum.set_merge().')
+      from pgquorum.collection c, pgquorum.why_not_merged(c.relation, c.definition -> 'conflicts') w (reason)
+      where c.name = whole and w.reason is not null;
   end if;
   -- The other nodes would check the new rows of this table against their old rows of that one.
   perform pgquorum.refuse_schema_change(
@@ -3838,6 +3914,65 @@ $_$;
 COMMENT ON FUNCTION pgquorum.place_wait_triggers() IS 'Puts wait_while_closed on the collections of replicated schemas, and on no other table.';
 
 --
+-- Name: planned_columns_mark(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.planned_columns_mark(of_table regclass) RETURNS text
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return pgquorum.columns_mark(of_table);
+end
+$$;
+
+--
+-- Name: FUNCTION planned_columns_mark(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.planned_columns_mark(of_table regclass) IS 'Like columns_mark, but costs nothing once a statement is planned. Postgres plans again when the table is altered.';
+
+--
+-- Name: planned_ties(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.planned_ties(of_table regclass) RETURNS jsonb
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return (select coalesce(jsonb_agg(distinct t.columns), '[]') from pgquorum.ties_of(of_table) t
+    where cardinality(t.columns) > 1);
+end
+$$;
+
+--
+-- Name: FUNCTION planned_ties(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.planned_ties(of_table regclass) IS 'The columns that must change as one. It costs nothing once a statement is planned, like planned_columns_mark.';
+
+--
+-- Name: possible_counters(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.possible_counters(of_table oid) RETURNS jsonb
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+  select coalesce(jsonb_agg(jsonb_build_object('name', a.attname, 'isNullable', not a.attnotnull) order by a.attnum), '[]')
+  from pg_attribute a where a.attrelid = of_table and a.attnum > 0 and not a.attisdropped
+    and a.attname !~* '^.?id$|_id$|version' and a.attname !~ '[a-z]Id$'
+    and coalesce(pgquorum.why_no_counter(of_table, a.attname) like 'it can be null%', true)
+$_$;
+
+--
+-- Name: FUNCTION possible_counters(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.possible_counters(of_table oid) IS 'The columns that could be counters, at least after "set not null". It leaves out those that are named like ids.';
+
+--
 -- Name: range_end(numeric); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4550,6 +4685,59 @@ $_$;
 --
 
 COMMENT ON FUNCTION pgquorum.renew_sequence(s pg_sequence, event jsonb, places integer) IS 'If the statement has restarted the sequence or changed its increment, makes it like a new one that starts above the numbers of all nodes, and returns true. Postgres does not list the options, so this reads the text.';
+
+--
+-- Name: renumbered_columns(jsonb, smallint, bigint, smallint[], bigint, bigint, smallint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, since_hlc bigint, me smallint, drawn bigint) RETURNS jsonb
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+declare
+  state jsonb := crdt -> 'columns';
+  one record;
+  name text;
+begin
+  if state ->> 'of' is distinct from concat(origin, '.', counter) then return crdt; end if;
+  for one in
+    select c.key, c.value, regexp_match(c.key, '^([^ ]+) ([0-9]+) (.*)$') as parts from jsonb_each(state -> 'cells') c
+    where split_part(c.key, ' ', 2)::smallint = any (numbers) and c.value -> 2 is not null
+      and (c.value -> 0)::bigint > unconfirmed_dot
+  loop
+    name := concat_ws(' ', one.parts[1], me, one.parts[3]);
+    state := jsonb_set(state, array['cells', name], jsonb_build_array(drawn,
+      (coalesce((state -> 'cells' -> name ->> 1)::numeric, 0) + (one.value ->> 1)::numeric
+        - (one.value ->> 3)::numeric)::text));
+    state := case when one.value ->> 2 = '0' then state #- array['cells', one.key]
+      else jsonb_set(state, array['cells', one.key], one.value - 0 - 0) end;
+  end loop;
+  for one in
+    select s.path, p.parts from (
+      select array['base'], state ->> 'base'
+      union all select array['set', e.key], e.value from jsonb_each_text(state -> 'set') e
+      union all select array['rivals', (e.place - 1)::text], e.stamp
+      from jsonb_array_elements_text(state -> 'rivals') with ordinality e (stamp, place)
+    ) s (path, stamp), string_to_array(s.stamp, '.') p (parts)
+    where p.parts[1]::smallint = any (numbers) and p.parts[2]::bigint > unconfirmed_dot
+      and p.parts[3]::bigint >= since_hlc
+  loop
+    state := jsonb_set(state, one.path, to_jsonb(concat_ws('.', me, drawn, one.parts[3])));
+    continue when one.path[1] = 'set';
+    name := concat(one.parts[1], '.', one.parts[2], ' ');
+    state := state || jsonb_build_object('cells', (select coalesce(jsonb_object_agg(case
+        when starts_with(c.key, name) then concat(me, '.', drawn, substr(c.key, length(name))) else c.key end,
+      c.value), '{}') from jsonb_each(state -> 'cells') c));
+  end loop;
+  return crdt || jsonb_build_object('columns', state || jsonb_build_object('of', concat(me, '.', drawn)));
+end
+$_$;
+
+--
+-- Name: FUNCTION renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, since_hlc bigint, me smallint, drawn bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.renumbered_columns(crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, since_hlc bigint, me smallint, drawn bigint) IS 'Moves what a restored node has written and counted under its old numbers to its new one. The other nodes may have later cells of the old numbers, which would replace these.';
 
 --
 -- Name: repartition(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5418,6 +5606,64 @@ $$;
 COMMENT ON FUNCTION pgquorum.set_lease_timeouts(released bigint[]) IS 'Makes the server end this session when it is silent for the shortest TTL of its leases.';
 
 --
+-- Name: set_merge(regclass, text[], text, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.set_merge(of_table regclass, counters text[] DEFAULT '{}'::text[], merge text DEFAULT 'rows'::text, together jsonb DEFAULT '[]'::jsonb) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+declare
+  caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+  here pgquorum.collection;
+  change pgquorum.schema_change;
+  rules jsonb;
+  reason text;
+begin
+  if pg_has_role(caller, (select r.relowner from pg_class r where r.oid = of_table), 'usage') is not true then
+    raise exception 'must be owner of table %', of_table using errcode = '42501';
+  end if;
+  perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
+  select * into here from pgquorum.collection c where c.relation = of_table and c.definition ? 'attached';
+  rules := (here.definition -> 'conflicts') - '{counters,merge,together}'::text[] || jsonb_strip_nulls(
+    jsonb_build_object('counters', (select jsonb_agg(distinct c collate "C") from unnest(counters) c),
+      'merge', nullif(merge, 'rows'), 'together', nullif(together, '[]')));
+  reason := case
+    when here.name is null then 'it is not an attached table'
+    when merge not in ('rows', 'columns') then 'merge must be rows or columns'
+    when cardinality(counters) > 32 or array_position(counters, null) is not null then
+      'counters must have at most 32 names'
+    when jsonb_typeof(together) <> 'array' or together @? 'strict $[*] ? (@.type() != "array" || @.size() < 2)'
+      or together @? 'strict $[*][*] ? (@.type() != "string")' then 'together must be like [["body", "embedding"]]'
+    when rules ? 'together' and not rules ? 'merge' then 'together needs merge => ''columns'''
+    else pgquorum.why_not_merged(of_table, rules) end;
+  if reason is not null then
+    raise exception 'cannot set how table % merges: %', of_table, reason using errcode = '22023';
+  end if;
+  if rules = here.definition -> 'conflicts' then return; end if;
+  if not exists (select from pgquorum.topology_part p where p.kind = 'settings' and p.name = 'schema-changes'
+    and p.value -> 'value' -> 'schemas' ? here.table_schema)
+  then
+    raise exception 'the changes of schema % are not replicated', here.table_schema using errcode = '55000',
+      hint = format('Use pgquorum collections change %s with --counters or --merge-columns.', here.name);
+  end if;
+  -- Only the schema node has the permit. Whoever ends it renews the triggers there, before the other nodes open.
+  perform pgquorum.require_quiet(format('it changes how %s merges', of_table));
+  change := pgquorum.next_schema_change('SET MERGE');
+  change.collections := jsonb_build_array(
+    pgquorum.describe_collection(of_table, here.name, here.definition || jsonb_build_object('conflicts', rules)));
+  perform pgquorum.follow_collection(change.collections -> 0);
+  perform pgquorum.send_schema_change(change);
+end
+$_$;
+
+--
+-- Name: FUNCTION set_merge(of_table regclass, counters text[], merge text, together jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.set_merge(of_table regclass, counters text[], merge text, together jsonb) IS 'For a migration: declares all counters of a table, and whether its other columns merge. It is a schema change.';
+
+--
 -- Name: set_remove(text, text, text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -5853,6 +6099,43 @@ $$;
 COMMENT ON FUNCTION pgquorum.throttle_event() IS 'Makes an event when this node learns of new bandwidth limits.';
 
 --
+-- Name: ties_of(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.ties_of(of_table oid) RETURNS TABLE(name text, columns text[])
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  with tie (name, relation, numbers) as (
+    select format('constraint %I', k.conname), k.conrelid, k.conkey::integer[] from pg_constraint k
+    where k.conrelid = any (pgquorum.tree_of(of_table)) and k.contype in ('p', 'u', 'x', 'c', 'f')
+    union all
+    select format('index %s', i.indexrelid::regclass), i.indrelid,
+      (i.indkey::smallint[])[:i.indnkeyatts - 1]::integer[] || array(select d.refobjsubid from pg_depend d
+        where d.classid = 'pg_class'::regclass and d.objid = i.indexrelid and d.refobjid = i.indrelid)
+    from pg_index i where i.indrelid = any (pgquorum.tree_of(of_table)) and (i.indisunique or i.indisexclusion)
+    union all
+    select format('generated column %I', a.attname), a.attrelid, array[a.attnum::integer] from pg_attribute a
+    where a.attrelid = of_table and a.attgenerated <> '' and not a.attisdropped
+      and (a.attnotnull or pgquorum.base_type(a.atttypid) <> a.atttypid)
+  )
+  -- A generated column stands for those from which it is computed. A check of the whole row has the number 0.
+  select t.name, array(select a.attname::text from pg_attribute a
+    where a.attrelid = t.relation and a.attnum > 0 and a.attgenerated = '' and not a.attisdropped
+      and (a.attnum = any (t.numbers) or t.name like 'constraint %' and t.numbers = '{0}' or exists (
+        select from pg_attrdef f join pg_depend d on d.classid = 'pg_attrdef'::regclass and d.objid = f.oid
+        where f.adrelid = t.relation and f.adnum = any (t.numbers) and d.refobjid = t.relation
+          and d.refobjsubid = a.attnum)) order by a.attnum)
+  from tie t
+$$;
+
+--
+-- Name: FUNCTION ties_of(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.ties_of(of_table oid) IS 'The constraints and unique indexes of a table, with the columns that they check. A merge must not break them.';
+
+--
 -- Name: token_positions(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -6143,6 +6426,63 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.wait_while_closed() IS 'Makes writers wait while "pgquorum migrate" has closed this node.';
+
+--
+-- Name: why_no_counter(oid, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.why_no_counter(of_table oid, name text) RETURNS text
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+  select case
+    when a.attnum is null then 'the table has no such column'
+    when a.attgenerated <> '' or a.attidentity <> '' then 'Postgres generates its values'
+    when a.atttypid in ('real'::regtype, 'double precision'::regtype) then
+      'a sum of floating-point numbers depends on their order; use numeric with a scale'
+    when a.atttypid not in ('smallint'::regtype, 'integer'::regtype, 'bigint'::regtype, 'numeric'::regtype) then
+      format('it has the type %s; use smallint, integer, bigint or numeric', format_type(a.atttypid, a.atttypmod))
+    when a.atttypid = 'numeric'::regtype and a.atttypmod < 0 then 'it has no fixed scale; use numeric(precision, scale)'
+    else coalesce((select format('%s checks it, and the sum of valid writes could violate that', min(t.name))
+        from pgquorum.ties_of(of_table) t where why_no_counter.name = any (t.columns) having count(*) > 0),
+      case when not a.attnotnull then 'it can be null, and null has no difference; make it not null' end)
+  end
+  from (select) one left join pg_attribute a on a.attrelid = of_table and a.attname = why_no_counter.name::name
+    and a.attnum > 0
+$$;
+
+--
+-- Name: FUNCTION why_no_counter(of_table oid, name text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.why_no_counter(of_table oid, name text) IS 'Why a column cannot be a counter. Null if it can.';
+
+--
+-- Name: why_not_merged(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.why_not_merged(of_table oid, conflicts jsonb) RETURNS text
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+  select min(found.reason) from (
+    select format('column %I cannot be a counter: ', c.name) || pgquorum.why_no_counter(of_table, c.name)
+    from jsonb_array_elements_text(conflicts -> 'counters') c (name)
+    union all
+    select format('column %I cannot be in a group: ', c #>> '{}') || case
+      when a.attnum is null then 'the table has no such column'
+      when a.attgenerated <> '' then 'Postgres computes it from the others'
+      when conflicts -> 'counters' ? (c #>> '{}') then 'it is a counter' end
+    from jsonb_path_query(conflicts, '$.together[*][*]') c
+    left join pg_attribute a on a.attrelid = of_table and a.attname = (c #>> '{}')::name and a.attnum > 0
+  ) found (reason)
+$_$;
+
+--
+-- Name: FUNCTION why_not_merged(of_table oid, conflicts jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.why_not_merged(of_table oid, conflicts jsonb) IS 'Why the counters or groups in the rules of a collection do not fit its table. Null if they do.';
 
 --
 -- Name: why_quiet(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -

@@ -37,6 +37,11 @@ export interface CollectionDefinition {
     readonly cosineTolerance?: number;
     readonly clashes?: 'delete' | 'merge';
     readonly lostWrites?: 'accept';
+    /** Columns of an attached table whose concurrent changes add up. The list replaces the former one. */
+    readonly counters?: readonly string[];
+    readonly merge?: 'columns';
+    /** With `merge: columns`: groups of columns that change as one, such as a text and its embedding. */
+    readonly together?: readonly (readonly string[])[];
   };
   readonly index:
     | { readonly type: 'async' | 'hnsw'; readonly m: number; readonly efConstruction: number }
@@ -171,6 +176,15 @@ export interface ConflictRules {
    * them.
    */
   readonly lostWrites?: 'report' | 'accept';
+  /** Columns of an attached table whose concurrent changes add up. The list replaces the former one. */
+  readonly counters?: readonly string[];
+  /**
+   * For an attached table. `rows` (default): of two concurrent updates, one row wins. `columns`: updates of
+   * different columns both stay.
+   */
+  readonly merge?: 'rows' | 'columns';
+  /** With `merge: columns`: groups of columns that change as one, such as a text and its embedding. */
+  readonly together?: readonly (readonly string[])[];
 }
 
 export interface IndexRequest {
@@ -1869,6 +1883,7 @@ export interface HealthProblem {
     | 'table_changed'
     | 'table_inherited'
     | 'large_objects'
+    | 'merge_unfit'
     | 'schemas_differ'
     | 'rows_unversioned'
     | 'index_broken'

@@ -6,7 +6,8 @@
 import { mkdtempSync } from 'node:fs';
 import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { listCollections } from '#core/collections/catalog.pg.ts';
+import type pg from 'pg';
+import { listCollections, type CollectionRow } from '#core/collections/catalog.pg.ts';
 import { tableNameOf } from '#core/collections/definition.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
@@ -23,6 +24,7 @@ import { inspectTable } from '#core/schema/tables/inspect-table.pg.ts';
 import { runtimeDatabase, runtimeRole, withClient, withDatabase } from './database.pg.ts';
 import type { PostgresSettings } from './find-postgres.ts';
 import { throwAwayNodes } from './throw-away.pg.ts';
+import { columnsAdvice, counterAdvice, type PossibleCounter } from '#core/collections/merge-advice.ts';
 
 export interface RehearsalOptions {
   /** The address of the real database. */
@@ -192,6 +194,30 @@ const risksOf = ({ uniques, foreignKeys, triggersAll, columns }: ExistingTable):
   ),
 ];
 
+/** A rehearsal sees no writes, so only the name of a column tells that it is probably counted. */
+const countedName =
+  /balance|count|total|amount|stock|quantity|qty|views|likes|hits|votes|points|credit|^num/i;
+/** A table that notes the time of its last update has updates. */
+const updatedName = /^(last_?)?(updated|modified|changed)|^(date_)?modified/i;
+
+async function updateRisks(
+  client: pg.Client,
+  { name, definition: { conflicts } }: CollectionRow,
+  table: ExistingTable,
+): Promise<string[]> {
+  const { rows } = await client.query<{ possible: PossibleCounter[] }>(
+    'select pgquorum.possible_counters($1::regclass) as possible',
+    [quoteTable(table)],
+  );
+  const counted = rows[0]!.possible.filter((one) => countedName.test(one.name));
+  const counters = counterAdvice(name, conflicts, counted);
+  const columns = table.columns.some((one) => updatedName.test(one.name)) && columnsAdvice(name, conflicts);
+  return [
+    ...(counters ? [`concurrent increments count once: ${counters}`] : []),
+    ...(columns ? [`of two concurrent updates, one whole row wins: ${columns}`] : []),
+  ];
+}
+
 /** Inspects each collection of the node, and returns the risks that arise when several nodes write to it. */
 export const readRisks = (node: NodeAddress): Promise<Risk[]> =>
   withConnection(node, connection, async (client) => {
@@ -199,7 +225,8 @@ export const readRisks = (node: NodeAddress): Promise<Risk[]> =>
     for (const collection of await listCollections(client)) {
       const name = tableNameOf(collection.table);
       const { table } = await dryRun(client, () => inspectTable(client, node.name, name));
-      risks.push(...risksOf(table!).map((what) => ({ table: `${name.schema}.${name.name}`, what })));
+      const all = [...risksOf(table!), ...(await updateRisks(client, collection, table!))];
+      risks.push(...all.map((what) => ({ table: `${name.schema}.${name.name}`, what })));
     }
     return risks;
   });

@@ -187,7 +187,7 @@ test('triggers that an earlier state of the code made are made anew at a start, 
     }),
   );
   try {
-    const renewed = await Promise.all(starters.map(renewTriggers));
+    const renewed = await Promise.all(starters.map((one) => renewTriggers(one)));
     expect(renewed.flat()).toEqual(['earlier']);
     expect(await renewTriggers(starters[0]!)).toEqual([]);
   } finally {

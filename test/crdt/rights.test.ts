@@ -104,6 +104,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       'own_lease_requests',
       'replicas_have',
       'search_near',
+      'set_merge',
       'write_token',
     ]);
     const unpinned = await client.query(

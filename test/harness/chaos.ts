@@ -34,6 +34,7 @@ import { lists } from './workloads/lists.ts';
 import { repeats } from './workloads/repeats.ts';
 import { searches } from './workloads/searches.ts';
 import { shop } from './workloads/shop.ts';
+import { tallies } from './workloads/tallies.ts';
 
 export const workloads: readonly Workload[] = [
   keys,
@@ -50,6 +51,7 @@ export const workloads: readonly Workload[] = [
   bank({ accounts: 'single', ledger: 'single', level: 'one', clients: 1 }),
   lists({ layouts: ['parts', 'everywhere'] }),
   application,
+  tallies,
   backups,
 ];
 

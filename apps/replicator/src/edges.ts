@@ -42,6 +42,7 @@ export const applyChanges =
         onApplied: (counts, durationMs) => {
           metrics.applied.inc({ ...labels, outcome: 'written' }, counts.written);
           metrics.applied.inc({ ...labels, outcome: 'skipped' }, counts.skipped);
+          if (counts.merged !== undefined) metrics.merged.inc(labels, counts.merged);
           for (const { collection, kind } of counts.found)
             metrics.conflicts.inc({ ...labels, collection, kind });
           if (counts.way !== undefined) metrics.edge.batches.inc({ ...labels, way: counts.way });

@@ -19,6 +19,7 @@ export class ReplicationMetrics {
   readonly edge: ReturnType<typeof edgeMetrics>;
   readonly verify: ReturnType<typeof verifyMetrics>;
   readonly backups: ReturnType<typeof backupScheduleMetrics>;
+  readonly merged: Counter<'origin' | 'target'>;
   readonly recovered: Counter<'outcome'>;
   readonly running: Gauge<'loop'>;
   readonly restarts: Counter<'loop'>;
@@ -37,6 +38,12 @@ export class ReplicationMetrics {
       name: 'pgquorum_conflicts_found_total',
       help: 'Conflict records created while changes were applied.',
       labelNames: ['origin', 'target', 'collection', 'kind'],
+      registers,
+    });
+    this.merged = new Counter({
+      name: 'pgquorum_rows_merged_total',
+      help: 'Rows that a target has written by merging the counters and columns of concurrent updates.',
+      labelNames: ['origin', 'target'],
       registers,
     });
     this.openConflicts = new Gauge({

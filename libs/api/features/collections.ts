@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import { attachRequest, detachRequest } from '#core/schema/attach/attach-request.ts';
 import type { AttachPreview } from '#core/schema/attach/attach.pg.ts';
-import { crdtFieldsSchema, strategies } from '#core/collections/conflict-rules.ts';
+import { crdtFieldsSchema, strategies, conflictRulesSchema } from '#core/collections/conflict-rules.ts';
 import {
   metricSchema,
   quantizationSchema,
@@ -47,6 +47,9 @@ export const definition = shows<CollectionDefinition>()(
         cosineTolerance: z.number().optional(),
         clashes: z.enum(['delete', 'merge']).optional(),
         lostWrites: z.literal('accept').optional(),
+        counters: conflictRulesSchema.shape.counters,
+        merge: z.literal('columns').optional(),
+        together: conflictRulesSchema.shape.together,
       }),
       index: z.union([
         z.object({ type: z.enum(['async', 'hnsw']), m: z.int(), efConstruction: z.int() }),
@@ -175,6 +178,18 @@ wire(changeRequest.shape.textSearch, { read: (sent: object) => unlessEmpty(sent)
 wire(changeRequest.shape.rangeFields, {
   as: z.object({ fields: z.array(z.string()) }).meta({ id: 'RangeFields' }),
   read: ({ fields }: { fields: string[] }) => fields,
+});
+const columnList = z.object({ columns: z.array(z.string()) }).meta({ id: 'ColumnList' });
+type ColumnList = z.infer<typeof columnList>;
+wire(conflictRulesSchema.shape.counters, {
+  as: columnList,
+  read: ({ columns = [] }: Partial<ColumnList>) => columns,
+  write: (columns) => ({ columns }),
+});
+wire(conflictRulesSchema.shape.together, {
+  as: z.object({ groups: z.array(columnList) }).meta({ id: 'ColumnGroups' }),
+  read: ({ groups = [] }: { groups?: Partial<ColumnList>[] }) => groups.map(({ columns = [] }) => columns),
+  write: (groups) => ({ groups: groups.map((columns) => ({ columns })) }),
 });
 const { consistency, writes, coordinator } = changeRequest.shape;
 for (const field of [

@@ -1,4 +1,5 @@
 /** Changes of the topology. A fault starts its job, and ends when the job is done. So other faults can meet the job. */
+import { rmSync } from 'node:fs';
 import { expect } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
 import type { PgquorumClient, StartedJob } from '../../../libs/client/index.ts';
@@ -63,6 +64,25 @@ export const nodeRestored =
         async () => (await identityOf(server)).number === spare,
       );
   };
+
+/** The server dies with its disk, while its last commits are on their way. An operator removes it as lost. */
+export const diskDestroyed: Fault = async ({ run, cluster, place, server, replicator }) => {
+  await Promise.all([server.kill9(), replicator.kill()]);
+  rmSync(server.dataDir, { recursive: true, maxRetries: 5 });
+  cluster.places = cluster.places.filter((one) => one !== place);
+  return async () => {
+    await eventually('the gateway has lost it', async () =>
+      (await cluster.client().cluster.nodes()).some(
+        ({ id, status }) => id === server.name && status !== 'alive',
+      ),
+    );
+    await (
+      await startJob(run, 'remove-replica', (api) =>
+        api.replication.removeReplica(server.name, { lost: true }),
+      )
+    )();
+  };
+};
 
 /** Moves a shard away from the node, to one that lacks it. */
 export const shardMoves =

@@ -3,6 +3,7 @@
  * attached table. Each acknowledged write must be accounted for. Keys that only one node writes must have no conflict.
  */
 import { expect } from '@jest/globals';
+import type { ConflictRules } from '../../../libs/client/index.ts';
 import { Ledger } from '../checkers/ledger.ts';
 import { readFinal } from '../checkers/states.ts';
 import { RandomWriter, type WriterOptions } from './writer.ts';
@@ -12,10 +13,14 @@ import { surely, type Run, type Workload } from '../run.ts';
 const dimension = 600;
 
 /** Attaches a table of the schema `store`, and returns a function that waits until all nodes have its rows. */
-export async function attach(run: Run, name: string): Promise<() => Promise<void>> {
+export async function attach(
+  run: Run,
+  name: string,
+  conflicts: ConflictRules = {},
+): Promise<() => Promise<void>> {
   const api = run.cluster.client();
   const { job } = await surely(`${name} is attached`, () =>
-    api.collections.attach(name, { table: `store.${name}` }),
+    api.collections.attach(name, { table: `store.${name}`, conflicts }),
   );
   return async () => expect(await run.cluster.finished(job.id)).toMatchObject({ state: 'done' });
 }

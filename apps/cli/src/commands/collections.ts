@@ -39,18 +39,33 @@ const metric = choice('The distance (default: cosine)', [
 ]);
 const strategy = choice('How concurrent writes are decided', ['lww', 'vector-clock', 'crdt', 'custom']);
 
+const names = (about: string) =>
+  option('a,b', about, (given) =>
+    given
+      .split(',')
+      .map((one) => one.trim())
+      .filter(Boolean),
+  );
+
+const merging = {
+  counters: names(`The columns whose concurrent changes add up; '' for none`),
+  mergeColumns: choice('Concurrent updates of different columns both stay', ['on', 'off']),
+  together: repeated(names(`With --merge-columns: these columns change as one; '' for no groups`)),
+};
+
+const mergingOf = ({ counters, mergeColumns, together }: Given<typeof merging>): ConflictRules => ({
+  ...(counters && { counters }),
+  ...(mergeColumns && { merge: mergeColumns === 'on' ? 'columns' : 'rows' }),
+  ...(together && { together: together.filter(({ length }) => length > 0) }),
+});
+
 const changeable = {
   index: choice('Default: async. Plain SQL uses only hnsw and ivfflat', ['async', 'hnsw', 'ivfflat', 'none']),
   quantization: choice('Makes the vector index smaller', ['none', 'halfvec', 'binary']),
   textSearch: text('field', 'The field of the metadata that search --text uses'),
   metadataIndex: flag('Index the metadata, for filters (default with async and hnsw)'),
   noMetadataIndex: flag('Do not index the metadata'),
-  rangeFields: option('a,b', 'The fields of the metadata that get an index for ranges', (given) =>
-    given
-      .split(',')
-      .map((one) => one.trim())
-      .filter(Boolean),
-  ),
+  rangeFields: names('The fields of the metadata that get an index for ranges'),
   conflicts: strategy,
   consistency: { ...consistency, about: 'The default level of writes' },
   writes: choice('leased: one node writes each shard', ['any', 'leased']),
@@ -196,6 +211,7 @@ const change = command({
     readOnly: choice('Refuse all writes', ['on', 'off']),
     clashes: choice('If two nodes accept one unique value', ['report', 'delete', 'merge']),
     lostWrites: choice('If many writes lose a conflict', ['report', 'accept']),
+    ...merging,
   },
   startsJob: true,
   examples: [
@@ -203,14 +219,15 @@ const change = command({
     'pgquorum collections change docs --index hnsw',
     'pgquorum collections change docs --quantization halfvec',
     `pgquorum collections change docs --range-fields price,year`,
+    'pgquorum collections change accounts --counters balance --merge-columns on',
   ],
   run: async (given, cli) => {
     const common = changeOf(given);
     const { clashes, lostWrites } = given;
-    const rules = { ...(clashes && { clashes }), ...(lostWrites && { lostWrites }) };
+    const rules = { ...(clashes && { clashes }), ...(lostWrites && { lostWrites }), ...mergingOf(given) };
     const request: CollectionChange = {
       ...common,
-      ...((clashes ?? lostWrites) && { conflicts: { ...common.conflicts, ...rules } }),
+      ...(Object.keys(rules).length > 0 && { conflicts: { ...common.conflicts, ...rules } }),
       ...(given.replicationFactor !== undefined && { replicationFactor: given.replicationFactor }),
       ...(given.readOnly && { readOnly: given.readOnly === 'on' }),
     };
@@ -345,6 +362,7 @@ export const attach = command({
     metric,
     shards: integer('The number of shards', 1),
     conflicts: strategy,
+    ...merging,
     allowUniqueConstraints: flag('Accept unique constraints beside the primary key'),
     allowSequences: flag('Accept sequences that give the same numbers on several nodes'),
     allowTrigger: repeated(text('name', 'Accept this trigger')),
@@ -357,6 +375,11 @@ export const attach = command({
     'pgquorum attach public.papers --merge all --updated-at updated_at',
   ],
   run: async (given, cli) => {
+    if (given.schema !== undefined && Object.keys(mergingOf(given)).length > 0)
+      throw usageError(
+        '--counters, --merge-columns and --together are for one table',
+        'Attach the schema first. Then use pgquorum collections change for each such table.',
+      );
     if (given.schema !== undefined)
       return attachSchemas({ ...given, schema: given.schema }, cli, refusalsText);
     if (given.table === undefined || given.fix || given.exclude !== undefined || given.from !== undefined)
@@ -367,7 +390,7 @@ export const attach = command({
     const { merge, embedding, metadata, shards } = given;
     const table = given.table.includes('.') ? given.table : `public.${given.table}`;
     const name = given.as ?? table.slice(table.indexOf('.') + 1);
-    const conflicts: ConflictRules | undefined = given.conflicts && { strategy: given.conflicts };
+    const conflicts = { strategy: given.conflicts, ...mergingOf(given) };
     const allow = {
       uniqueConstraints: given.allowUniqueConstraints,
       sequences: given.allowSequences,

@@ -38,6 +38,11 @@ class CollectionDefinitionConflicts(TypedDict):
     cosineTolerance: NotRequired[float]
     clashes: NotRequired[Literal["delete", "merge"]]
     lostWrites: NotRequired[Literal["accept"]]
+    counters: NotRequired[Sequence[str]]
+    """Columns of an attached table whose concurrent changes add up. The list replaces the former one."""
+    merge: NotRequired[Literal["columns"]]
+    together: NotRequired[Sequence[Sequence[str]]]
+    """With `merge: columns`: groups of columns that change as one, such as a text and its embedding."""
 
 
 @final
@@ -208,6 +213,14 @@ class ConflictRules(TypedDict):
     """
     lostWrites: NotRequired[Literal["report", "accept"]]
     """If many writes lose a conflict. `report` (default): health reports a problem. `accept`: it only counts them."""
+    counters: NotRequired[Sequence[str]]
+    """Columns of an attached table whose concurrent changes add up. The list replaces the former one."""
+    merge: NotRequired[Literal["rows", "columns"]]
+    """For an attached table. `rows` (default): of two concurrent updates, one row wins. `columns`: updates of
+    different columns both stay.
+    """
+    together: NotRequired[Sequence[Sequence[str]]]
+    """With `merge: columns`: groups of columns that change as one, such as a text and its embedding."""
 
 
 @final
@@ -2178,8 +2191,8 @@ class HealthProblem(TypedDict):
         "node_returning", "kafka_unavailable", "edge_down", "edge_starting", "edge_lagging", "edge_resync",
         "changes_parked", "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters",
         "nodes_differ", "collection_paused", "collection_behind", "shards_without_writer", "transaction_in_doubt",
-        "no_schema_node", "node_closed", "table_changed", "table_inherited", "large_objects", "schemas_differ",
-        "rows_unversioned", "index_broken", "index_behind", "index_failed", "sequence_near_end",
+        "no_schema_node", "node_closed", "table_changed", "table_inherited", "large_objects", "merge_unfit",
+        "schemas_differ", "rows_unversioned", "index_broken", "index_behind", "index_failed", "sequence_near_end",
         "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
     )
     node: NotRequired[str]

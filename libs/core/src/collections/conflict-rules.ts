@@ -7,6 +7,7 @@ import { PgquorumError } from '../platform/errors/error.ts';
 import { invalid } from '../platform/requests/fields.ts';
 import { crdtTypes, type CrdtFields } from '../model/crdt/field.ts';
 import { crdtFieldsMax } from '../model/crdt/operation.ts';
+import type { MergeRules } from '../model/columns/merge.ts';
 
 export const strategies = ['lww', 'vector-clock', 'crdt', 'custom'] as const;
 export type Strategy = (typeof strategies)[number];
@@ -25,7 +26,30 @@ export interface ConflictRules {
   readonly clashes?: 'delete' | 'merge' | undefined;
   /** Absent: `report`. */
   readonly lostWrites?: 'accept' | undefined;
+  /** Sorted, and never empty. */
+  readonly counters?: readonly string[] | undefined;
+  /** Absent: `rows`. */
+  readonly merge?: 'columns' | undefined;
+  readonly together?: readonly (readonly string[])[] | undefined;
 }
+
+/** Whether concurrent updates of a row are merged (model/columns/merge.ts). `mergesSql` is the same in SQL. */
+export const mergesColumns = ({ counters, merge }: ConflictRules): boolean =>
+  counters !== undefined || merge !== undefined;
+
+/** `ties` are the columns of each constraint. Returns null if whole rows win or lose. */
+export function mergeRulesOf(
+  rules: ConflictRules,
+  { ties, updatedAt }: { readonly ties: readonly (readonly string[])[]; readonly updatedAt: string | null },
+): MergeRules | null {
+  if (!mergesColumns(rules)) return null;
+  const { counters = [], merge, together = [] } = rules;
+  return { counters, groups: merge === 'columns' ? [...ties, ...together] : 'all', updatedAt };
+}
+
+/** The trigger passes all counters of a table to one function call. */
+const countersMax = 32;
+const columnName = z.string().min(1).max(63);
 
 /** The rank of a version is a smallint. */
 export const modelsMax = 1000;
@@ -79,6 +103,27 @@ export const conflictRulesSchema = z
       .describe(
         'If many writes lose a conflict. `report` (default): health reports a problem. `accept`: it only counts them.',
       ),
+    counters: z
+      .array(columnName)
+      .max(countersMax)
+      .optional()
+      .describe(
+        'Columns of an attached table whose concurrent changes add up. The list replaces the former one.',
+      ),
+    merge: z
+      .enum(['rows', 'columns'])
+      .optional()
+      .describe(
+        'For an attached table. `rows` (default): of two concurrent updates, one row wins. `columns`: updates of ' +
+          'different columns both stay.',
+      ),
+    together: z
+      .array(z.array(columnName).min(2))
+      .max(100)
+      .optional()
+      .describe(
+        'With `merge: columns`: groups of columns that change as one, such as a text and its embedding.',
+      ),
   })
   .meta({ id: 'ConflictRules' });
 
@@ -97,6 +142,9 @@ export function conflictRules(
     cosineTolerance,
     clashes,
     lostWrites,
+    counters = [],
+    merge,
+    together = [],
   } = request ?? {};
   const rules: ConflictRules = {
     strategy,
@@ -106,12 +154,17 @@ export function conflictRules(
     ...(cosineTolerance === undefined ? {} : { cosineTolerance }),
     ...(clashes === undefined || clashes === 'report' ? {} : { clashes }),
     ...(lostWrites === 'accept' ? { lostWrites } : {}),
+    ...(counters.length === 0 ? {} : { counters: [...new Set(counters)].toSorted() }),
+    ...(merge === 'columns' ? { merge } : {}),
+    ...(together.length === 0 ? {} : { together }),
   };
   checkRules(rules);
   return rules;
 }
 
-function checkRules({ strategy, crdt, resolver: named, models }: ConflictRules): void {
+function checkRules({ strategy, crdt, resolver: named, models, merge, together }: ConflictRules): void {
+  if (together !== undefined && merge === undefined)
+    throw invalid('conflicts.together: groups need merge: columns');
   if (Object.keys(crdt ?? {}).length > crdtFieldsMax)
     throw invalid(`conflicts.crdt: must have at most ${crdtFieldsMax} fields`);
   for (const name of Object.keys(crdt ?? {})) {
@@ -170,6 +223,9 @@ export function changedRules(before: ConflictRules, change: ConflictRulesRequest
       cosineTolerance: change.cosineTolerance ?? before.cosineTolerance,
       clashes: change.clashes ?? before.clashes,
       lostWrites: change.lostWrites ?? before.lostWrites,
+      counters: change.counters ?? before.counters?.slice(),
+      merge: change.merge ?? before.merge,
+      together: change.together ?? (change.merge === 'rows' ? [] : before.together?.map((one) => [...one])),
     },
     strategy,
   );

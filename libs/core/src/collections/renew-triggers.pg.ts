@@ -6,9 +6,37 @@
 import type pg from 'pg';
 import { settled } from '../postgres/settled.ts';
 import { transaction } from '../postgres/transaction.pg.ts';
-import { listCollections, lockCollections, readCollection } from './catalog.pg.ts';
-import { triggerEvents, triggerFunctionName, triggerFunctions } from './trigger.ts';
-import { generationsSql, type Generation } from './vector-index.ts';
+import { listCollections, lockCollections, readCollection, tryLockCollections } from './catalog.pg.ts';
+import {
+  triggerEvents,
+  triggerFunctionName,
+  triggerFunctions,
+  shapeLine,
+  type TriggerOptions,
+} from './trigger.ts';
+import { generationsSql } from './vector-index.ts';
+import { mergesSql } from '../model/changes/conflict-record.ts';
+import { columnsMarkSql } from './columns-mark.ts';
+import { columnsFrom } from '../postgres/columns.pg.ts';
+import { quoteText } from '../postgres/identifier.ts';
+
+/** SQL: the TableShape of a row `c` of pgquorum.collection. Null unless its columns merge. */
+const shapeSql = `case when ${mergesSql('c.definition')} then (
+  select jsonb_build_object('mark', ${columnsMarkSql('c.relation')},
+    'columns', coalesce(jsonb_agg(a.name order by a.number), '[]'),
+    'numbers', coalesce(jsonb_agg(a.name) filter (where a."typeOid" = any ('{int2,int4,int8,numeric}'::regtype[])), '[]'))
+  from ${columnsFrom('typeOid', 'generated')} a
+  where a.relation = c.relation and a.generated = '' and a.name::text <> all (c.key_columns)
+  having ${columnsMarkSql('c.relation')} is not null) end`;
+
+/** SQL: whether a table with counters or merged columns was altered after its trigger function was made. */
+export const hasOldShapeSql = `exists (select from pgquorum.collection c
+  where case when ${mergesSql('c.definition')} then (
+    select strpos(left(p.prosrc, 100), format(${quoteText(shapeLine('%s'))}, ${columnsMarkSql('c.relation')})) = 0
+    from pg_proc p where p.oid = to_regproc(format('pgquorum.%I', 'bump_update_' || c.name))
+      and pg_get_userbyid(p.proowner) = session_user) end)`;
+
+type NodeOptions = Required<Pick<TriggerOptions, 'generations' | 'shape'>>;
 
 /** Postgres stores the function body exactly as it was sent between these quotes. */
 const quote = '$body$';
@@ -17,14 +45,15 @@ const bodyOf = (statement: string): string =>
 
 /**
  * Returns the names of the collections whose functions were replaced. Usually nothing is outdated, and then this takes
- * no lock.
+ * no lock. Without `waits`, it does nothing while somebody changes collections, which a migration does for long.
  */
-export async function renewTriggers(client: pg.Client): Promise<string[]> {
+export async function renewTriggers(client: pg.Client, { waits = true } = {}): Promise<string[]> {
   if ((await outdated(client)).length === 0) return [];
   return transaction(client, async () => {
     // While this session waited for the lock, the rules may have changed, or another process may have replaced the
     // functions.
-    await lockCollections(client);
+    if (waits) await lockCollections(client);
+    else if (!(await tryLockCollections(client))) return [];
     const old = await outdated(client);
     for (const { statement } of old) await client.query(statement);
     return [...new Set(old.map(({ collection }) => collection))];
@@ -38,8 +67,9 @@ export async function renewTriggers(client: pg.Client): Promise<string[]> {
 export async function replaceTriggerFunctions(client: pg.Client, name: string): Promise<void> {
   const [collection, { rows }] = await settled([
     readCollection(client, name),
-    client.query<{ ownRole: string; generations: Generation[] }>(
-      `select session_user::text as "ownRole", ${generationsSql('$1')} as generations`,
+    client.query<NodeOptions & { ownRole: string }>(
+      `select session_user::text as "ownRole", ${generationsSql('$1')} as generations,
+        (select ${shapeSql} from pgquorum.collection c where c.name = $1) as shape`,
       [name],
     ),
   ]);
@@ -57,16 +87,17 @@ async function outdated(client: pg.Client): Promise<{ collection: string; statem
      where p.proowner = (select r.oid from pg_roles r where r.rolname = session_user)`,
     [collections.flatMap(({ table }) => triggerEvents.map((event) => triggerFunctionName(table, event)))],
   );
-  const indexed = await client.query<{ name: string; generations: Generation[] }>(
-    `select c.name, ${generationsSql('c.name')} as generations from pgquorum.collection c`,
+  const indexed = await client.query<NodeOptions & { name: string }>(
+    `select c.name, ${generationsSql('c.name')} as generations, ${shapeSql} as shape from pgquorum.collection c`,
   );
-  const generations = new Map(indexed.rows.map((one) => [one.name, one.generations]));
+  const found = new Map(indexed.rows.map((one) => [one.name, one]));
   const bodies = new Map(rows.map(({ name, body }) => [name, body]));
   return collections.flatMap(({ name: collection, table, definition }) =>
     triggerFunctions(table, {
       rules: definition.conflicts,
       ownRole: rows[0]?.role ?? '',
-      generations: generations.get(collection) ?? [],
+      generations: found.get(collection)?.generations ?? [],
+      shape: found.get(collection)?.shape ?? null,
     }).flatMap((statement, at) => {
       const body = bodies.get(triggerFunctionName(table, triggerEvents[at]!));
       return body === undefined || body === bodyOf(statement) ? [] : [{ collection, statement }];

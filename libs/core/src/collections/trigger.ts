@@ -22,7 +22,14 @@
  */
 import { inVersions, isVersionOfSql, keyColumnsSql, keyEqualsSql, sameKeySql } from './key-sql.ts';
 import { keyFormats, keyPartTextSql } from './key-types.ts';
-import type { ConflictRules } from './conflict-rules.ts';
+import {
+  changesSql,
+  columnsAfterSql,
+  isShapeCurrentSql,
+  pairedSql,
+  type TableShape,
+} from './column-changes.ts';
+import { mergesColumns, type ConflictRules } from './conflict-rules.ts';
 import { embeddingColumn, type CollectionTable } from './definition.ts';
 import { quoteName, quoteTable, quoteText, quoteTextInBody } from '../postgres/identifier.ts';
 import { guardStatements, insertingSetting, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
@@ -35,6 +42,8 @@ export interface TriggerOptions {
   readonly ownRole: string;
   /** Those of the vector index on this node. A new collection has none. */
   readonly generations?: readonly Generation[];
+  /** The columns of a table with counters or merged columns. Null until the functions are renewed for it. */
+  readonly shape?: TableShape | null;
 }
 
 export type TriggerEvent = 'insert' | 'update' | 'delete' | 'truncate';
@@ -102,10 +111,11 @@ export const shardSql = (table: CollectionTable, prefix: string): string =>
  */
 const identityStatements = (
   table: CollectionTable,
+  ifUnconfirmed: string,
 ): string => `  __own := pg_sequence_last_value('pgquorum.number_cache');
   if __own >> 16 = ((date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint & 140737488355327) then __me :=
   __own & 65535;
-  else select n.number into strict __me from pgquorum.identity n; end if;
+  else select n.number into strict __me from pgquorum.identity n;${ifUnconfirmed} end if;
   __floor := (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16;
   if __floor <= pg_sequence_last_value('pgquorum.floor') then
     select greatest(__floor, (n.floors ->> ${quoteText(table.collection)})::bigint) into __floor from pgquorum.node n;
@@ -202,6 +212,13 @@ const readRequest = (table: CollectionTable, event: TriggerEvent): string => `
 const requestOfSql = (table: CollectionTable, prefix: string): string =>
   `case when __requests is null then __request else (__requests ->> ${keyTextSql(table, prefix)})::uuid end`;
 
+/** Where columns merge, a key may have open conflicts although its version has seen everything. */
+const closesRecords = (rules: ConflictRules): boolean => mergesColumns(rules) && rules.strategy === 'lww';
+
+const openRecordsSql = (table: CollectionTable, keyed: CollectionTable, prefix: string): string =>
+  `pgquorum.conflict c where c.collection = ${quoteText(table.collection)} and c.state = 'open'
+    and c.key = ${keyTextSql(keyed, prefix)}`;
+
 /**
  * Most statements touch one key. Then one plain insert or update writes its version. This statement writes nothing, and
  * so leaves the work to the bulk statement, if:
@@ -209,12 +226,14 @@ const requestOfSql = (table: CollectionTable, prefix: string): string =>
  * - the written row does not exist any more;
  * - an insert finds a tombstone;
  * - the key has seen more than its version's clock covers (only such keys can have open conflicts);
- * - the sequence of dots is behind.
+ * - the sequence of dots is behind;
+ * - `changes` is set, and the statement updated the row twice, or the key has an open conflict.
  */
 function oneKeyStatement(
   table: CollectionTable,
   event: Exclude<TriggerEvent, 'truncate'>,
   rules: ConflictRules,
+  changes?: string,
 ): string {
   const version = versionTable(table);
   // Only the key columns, because any other column may have the name of a variable.
@@ -243,11 +262,24 @@ function oneKeyStatement(
   const row = `${event === 'delete' ? 'not ' : ''}exists (select from ${keys} t where ${oneMatch(table, 't')})`;
   const unchanged =
     (ranked ? ' and (__rank is null or __rank >= v.rank)' : '') +
-    (rules.strategy === 'crdt' ? ' and not v.deleted' : '');
+    (rules.strategy === 'crdt' || changes !== undefined ? ' and not v.deleted' : '') +
+    (changes === undefined ? '' : ' and not exists (select from old_rows offset 1)') +
+    (closesRecords(rules)
+      ? ` and not exists (select from ${openRecordsSql(table, oneTable(table), '')})`
+      : '');
+  const columns =
+    changes === undefined
+      ? ''
+      : `,
+      crdt = ${columnsAfterSql(`(select jsonb_build_array(${changes}) from old_rows o, new_rows n)`, {
+        counter: '__drawn',
+        hlc: '__floor',
+        request: '__request',
+      })}`;
   return `update ${version} v set ${setEpoch(table)}hlc = greatest(__floor, v.hlc + 1),
       origin = __me, counter = __drawn,
       clock = v.clock || jsonb_build_object(__me, __drawn), deleted = ${event === 'delete'}, applied = false,
-      request = __request${ranked ? ', rank = coalesce(__rank, v.rank)' : ''}
+      request = __request${ranked ? ', rank = coalesce(__rank, v.rank)' : ''}${columns}
     where ${oneMatch(inVersions(table), 'v')} and v.seen is null
     and coalesce((v.clock ->> __me::text)::bigint, 0) < __drawn${unchanged}
     and ${row} and ${others}`;
@@ -264,7 +296,12 @@ function handleOpenConflicts(
   { rules, ownRole }: TriggerOptions,
 ): string {
   const seen = `  -- Only what was seen beyond a version's clock can be an open loser of its key.
-  if current_setting('pgquorum.seen_more', true) = 'on' then
+  if ${
+    closesRecords(rules)
+      ? `exists (select from pgquorum.conflict c where c.collection = ${quoteText(table.collection)}
+    and c.state = 'open')`
+      : `current_setting('pgquorum.seen_more', true) = 'on'`
+  } then
     perform set_config('pgquorum.seen_more', 'off', true);`;
   if (rules.strategy === 'vector-clock')
     return `${seen}
@@ -314,18 +351,27 @@ const recordLostWrites = (table: CollectionTable): string => `
       when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(inVersions(table), 'v.')},
       v.clock, v.seen) then null`;
 
-/** Writes the versions of any number of keys in any state. */
+/** The changes come in the place of the state. A new version stores them, as a state that describes no version. */
+const setColumns = `,
+    crdt = ${columnsAfterSql(`case when not v.deleted then excluded.crdt -> 'columns' end`, {
+      counter: 'excluded.counter',
+      hlc: 'excluded.hlc',
+      request: 'excluded.request',
+    })}`;
+
+/** Writes the versions of any number of keys in any state. `changes`: see `changesSql`. */
 function bulkStatements(
   table: CollectionTable,
   event: TriggerEvent,
   { rules, ownRole }: TriggerOptions,
+  changes?: string,
 ): string {
   const version = versionTable(table);
   const keys = keyColumnsSql(table);
   // This trigger runs before the truncate. Every row that exists now becomes a tombstone.
   const deleted =
     event === 'truncate' ? 'true' : deletedSql(table, event, (row) => sameKeySql(table, row, 'k'));
-  const distinctKeys = distinctKeysSql(table, event);
+  const distinctKeys = changes === undefined ? distinctKeysSql(table, event) : pairedSql(table, changes);
   const ranked = rules.models !== undefined && (event === 'insert' || event === 'update');
   const lives = rules.strategy === 'crdt';
   const inserts = lives && (event === 'insert' || event === 'update');
@@ -334,13 +380,21 @@ function bulkStatements(
       ${ownClock('k.__counter')} end`
     : ownClock('k.__counter');
   const seenOwn = `coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)`;
+  const [carried, state] =
+    changes === undefined
+      ? ['', lives ? newLifeSql('__me', 'k.__counter') : 'null']
+      : [
+          ', __changes',
+          `case when k.__changes is not null then jsonb_build_object('columns', k.__changes) end`,
+        ];
   return `  insert into ${version} as v (${versionKeys(table)}, ${versionColumns(table)})
   select ${keyColumnsSql(table, 'k.')},
   ${firstEpoch(table, shardSql(table, 'k.'))}${ranked ? 'coalesce(__rank, 0)' : 0},
   __floor, __me, k.__counter, ${clock}, null,
   ${deleted}, false,
-    ${shardSql(table, 'k.')}, ${requestOfSql(table, 'k.')}, ${lives ? newLifeSql('__me', 'k.__counter') : 'null'}
-  from (select ${keys}, nextval('pgquorum.dot') as __counter from (${distinctKeys} order by ${keys}) distinct_keys) k
+    ${shardSql(table, 'k.')}, ${requestOfSql(table, 'k.')}, ${state}
+  from (select ${keys}${carried}, nextval('pgquorum.dot') as __counter
+    from (${distinctKeys} order by ${keys}) distinct_keys) k
   on conflict (${versionKeys(table)}) do update set
     ${setEpoch(table)}hlc = greatest(excluded.hlc, v.hlc + 1),
     origin = __me,
@@ -365,7 +419,7 @@ function bulkStatements(
     and (session_user <> ${quoteText(ownRole)} or current_setting('pgquorum.revive', true) is distinct from 'on')
       then ${newLifeSql('__me', `greatest(excluded.counter, ${seenOwn} + 1)`)} else v.crdt end`
         : ''
-    };
+    }${changes === undefined ? '' : setColumns};
 ${redrawCounters(table, event, rules)}${handleOpenConflicts(table, event, { rules, ownRole })}`;
 }
 
@@ -528,6 +582,38 @@ const truncateChecks = (table: CollectionTable): string =>
   if row_security_active(${quoteText(quoteTable({ schema: table.schema, name: table.table }))}::regclass) then perform
   pgquorum.refuse_hidden(${quoteText(table.collection)}); end if;\n`;
 
+function versionStatements(
+  table: CollectionTable,
+  event: TriggerEvent,
+  options: TriggerOptions,
+  changes?: string,
+): string {
+  if (event === 'truncate') return bulkStatements(table, event, options);
+  const unreadable = event === 'delete' ? null : unreadableMetadata(table);
+  return `  __drawn := nextval('pgquorum.dot');
+  ${oneKeyStatement(table, event, options.rules, changes)};
+  if not found then
+${unreadable === null ? '' : '  __unreadable := true;\n'}${bulkStatements(table, event, options, changes)}
+  end if;${unreadable === null ? '' : `\n${unreadable.refusal}`}`;
+}
+
+/** The owner may alter the table at any time. Until the function is renewed, it does not name the columns. */
+function mergedStatements(table: CollectionTable, options: TriggerOptions): string {
+  const { rules, shape = null } = options;
+  const general = bulkStatements(table, 'update', options, changesSql(rules, null));
+  if (shape === null) return general;
+  return `  if ${isShapeCurrentSql(table, shape)} then
+${versionStatements(table, 'update', options, changesSql(rules, shape))}
+  else
+${general}
+  end if;`;
+}
+
+const noteUnconfirmed = ` __unconfirmed := coalesce(pg_sequence_last_value('pgquorum.unconfirmed_dot'), 0);`;
+
+/** Says near the beginning of a function for which columns it was made (renew-triggers.pg.ts). */
+export const shapeLine = (mark: string): string => `\n-- columns ${mark}.`;
+
 /**
  * Any role can set any setting whose name contains a dot. So `pgquorum.apply` (do not give versions),
  * `pgquorum.request` (two writes of one request are one write) and `pgquorum.revive` only count in sessions that logged
@@ -536,8 +622,10 @@ const truncateChecks = (table: CollectionTable): string =>
 export function triggerFunction(
   table: CollectionTable,
   event: TriggerEvent,
-  { rules, ownRole, generations = [] }: TriggerOptions,
+  options: TriggerOptions,
 ): string {
+  const { rules, ownRole, generations = [] } = options;
+  const isMerged = event === 'update' && mergesColumns(rules);
   const entries =
     event === 'insert' || event === 'update'
       ? generations.map((one) => appendStatements(table, one, event)).join('')
@@ -550,21 +638,14 @@ export function triggerFunction(
         ${oneNames(table).join(', ')}${unreadable === null ? '' : ', __unreadable'}
         from ${event === 'delete' ? 'old_rows' : 'new_rows'} k;
   if not found then return null; end if;\n`;
-  const versions =
-    event === 'truncate'
-      ? bulkStatements(table, event, { rules, ownRole })
-      : `  __drawn := nextval('pgquorum.dot');
-  ${oneKeyStatement(table, event, rules)};
-  if not found then
-${unreadable === null ? '' : '  __unreadable := true;\n'}${bulkStatements(table, event, { rules, ownRole })}
-  end if;${unreadable === null ? '' : `\n${unreadable.refusal}`}`;
+  const versions = isMerged ? mergedStatements(table, options) : versionStatements(table, event, options);
   const models =
     event === 'insert' || event === 'update' ? modelRank(rules) + requireModel(table, event, rules) : '';
   const checks = event === 'truncate' ? truncateChecks(table) : '';
   return `create or replace function ${triggerFunctionName(table, event)}() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 set enable_seqscan = off${keyFormats(table.key.map(({ type }) => type))} as $body$
-#variable_conflict use_column
+#variable_conflict use_column${isMerged ? shapeLine(options.shape?.mark ?? '') : ''}
 declare
 ${table.key.map(({ type }, at) => `  __key_${at} ${type};\n`).join('')}  __drawn bigint;
   __request uuid;
@@ -575,14 +656,15 @@ ${table.key.map(({ type }, at) => `  __key_${at} ${type};\n`).join('')}  __drawn
   __floor bigint;
   __highest bigint;
   __epochs jsonb;
-${unreadable === null ? '' : '  __unreadable boolean;\n'}${models === '' ? '' : modelVariables}begin
+${unreadable === null ? '' : '  __unreadable boolean;\n'}${models === '' ? '' : modelVariables}\
+${isMerged ? '  __unconfirmed bigint;\n' : ''}begin
   if current_setting('pgquorum.apply', true) = 'on'
   and session_user = ${quoteText(ownRole)} then${recordTouchedKeys(table, event)}
 ${entries}    return null;
   end if;
 ${refuseRenamed(table)}${refuseChangedKey(table)}
 ${refuseReadOnly(table)}${refusePart(table, event)}${models}${checks}${oneKey}\
-${requireWriter(table, event)}${identityStatements(table)}
+${requireWriter(table, event)}${identityStatements(table, isMerged ? noteUnconfirmed : '')}
   if session_user = ${quoteText(ownRole)} then${readRequest(table, event)}
   end if;
 ${versions}

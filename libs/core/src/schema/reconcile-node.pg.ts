@@ -34,6 +34,7 @@ import { hasOldTemplatesSql, placeSchemaChanges } from './changes/place.pg.ts';
 import { endAbandonedQuiet, hasQuietSql } from './changes/quiet.pg.ts';
 import { failedOn } from './ddl/nodes.pg.ts';
 import { takesCollections, readReconciled, reconcileCollection } from './create/reconcile-collection.pg.ts';
+import { hasOldShapeSql, renewTriggers } from '../collections/renew-triggers.pg.ts';
 
 export interface NodeReconcilerOptions {
   readonly node: ClusterNode;
@@ -54,7 +55,7 @@ const isSchemaAheadSql = `exists (select from pgquorum.schema_change s, pgquorum
     where p.kind = 'settings' and p.name = '${followedSetting}'), 0)
   and (s.node = n.name or s.made_at < clock_timestamp() - interval '5 seconds'))`;
 const workSql = (): string => `(exists (select from pgquorum.topology t where t.reconciled < t.index)
-  or ${isOwnStateNewSql} or ${isSchemaAheadSql} or ${hasQuietSql} or ${hasOldTemplatesSql()})`;
+  or ${isOwnStateNewSql} or ${isSchemaAheadSql} or ${hasQuietSql} or ${hasOldTemplatesSql()} or ${hasOldShapeSql})`;
 
 /** How many schema changes one command follows. */
 const followedMax = 200;
@@ -96,9 +97,10 @@ async function reconcileOnce(
     await client.query('update pgquorum.topology set reconciled = $1 where reconciled < $1', [
       topology.index,
     ]);
-  const { rows } = await client.query<{ isNew: boolean; isAhead: boolean }>(
-    `select ${isOwnStateNewSql} as "isNew", ${isSchemaAheadSql} as "isAhead"`,
+  const { rows } = await client.query<{ isNew: boolean; isAhead: boolean; isAltered: boolean }>(
+    `select ${isOwnStateNewSql} as "isNew", ${isSchemaAheadSql} as "isAhead", ${hasOldShapeSql} as "isAltered"`,
   );
+  if (rows[0]!.isAltered) await renewTriggers(client, { waits: false });
   if (rows[0]!.isAhead) {
     const { rows: changes } = await client.query<FollowCommand['changes'][number]>(
       `select s.number::float8, s.collections, s.schemas from pgquorum.schema_change s where s.number > $1

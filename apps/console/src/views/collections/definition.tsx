@@ -40,12 +40,30 @@ function settingsOf(definition?: CollectionDefinition) {
     strategy: (conflicts?.strategy ?? '') as NonNullable<ConflictRules['strategy']> | '',
     crdt: JSON.stringify(conflicts?.crdt) ?? '',
     resolver: conflicts?.resolver ?? '',
+    counters: conflicts?.counters?.join(', ') ?? '',
+    merge: (conflicts?.merge ?? 'rows') as keyof typeof mergeLabels,
+    together: groupsText(conflicts?.together) ?? '',
   };
 }
 
 type Settings = ReturnType<typeof settingsOf>;
 
 const numberIn = (text: string): number | undefined => (text === '' ? undefined : Number(text));
+
+const namesIn = (text: string): string[] =>
+  text
+    .split(',')
+    .map((one) => one.trim())
+    .filter(Boolean);
+
+export const groupsText = (groups?: readonly (readonly string[])[]): string | undefined =>
+  groups?.map((one) => one.join(', ')).join('; ');
+
+const mergingOf = ({ counters, merge, together }: Settings): ConflictRules => ({
+  counters: namesIn(counters),
+  merge,
+  together: (merge === 'rows' ? [] : together.split(';').map(namesIn)).filter(({ length }) => length > 0),
+});
 
 function requestOf(given: Settings): CollectionChange {
   const { index: type, textIn, text, language, strategy } = given;
@@ -56,10 +74,7 @@ function requestOf(given: Settings): CollectionChange {
     index: { type, ...{ async: hnsw, hnsw, ivfflat: { lists: numberIn(given.lists) }, none: {} }[type] },
     quantization: (type !== 'none' && given.quantization) || undefined,
     metadataIndex: given.metadataIndex,
-    rangeFields: given.rangeFields
-      .split(',')
-      .map((one) => one.trim())
-      .filter(Boolean),
+    rangeFields: namesIn(given.rangeFields),
     textSearch:
       textIn === '' ? null : textIn === 'field' ? { field: text, language } : { column: text, language },
     consistency: given.consistency || undefined,
@@ -68,7 +83,12 @@ function requestOf(given: Settings): CollectionChange {
     conflicts:
       strategy === ''
         ? undefined
-        : { strategy, crdt, resolver: strategy === 'custom' ? given.resolver : undefined },
+        : {
+            strategy,
+            crdt,
+            resolver: strategy === 'custom' ? given.resolver : undefined,
+            ...mergingOf(given),
+          },
   };
 }
 
@@ -89,6 +109,7 @@ export const strategyLabels = {
   crdt: 'CRDT fields',
   custom: 'Own resolver',
 } as const;
+export const mergeLabels = { rows: 'One row wins', columns: 'Columns merge' } as const;
 export const writesLabels = { any: 'On every node', leased: 'One writer per shard' } as const;
 export const coordinatorLabels = { nearest: 'Nearest replica', primary: 'Primary of the shard' } as const;
 
@@ -152,6 +173,28 @@ const FilterFields = ({ field }: Form<Settings>) => (
   </>
 );
 
+const MergeFields = ({ values, field }: Form<Settings>) => (
+  <div class="columns thirds">
+    <Field
+      label="Counters"
+      mono
+      placeholder="balance, views"
+      hint="Their changes add up."
+      {...field('counters')}
+    />
+    <Select label="Concurrent updates" options={optionsOf(mergeLabels)} {...field('merge')} />
+    {values.merge === 'columns' && (
+      <Field
+        label="Columns that change as one"
+        mono
+        placeholder="body, embedding; city, zip"
+        hint="Those that a constraint ties do so anyway."
+        {...field('together')}
+      />
+    )}
+  </div>
+);
+
 const CoordinatorField = ({ field }: Form<Settings>) => (
   <div class="columns thirds">
     <Select label="Coordinator" options={optionsOf(coordinatorLabels)} {...field('coordinator')} />
@@ -208,7 +251,11 @@ function SettingsFields({
       {values.strategy === 'custom' && (
         <Field label="Resolver" mono required placeholder="sql:schema.function" {...field('resolver')} />
       )}
-      {!before?.attached && <FilterFields values={values} field={field} />}
+      {before?.attached ? (
+        <MergeFields values={values} field={field} />
+      ) : (
+        <FilterFields values={values} field={field} />
+      )}
     </>
   );
 }

@@ -13,7 +13,14 @@ import { useLoad } from '../../state/load.ts';
 import { navigate } from '../../state/route.ts';
 import { client, may } from '../../state/session.ts';
 import { DetachDialog } from './attach.tsx';
-import { ChangeDialog, coordinatorLabels, strategyLabels, writesLabels } from './definition.tsx';
+import {
+  ChangeDialog,
+  coordinatorLabels,
+  strategyLabels,
+  writesLabels,
+  groupsText,
+  mergeLabels,
+} from './definition.tsx';
 import { indexesOf, typeText } from './values.ts';
 
 const drop = (name: string): void =>
@@ -184,6 +191,9 @@ function Definition({ collection: { definition, createdAt } }: { readonly collec
           Object.entries(conflicts.crdt)
             .map(([field, type]) => `${field} (${type})`)
             .join(', '),
+        Counters: conflicts.counters?.join(', '),
+        'Concurrent updates': conflicts.merge && mergeLabels[conflicts.merge],
+        'Columns that change as one': groupsText(conflicts.together),
         Resolver: conflicts.resolver,
         Models: conflicts.models?.join(', '),
         Created: <Ago time={createdAt} />,

@@ -85,6 +85,8 @@ const collectionSchema = z.object({
    * They are not in the dump, because `pg_restore` would fail on them in an empty database.
    */
   additions: z.array(z.string()),
+  /** If its columns merge: those that a constraint ties. A restore merges the dumps before it has the constraints. */
+  ties: z.array(z.array(z.string())).optional(),
   /**
    * A collection held in parts has a dump of each dumped node. The others have one of the first node, or also one of
    * each if there is an archive or a transaction: one over several collections is whole only on the node that wrote

@@ -1,7 +1,7 @@
 /**
  * Merges the states that two nodes had of a collection, as replication would have. For almost all keys one side has
  * seen everything that the other has, and SQL takes that side. Only the keys with concurrent writes pass through
- * `mergeStates`.
+ * `mergeStates`, or through `mergeColumns` if the table has counters or merged columns.
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -13,8 +13,9 @@ import {
   conflictColumns,
   conflictId,
   recordToJson,
+  decisionOf,
 } from '../../model/changes/conflict-record.ts';
-import type { Clock } from '../../model/clocks/clock.ts';
+import { type Clock, join } from '../../model/clocks/clock.ts';
 import { dotText, sameDot } from '../../model/clocks/dot.ts';
 import { conflictKind, mergeStates, type KeyState } from '../../model/versioning/merge.ts';
 import {
@@ -22,10 +23,16 @@ import {
   type ShardNumber,
   type Version,
   type VersionFields,
+  compareVersions,
 } from '../../model/versioning/version.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { runAll } from '../../schema/tables/own-tables.pg.ts';
 import type { BackupCollection, DumpPart } from '../format/manifest.ts';
+import { mergeRulesOf, mergesColumns } from '../../collections/conflict-rules.ts';
+import { addDecimals } from '../../model/columns/decimal.ts';
+import { asLoser, mergeColumns, sourceIn, type MergeRules } from '../../model/columns/merge.ts';
+import { ownColumns, withColumns } from '../../model/columns/state.ts';
+import { describeTable } from '../../postgres/columns.pg.ts';
 
 /** The tables that hold the parts of a dump, as SQL names them. */
 export type Stage = Readonly<Record<DumpPart, string>>;
@@ -88,15 +95,35 @@ export async function mergeStage(
     `insert into ${into.versions} select * from ${from.versions} where ${isTaken(versions)}`,
     `update ${into.versions} v set seen = nullif(m.seen, v.clock), crdt = m.crdt from ${merged} m
       where m.key = ${keyTextSql(versions, 'v.')}`,
+    ...(await mergedRowsSql(client, collection, into)),
     ...(['requests', 'unfolded'] as const).map(
       (part) => `insert into ${into[part]} select * from ${from[part]}`,
     ),
     `drop table ${taken}, ${merged}`,
   ]);
-  if (definition.conflicts.strategy !== 'vector-clock')
+  if (definition.conflicts.strategy !== 'vector-clock' && !mergesColumns(definition.conflicts))
     await client.query(`update ${into.conflicts} c set state = 'superseded', state_hlc = v.hlc, state_origin = v.origin
       from ${into.versions} v where c.state = 'open' and c.kind <> 'clash' and c.key = ${keyTextSql(versions, 'v.')}
       and (v.clock ->> c.loser_origin::text)::bigint >= c.loser_counter`);
+}
+
+const valueColumns = ({ table, dumps }: BackupCollection): string[] =>
+  dumps[0]!.rows.columns.filter((column) => !table.key.some(({ name }) => name === column));
+
+async function mergedRowsSql(
+  client: pg.Client,
+  collection: BackupCollection,
+  into: Stage,
+): Promise<string[]> {
+  const names = valueColumns(collection);
+  if (!mergesColumns(collection.definition.conflicts) || names.length === 0) return [];
+  const values = (await describeTable(client, into.rows, ['name', 'type']))
+    .filter(({ name }) => names.includes(name))
+    .map(({ name, type }) => `${quoteName(name)} = (m.row ->> ${quoteText(name)})::${type}`);
+  return [
+    `update ${into.rows} r set ${values.join(', ')} from ${merged} m
+      where m.row is not null and m.key = ${keyTextSql(collection.table, 'r.')}`,
+  ];
 }
 
 function concurrentSql({ table, dumps }: BackupCollection, { from, into }: Sides): string {
@@ -126,12 +153,12 @@ const stateOf = (side: Side, row: string | null): KeyState<string | null> => ({
 /** Records the new losers. Leaves what each key has seen, and its CRDT fields, in the table `merged`. */
 async function mergeConcurrent(client: pg.Client, collection: BackupCollection, sides: Sides): Promise<void> {
   const columns = conflictColumns.join(', ');
-  await client.query(`create table ${merged} (key text collate "C", seen jsonb, crdt jsonb)`);
+  await client.query(`create table ${merged} (key text collate "C", seen jsonb, crdt jsonb, row jsonb)`);
   await client.query(`declare restore_concurrent no scroll cursor for ${concurrentSql(collection, sides)}`);
   for (;;) {
     const { rows } = await client.query<Concurrent>(`fetch ${keysAtOnce} from restore_concurrent`);
     if (rows.length === 0) break;
-    const results = rows.map((one) => mergeKey(collection.name, one));
+    const results = rows.map((one) => mergeKey(collection, one));
     await client.query(`insert into ${merged} select * from jsonb_populate_recordset(null::${merged}, $1)`, [
       JSON.stringify(results.map(({ state }) => state)),
     ]);
@@ -144,11 +171,48 @@ async function mergeConcurrent(client: pg.Client, collection: BackupCollection, 
   await client.query('close restore_concurrent');
 }
 
-function mergeKey(collection: string, { key, shard, ours, theirs, ourRow, theirRow }: Concurrent) {
-  const { winner, seen, losers } = mergeStates(stateOf(ours, ourRow), stateOf(theirs, theirRow));
+type Outcome = KeyState<string | null> & { readonly row?: Record<string, string | null> };
+
+/** The merged row keeps the dot of the greater version, because no node makes it. `seen` tells the two apart. */
+function mergeRows(collection: BackupCollection, rules: MergeRules, states: readonly Outcome[]): Outcome {
+  const sides = states
+    .map(({ winner, seen }) => ({ ...winner!, seen }))
+    .toSorted((a, b) => compareVersions(b.version, a.version));
+  const columns = valueColumns(collection);
+  const merge = mergeColumns(
+    sides.map(({ version, seen }) => ({ ...version, clock: seen })),
+    columns,
+    rules,
+  );
+  const winner = sides[0]!;
+  const seen = join(winner.seen, sides[1]!.seen);
+  const losers = [...merge.conflicts].map(([at, lost]) => ({
+    ...sides[at]!,
+    version: asLoser(sides[at]!.version, lost),
+  }));
+  if (!merge.isNew || sides[merge.from]!.version.deleted) return { winner, seen, losers };
+  const rows = sides.map(({ row }) => JSON.parse(row ?? '{}') as NonNullable<Outcome['row']>);
+  const valueOf = (name: string): string | null => {
+    const [value = null, amount] = [rows[sourceIn(merge, name)]![name], merge.amounts.get(name)];
+    return value === null || amount === undefined ? value : addDecimals(value, amount);
+  };
+  const crdt = withColumns(null, { ...merge.state, of: dotText(winner.version.dot) });
+  const row = Object.fromEntries(columns.map((name) => [name, valueOf(name)]));
+  return { winner: { ...winner, version: { ...winner.version, crdt } }, seen, losers, row };
+}
+
+function mergeKey(backup: BackupCollection, { key, shard, ours, theirs, ourRow, theirRow }: Concurrent) {
+  const { name: collection, definition, ties = [] } = backup;
+  const rules = mergeRulesOf(definition.conflicts, {
+    ties,
+    updatedAt: definition.attached?.updatedAt ?? null,
+  });
+  const sides = [stateOf(ours, ourRow), stateOf(theirs, theirRow)] as const;
+  const { winner, seen, losers, row }: Outcome =
+    rules === null ? mergeStates(...sides) : mergeRows(backup, rules, sides);
   const { dot, hlc, crdt } = winner!.version;
   const records = losers
-    .filter(({ version }) => !sameDot(version.dot, dot))
+    .filter(({ version }) => rules !== null || !sameDot(version.dot, dot))
     .map(({ version, row }): ConflictRecord => ({
       id: conflictId(collection, keyText(key), version.dot),
       collection,
@@ -161,8 +225,7 @@ function mergeKey(collection: string, { key, shard, ours, theirs, ourRow, theirR
       state: 'open',
       stateHlc: hlc,
       stateOrigin: dot.origin,
-      decidedBy: 'lww',
-      reason: `${dotText(dot)} is greater by rank, epoch, time, node and counter`,
+      ...decisionOf(dot, ownColumns(version)?.lost),
     }));
-  return { state: { key: keyText(key), seen, crdt }, records };
+  return { state: { key: keyText(key), seen, crdt, row }, records };
 }

@@ -22,6 +22,8 @@ import { writeToc } from '../../postgres/dump-toc.ts';
 import type { BackupTarget, Content } from '../targets/target.ts';
 import { countOpenConflicts, readPart, shapeOf, Tally } from './copy-table.pg.ts';
 import type { NodeSnapshot } from './snapshot.pg.ts';
+import { mergesColumns } from '../../collections/conflict-rules.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
 
 /** A collection, as one snapshot sees it. */
 interface Holding {
@@ -112,6 +114,14 @@ async function* withEnd(rows: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
   yield endOfRows;
 }
 
+async function readTies({ snapshot }: Holding, { table }: CollectionRow): Promise<string[][]> {
+  const { rows } = await snapshot.sessions[0].query<{ ties: string[][] }>(
+    'select pgquorum.planned_ties($1) as ties',
+    [quoteTable(tableNameOf(table))],
+  );
+  return rows[0]!.ties;
+}
+
 export class DumpWriter {
   readonly files: BackupFile[] = [];
   readonly #target: BackupTarget;
@@ -139,7 +149,17 @@ export class DumpWriter {
     const dumps = written.map(({ dump }) => dump);
     // A table that is being attached has rows without versions.
     const counted = definition.replicationFactor === undefined ? dumps[0]!.rows.rows : rows;
-    return { name, epoch, table, definition, rows: counted, additions: written[0]!.additions, dumps };
+    const ties = mergesColumns(definition.conflicts) && { ties: await readTies(holdings[0]!, collection) };
+    return {
+      name,
+      epoch,
+      table,
+      definition,
+      rows: counted,
+      additions: written[0]!.additions,
+      ...ties,
+      dumps,
+    };
   }
 
   async #dump(

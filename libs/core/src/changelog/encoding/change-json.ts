@@ -7,6 +7,7 @@ import { jsonValue } from './json-value.ts';
 import type { Commit, TransactionPlace } from './message.ts';
 import type { Version } from '../../model/versioning/version.ts';
 import { clockView, versionView, type NameOfNode } from '../../model/versioning/version-view.ts';
+import { withoutColumns } from '../../model/columns/state.ts';
 
 export type ChangeOperation = 'upsert' | 'delete' | 'conflict';
 
@@ -80,7 +81,8 @@ export function changeJson(change: DataChange, { commit, origin, nameOf, place }
   fields.push(['row', row === null ? 'null' : rowJson(row)]);
   const later = laterColumns(change);
   if (later.length > 0) fields.push(['laterColumns', JSON.stringify(later)]);
-  if (change.version.crdt !== null) fields.push(['crdt', JSON.stringify(change.version.crdt)]);
+  const crdt = withoutColumns(change.version.crdt);
+  if (crdt !== null) fields.push(['crdt', JSON.stringify(crdt)]);
   if (change.losers.length > 0)
     fields.push(['conflicts', `[${change.losers.map((record) => recordJson(record, nameOf)).join(',')}]`]);
   return jsonObject(fields);

@@ -181,3 +181,21 @@ export function numericText(value: Buffer): string {
   const text = `${whole.replace(/^0+(?=\d)/, '') || '0'}${scale > 0 ? `.${fraction.slice(0, scale)}` : ''}`;
   return sign === signs.negative ? `-${text}` : text;
 }
+
+/** The reverse of `numericText`, for a finite number. The server removes the groups of zeros at both ends. */
+export function numericBytes(text: string): Buffer {
+  const [whole, fraction = ''] = text.replace('-', '').split('.') as [string, string?];
+  const [before, after] = [whole, fraction].map(({ length }) => Math.ceil(length / group)) as [
+    number,
+    number,
+  ];
+  const digits = whole.padStart(before * group, '0') + fraction.padEnd(after * group, '0');
+  const value = Buffer.alloc(headerBytes + 2 * (before + after));
+  value.writeInt16BE(before + after, 0);
+  value.writeInt16BE(before - 1, 2);
+  value.writeUInt16BE(text.startsWith('-') ? signs.negative : 0, 4);
+  value.writeInt16BE(fraction.length, 6);
+  for (let at = 0; at < before + after; at += 1)
+    value.writeInt16BE(Number(digits.slice(at * group, (at + 1) * group)), headerBytes + 2 * at);
+  return value;
+}

@@ -12,6 +12,7 @@ import {
   conflictRules,
   conflictRulesSchema,
   type Strategy,
+  mergesColumns,
 } from '../../collections/conflict-rules.ts';
 import { consistencySchema } from '../../platform/config/levels.ts';
 import { indexedAs, listsMax, type IndexPart } from '../../collections/indexes.ts';
@@ -168,6 +169,7 @@ export function parseDefinition(
       'textSearch.column: a new table does not have this column yet; add the column, then change the collection',
     );
   checkLeasable(definition);
+  checkMergeable(definition);
   checkType(definition);
   return withQuantization(definition, value.quantization);
 }
@@ -208,6 +210,14 @@ function heldBy(
       'a collection with ranked models must refuse writes on nodes that do not hold the shard',
     );
   return { replicationFactor, nonHostWrites: 'accept' };
+}
+
+function checkMergeable({ attached, conflicts }: CollectionDefinition): void {
+  if (attached === undefined && mergesColumns(conflicts))
+    throw notSupported(
+      conflicts.counters === undefined ? 'conflicts.merge' : 'conflicts.counters',
+      'only attached tables merge columns; a collection that pgquorum has created can have CRDT fields',
+    );
 }
 
 const crdtsNeedAll =
@@ -291,6 +301,7 @@ export function parseChange(change: ChangeRequest, before: CollectionDefinition)
       crdtsNeedAll,
     );
   checkLeasable(after);
+  checkMergeable(after);
   checkType(after);
   // The quantization of pgvector's index was often not asked for, and would keep the nodes from choosing.
   const isKept = (after.index.type === 'async') === (before.index.type === 'async');

@@ -362,7 +362,7 @@ function mergePages<Row>(
 
 /*
  * Builds the SQL that tells whether a conflict is noise: the losing row equals the current one, or their vectors are
- * within the collection's tolerance of each other.
+ * within the collection's tolerance of each other. If its other changes were merged, only the lost columns count.
  */
 
 export interface NoiseOptions {
@@ -392,7 +392,10 @@ function noiseSql({ table, columns, cosineTolerance }: NoiseOptions): string {
   // If neither row has a vector, every comparison is null. Such rows do not count as near.
   const near = close.length === 0 ? 'false' : `coalesce(least(${close.join(', ')}), false)`;
   return `case when c.loser_deleted or ${absent} then c.loser_deleted
-    and ${absent} else c.loser_row = ${rowTextsSql(columns, 't')} or ${near} end`;
+    and ${absent}
+    when c.loser_crdt #> '{columns,lost,0}' is not null then ${rowTextsSql(columns, 't')} @> (select jsonb_object_agg(l, c.loser_row -> l)
+        from jsonb_array_elements_text(c.loser_crdt #> '{columns,lost}') l)
+    else c.loser_row = ${rowTextsSql(columns, 't')} or ${near} end`;
 }
 
 /**

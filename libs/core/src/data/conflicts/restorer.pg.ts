@@ -18,6 +18,7 @@ import {
   type DecisionAnswer,
   type Decided,
 } from './record-transaction.pg.ts';
+import { storedColumns } from '../../model/columns/state.ts';
 
 export interface RestoreResult extends DecisionAnswer {
   readonly id: string;
@@ -69,7 +70,7 @@ export async function restoreOn(
   const stands = record.loser_deleted && row === null;
   if (!record.loser_deleted) {
     await nameLoserModel(client, collection, locked, record);
-    await locked.put((record.loser_row ?? {}) as RowTexts);
+    await locked.put(restoredValues(record, row));
   } else if (!stands) await locked.remove();
   const version = stands ? current : await locked.versionNow();
   if (version === null)
@@ -95,6 +96,16 @@ export async function restoreOn(
     fresh: !stands,
     replaced,
   };
+}
+
+/** If the other changes of the loser were merged, only the columns that have lost are written back. */
+function restoredValues(
+  { loser_row: values, loser_crdt: crdt }: ConflictJson,
+  row: RowTexts | null,
+): RowTexts {
+  const lost = row === null ? undefined : storedColumns(crdt)?.lost;
+  const entries = Object.entries((values ?? {}) as RowTexts);
+  return Object.fromEntries(entries.filter(([name]) => lost?.includes(name) ?? true));
 }
 
 const isSame = (a: VersionColumns, b: VersionColumns): boolean =>

@@ -82,7 +82,7 @@ export class DeadLetterReplay {
 
   /**
    * Returns the reason if the dead letters cannot be applied. If a letter has left out values that the node does not
-   * have, the whole state of its key from another node takes its place.
+   * have, or is older than the present columns, the whole state of its key from another node takes its place.
    */
   async #attempt(
     session: ApplySession,
@@ -90,9 +90,11 @@ export class DeadLetterReplay {
     letters: readonly Pick<DeadLetter, 'number' | 'change'>[],
   ): Promise<ApplyCounts | Obstacle> {
     const result = await this.#attemptAsGiven(session, letter, letters);
-    if (!('kind' in result) || result.kind !== 'needs-row') return result;
+    if (!('kind' in result) || (result.kind !== 'needs-row' && result.code !== 'schema_drift')) return result;
     await using fetcher = new StateFetcher({ logger: this.#logger });
-    const wanted = result.needed.map(({ change }) => change);
+    const wanted = (result.kind === 'needs-row' ? result.needed : letters)
+      .map(({ change }) => change)
+      .filter((change) => change.kind === 'write');
     const { states } = await fetcher.fetch(wanted, this.#store.peersOf(letter.node));
     if (states.size === 0) return result;
     const fetched = letters.map(({ number, change }) => ({

@@ -10,7 +10,7 @@
  * the first one has been the row on a majority. The replicas remember the second fact by themselves. The first one may
  * be over when the request is repeated, so it gets a record (records.ts). docs/internals/decisions.md has the reasons.
  */
-import { covers, includes } from '../../model/clocks/clock.ts';
+import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
 import { compareVersions, type Version } from '../../model/versioning/version.ts';
@@ -25,6 +25,8 @@ import { askFates } from './lost-writes.ts';
 export interface BlindRequest {
   readonly id: string;
   readonly deletes: boolean;
+  /** The table merges columns. A version that has seen the write may then have the values of another one. */
+  readonly merges: boolean;
 }
 
 /** A write whose key has another winner on some of its replicas. */
@@ -34,11 +36,17 @@ export interface Contested {
 }
 
 /** Whether the request has its effect if this version wins: it has seen the write, or does the same. */
-export const fulfils = (
+export function fulfils(
   { clock, request, deleted }: Pick<Version, 'clock' | 'request' | 'deleted'>,
-  { dots }: CommittedWrite,
-  { id, deletes }: BlindRequest,
-): boolean => covers(clock, dots[0]!) || request === id || (deleted && deletes);
+  write: CommittedWrite,
+  { id, deletes, merges }: BlindRequest,
+): boolean {
+  const follows = covers(clock, write.dots[0]!) && (!merges || includes(knownTo(write), clock));
+  return follows || request === id || (deleted && deletes);
+}
+
+/** What the write had seen, and all that its coordinator writes later. */
+const knownTo = ({ clock, dots }: CommittedWrite): Clock => ({ ...clock, [dots[0]!.origin]: Infinity });
 
 /**
  * - `unopposed`: only the coordinator itself has written the key again. This is the usual case for a busy key.
@@ -57,8 +65,7 @@ function verdictOf(
   const all = [...winners.values()];
   const top = all.map(({ version }) => version).reduce((a, b) => (compareVersions(a, b) >= 0 ? a : b));
   if (!fulfils(top, write, request)) return 'superseded';
-  const known = { ...write.clock, [write.dots[0]!.origin]: Infinity };
-  if (all.every(({ seen }) => includes(known, seen))) return 'unopposed';
+  if (all.every(({ seen }) => includes(knownTo(write), seen))) return 'unopposed';
   const having = [...winners].flatMap(([name, { version }]) => (sameDot(version.dot, top.dot) ? name : []));
   const holders = new Set([nodes.nameOf(top.dot.origin), ...having]);
   return isMet('quorum', replicaLists(collection, write.shard, nodes), holders) ? 'carried' : 'followed';

@@ -6,6 +6,7 @@ import { actions, shellWord } from '../../platform/errors/actions.ts';
 import { lostWritesWindowMs } from '../status/report.ts';
 import type { Evidence } from './evidence.ts';
 import type { Finding, LostWrites } from './problem.ts';
+import { columnsAdvice, counterAdvice } from '../../collections/merge-advice.ts';
 
 /**
  * Each replica of a shard finds its conflicts, though not always all of them. So for each shard and each origin of
@@ -30,6 +31,16 @@ export function lostWritesOf({ nodes, limits }: Evidence): LostWrites[] {
   return found.toSorted((a, b) => b.count - a.count || (a.collection < b.collection ? -1 : 1));
 }
 
+function mergeAdvice({ nodes }: Evidence, collection: string): string {
+  const { merging } = nodes
+    .flatMap(({ details }) => details?.lostWrites ?? [])
+    .find((one) => one.collection === collection)!;
+  if (!merging) return '';
+  const { rules, possible } = merging;
+  const advice = [counterAdvice(collection, rules, possible), columnsAdvice(collection, rules)];
+  return advice.map((one) => (one === null ? '' : `${one}; `)).join('');
+}
+
 export const lostWriteFindings = (evidence: Evidence): Finding[] =>
   lostWritesOf(evidence)
     .filter(({ tolerated }) => !tolerated)
@@ -40,8 +51,9 @@ export const lostWriteFindings = (evidence: Evidence): Finding[] =>
         `${collection} has lost ${count} write${count === 1 ? '' : 's'} in conflicts in the last ` +
         `${lostWritesWindowMs / 60_000} minutes, ${perMinute} per minute`,
       cause: 'other',
-      why: 'several nodes write the same rows at the same time; one whole row wins, so updates do not add up',
+      why: 'several nodes write the same rows at the same time; one write wins, so updates do not add up',
       next:
+        mergeAdvice(evidence, collection) +
         'write each row on one node, or use a leased collection, transactions with locking reads at quorum, ' +
         'If-Match, CRDT counters or a resolver (docs/concepts/conflicts.md); if the last write may win, run ' +
         `pgquorum collections change ${shellWord(collection)} --lost-writes accept`,

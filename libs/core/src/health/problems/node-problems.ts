@@ -3,7 +3,7 @@ import { changeAdvice } from '../../collections/changed-table.ts';
 import { drifts } from '../../model/clock-drift.ts';
 import { indexAdvice } from '../../collections/broken-index.ts';
 import { childAdvice, unversionedAdvice } from '../../collections/unversioned-writes.ts';
-import { actions, advise } from '../../platform/errors/actions.ts';
+import { actions, advise, shellWord } from '../../platform/errors/actions.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
 import { livenessNamed } from '../../cluster/topology/topology.ts';
 import { reportedTopology, isSilent, noWritableNode } from '../status/status.ts';
@@ -325,6 +325,16 @@ const tables = ({ name, facts, details }: Reached): OfNode[] => [
       'large objects are not replicated, so on another node the same number names nothing, or another object',
       `add a column of type bytea, fill it with lo_get(${column}) on the node that has written each row, and drop ` +
         `column ${column}`,
+    ),
+  })),
+  ...(details?.unfitRules ?? []).map(({ collection, reason }): OfNode => ({
+    code: 'merge_unfit',
+    collection,
+    what: `collection ${collection}: on node ${name}, ${reason}`,
+    ...otherwise(
+      'the table was altered after its counters and groups were declared; updates may be lost or become dead letters',
+      `undo the change of the table, or run pgquorum collections change ${shellWord(collection)} with the right ` +
+        '--counters and --together',
     ),
   })),
 ];

@@ -46,6 +46,7 @@ export const problemCodes = [
   'table_changed',
   'table_inherited',
   'large_objects',
+  'merge_unfit',
   'schemas_differ',
   'rows_unversioned',
   'index_broken',

@@ -174,6 +174,8 @@ const lostCountedMax = 5000;
  */
 export const lostWritesSql = `select c.name as collection,
     c.definition @> '{"conflicts": {"lostWrites": "accept"}}' as "isAccepted", l.counts,
+    case when c.definition ? 'attached' then json_build_object('rules', c.definition -> 'conflicts',
+      'possible', pgquorum.possible_counters(c.relation)) end as merging,
     case when l.read < ${lostCountedMax} then ${lostWritesWindowMs}
       else greatest(1000, ${msSql('statement_timestamp() - l.oldest')}) end as "spanMs"
   from pgquorum.collection c, lateral (
@@ -209,6 +211,11 @@ const largeObjectsSql = `select c.name as collection, format('%I.%I', c.table_sc
   from pgquorum.collection c join ${columnsFrom('typeOid')} a on a.relation = c.relation
   where exists (select from pg_largeobject_metadata) and pgquorum.names_large_objects(a."typeOid") order by 1, 3`;
 
+const unfitRulesSql = `select c.name as collection, w.reason
+  from pgquorum.collection c, pgquorum.why_not_merged(c.relation, c.definition -> 'conflicts') w (reason)
+  where c.definition -> 'conflicts' ?| '{counters,together}' and w.reason is not null
+    and exists (select from pg_class r where r.oid = c.relation) order by 1`;
+
 /** The rows of a collection that is too small for a graph do not wait for one. */
 const vectorIndexesSql = `select i.collection, ${indexStateColumns} from pgquorum.vector_index i
   where i.problem is not null or i.build_progress is not null
@@ -227,6 +234,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children, ${localTablesSql} as local,
   ${rowsSql(largeObjectsSql)} as "largeObjects", ${rowsSql(vectorIndexesSql)} as "vectorIndexes",
   ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas, ${rowsSql(lostWritesSql)} as "lostWrites",
+  ${rowsSql(unfitRulesSql)} as "unfitRules",
   ${rowsSql(`select sequence, problem, ${sinceSql('since')} from pgquorum.sequence_problem order by 1`)} as sequences,
   exists (select from pgquorum.collection c where c.definition #> '{attached,withSchema}' = 'true'
     union all select from pgquorum.topology_part p where p.kind = 'settings' and p.name = '${schemaChangesSetting}')

@@ -19,6 +19,8 @@ import type { ShardEntry } from '../../model/shards/entry.ts';
 import type { InDoubtFacts } from './in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
 import type { Versions } from '../../cluster/versions/versions.ts';
+import type { ConflictRules } from '../../collections/conflict-rules.ts';
+import type { PossibleCounter } from '../../collections/merge-advice.ts';
 
 /** The sections besides the facts. A witness has only `member`. */
 export interface Report {
@@ -138,6 +140,8 @@ export const lostWritesWindowMs = 300_000;
 export interface LostWritesFacts {
   readonly collection: string;
   readonly isAccepted: boolean;
+  /** For an attached table: how it merges, and the columns that could be counters. */
+  readonly merging?: { readonly rules: ConflictRules; readonly possible: readonly PossibleCounter[] } | null;
   /** The time that the counts cover. It is shorter than the window if there are too many to count. */
   readonly spanMs: number;
   readonly counts: readonly (readonly [shard: number, origin: number, count: number])[];
@@ -174,6 +178,8 @@ export interface NodeDetails {
   /** Whether a schema was attached as a whole, or its changes are replicated. */
   readonly hasWholeSchema?: boolean;
   /** The columns of collections that name large objects, if the database has any. */
+  /** The collections whose table was altered by hand, so that their counters or groups no longer fit it. */
+  readonly unfitRules?: readonly { collection: string; reason: string }[];
   readonly largeObjects?: readonly { collection: string; table: string; column: string }[];
   readonly children?: readonly ChildTable[];
   readonly local?: readonly Omit<LocalTable, 'nodes'>[];

@@ -196,7 +196,8 @@ async function waitForTransactions(client: pg.Client, signal: AbortSignal): Prom
  * - $3: the last counter before these writes.
  *
  * Gateways may have sent writes of the lost history to this node in the meantime. These also have later counters, but
- * they are older than the start of the server.
+ * they are older than the start of the server. An update under the new number carries the columns and increments of the
+ * unconfirmed writes before it, so it gets a new dot too.
  */
 function restampSql(table: CollectionTable): string {
   const version = versionTable(table);
@@ -207,13 +208,15 @@ function restampSql(table: CollectionTable): string {
       and e.value::bigint > $3::bigint))`;
   const life = `v.origin || '.' || v.counter`;
   return `with locked as materialized (
-      select ${keys} from ${version} v where v.origin = any($1::smallint[]) and v.counter > $3::bigint
+      select ${keys} from ${version} v where (v.origin = any($1::smallint[]) and v.counter > $3::bigint
+        or v.crdt ? 'columns' and v.origin = (select n.number from pgquorum.node n) and v.clock <> ${known('clock')})
       and (v.hlc >> 16) >= $2::bigint order by ${keys} for update
     ), d as materialized (select l.*, nextval('pgquorum.dot') as __drawn from locked l)
     update ${version} v set origin = n.number, counter = d.__drawn, applied = false,
       clock = ${known('clock')} || jsonb_build_object(n.number, d.__drawn),
       seen = ${known('seen')} || jsonb_build_object(n.number, d.__drawn),
       crdt = case when v.crdt ? (${life}) then (v.crdt - (${life})) ||
-      jsonb_build_object(n.number || '.' || d.__drawn, v.crdt -> (${life})) else v.crdt end
+      jsonb_build_object(n.number || '.' || d.__drawn, v.crdt -> (${life})) else pgquorum.renumbered_columns(
+        v.crdt, v.origin, v.counter, $1::smallint[], $3::bigint, $2::bigint << 16, n.number, d.__drawn) end
     from d, pgquorum.node n where ${same}`;
 }

@@ -82,13 +82,17 @@ export const completedRecordSql = (alias: string): string =>
   `${conflictJsonSql(alias)} || jsonb_build_object('loser_row', pgquorum.completed_row(${alias}.collection, ` +
   `${alias}.loser_row))`;
 
+/** SQL: whether the definition of a collection names counters or merged columns. */
+export const mergesSql = (definition: string): string => `${definition} -> 'conflicts' ?| '{counters,merge}'`;
+
 /**
  * SQL: whether the collection keeps siblings. Siblings stay open until a call resolves them, even if the key is written
- * again. So a node that never had them cannot find them itself, and the node that adds one publishes it.
+ * again. So a node that never had them cannot find them itself, and the node that adds one publishes it. Where columns
+ * merge, they stay open through the merged writes, and a write of a user closes them.
  */
 export const keepsSiblingsSql = (collection: string): string =>
   `exists (select from pgquorum.collection s where s.name = ${collection}
-    and s.definition -> 'conflicts' ->> 'strategy' = 'vector-clock')`;
+    and (s.definition -> 'conflicts' ->> 'strategy' = 'vector-clock' or ${mergesSql('s.definition')}))`;
 
 /** SQL: whether a record stays open although a write has seen its loser. The rows that lost a clash do so, too. */
 export const outlastsWritesSql = (alias: string): string =>
@@ -159,6 +163,18 @@ export function recordFromJson(json: ConflictJson): ConflictRecord {
     reason: json.reason,
   };
 }
+
+/** Why a write has lost against this winner. `lost` are its columns, if its other changes were merged. */
+export const decisionOf = (
+  winner: Dot,
+  lost: readonly string[] | undefined,
+): Pick<ConflictRecord, 'decidedBy' | 'reason'> =>
+  lost === undefined
+    ? { decidedBy: 'lww', reason: `${dotText(winner)} is greater by rank, epoch, time, node and counter` }
+    : {
+        decidedBy: 'merge',
+        reason: `a later write has replaced ${lost.join(', ') || 'the start of the counters'}; the rest is merged`,
+      };
 
 /** A record on its way to other nodes. */
 export function conflictChange(record: ConflictRecord): ConflictChange {

@@ -24,6 +24,7 @@ import { covers, emptyClock, join, type Clock } from '../clocks/clock.ts';
 import { dotOf, livesOf, mergeCrdt, type CrdtState } from '../crdt/state.ts';
 import { compareVersions, type Version } from './version.ts';
 import { dotText, sameDot, type Dot, type HlcValue } from '../clocks/dot.ts';
+import { ownColumns, storedColumns, withColumns, withoutColumns } from '../columns/state.ts';
 
 export interface Stamped<R> {
   readonly version: Version;
@@ -97,7 +98,7 @@ export function mergeStates<R>(
   ];
   const [winner, ...losers] = open.sort((x, y) => compareVersions(y.version, x.version));
   if (winner !== undefined) {
-    const crdt = mergeFields(a, b);
+    const crdt = withFields(winner.version.crdt, mergeFields(a, b));
     return {
       winner: winner.version.crdt === crdt ? winner : { ...winner, version: { ...winner.version, crdt } },
       seen,
@@ -116,13 +117,14 @@ export function mergeStates<R>(
 }
 
 function mergeFields<R>(a: KeyState<R>, b: KeyState<R>): CrdtState {
-  if (a.winner === null) return b.winner?.version.crdt ?? null;
-  if (b.winner === null) return a.winner.version.crdt;
-  return mergeCrdt(
-    { crdt: a.winner.version.crdt, seen: a.seen },
-    { crdt: b.winner.version.crdt, seen: b.seen },
-  );
+  const fieldsOf = ({ winner }: KeyState<R>): CrdtState => withoutColumns(winner?.version.crdt ?? null);
+  if (a.winner === null || b.winner === null) return fieldsOf(a.winner === null ? b : a);
+  return mergeCrdt({ crdt: fieldsOf(a), seen: a.seen }, { crdt: fieldsOf(b), seen: b.seen });
 }
+
+/** What a version says about its columns belongs to its row, and is not merged here. */
+const withFields = (own: CrdtState, fields: CrdtState): CrdtState =>
+  withoutColumns(own) === fields ? own : withColumns(fields, storedColumns(own));
 
 interface Merged<R> {
   /** The writes of both sides, including those that are gone after the merge. */
@@ -215,7 +217,8 @@ function repeated<R>(
   theirs: readonly Stamped<R>[],
   requests: KnownRequests,
 ): boolean {
-  if (one.request === null) return false;
+  // It may also contain increments and columns of earlier writes, which the other try has not seen.
+  if (one.request === null || ownColumns(one) !== undefined) return false;
   const greater = (other: Stamped<R>): boolean =>
     other.version.request === one.request && compareWrites(other.version, one) > 0;
   return (
@@ -248,8 +251,11 @@ export function conflictKind(winner: Version, loser: Version): ConflictKind {
  * have also seen everything that was purged, of any key.
  */
 function haveCommonPast(a: Version, b: Version): boolean {
-  if (a.crdt === null || b.crdt === null) return Object.keys(a.clock).some((node) => node in b.clock);
+  if (withoutColumns(a.crdt) === null || withoutColumns(b.crdt) === null)
+    return Object.keys(a.clock).some((node) => node in b.clock);
   return [a, b].some(({ crdt }) =>
-    Object.keys(livesOf(crdt)).some((life) => covers(a.clock, dotOf(life)) && covers(b.clock, dotOf(life))),
+    Object.keys(livesOf(withoutColumns(crdt))).some(
+      (life) => covers(a.clock, dotOf(life)) && covers(b.clock, dotOf(life)),
+    ),
   );
 }

@@ -18,6 +18,7 @@ import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
 import type { TargetTable } from '../apply/target/target-table.ts';
 import { keyValuesSql, loadableTable, loadStates } from './load.pg.ts';
+import { hasFieldsSql } from '../../model/columns/state.ts';
 
 export interface FillOptions {
   readonly from: pg.Client;
@@ -177,7 +178,7 @@ class Pages {
     const keyed = inVersions(this.#table);
     const collection = quoteText(this.#table.collection);
     const records = `select from pgquorum.conflict c where c.collection = ${collection}`;
-    const isLeft = `v.crdt is not null or ${taken.length === 0 ? 'false' : this.#isAmongSql(taken)}
+    const isLeft = `${hasFieldsSql} or ${taken.length === 0 ? 'false' : this.#isAmongSql(taken)}
       or (exists (${records}) and exists (${records} and c.key = ${keyTextSql(keyed, 'v.')} offset 0))`;
     const { rows } = await this.#options.from.query<Survey>(
       `select count(*)::int as keys, count(*) filter (where not v.deleted)::int as rows,

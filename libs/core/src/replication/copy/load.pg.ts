@@ -50,7 +50,7 @@ export interface Load {
 /** As for a merge: users and lanes come first. */
 const settings = { lock_timeout: 300, 'pgquorum.apply': 'on', synchronous_commit: 'on' };
 
-const versionColumns = 'rank, epoch, hlc, origin, counter, clock, seen, deleted, shard, request';
+const versionColumns = 'rank, epoch, hlc, origin, counter, clock, seen, deleted, shard, request, crdt';
 
 /** Returns null unless the table has exactly the columns of the source, and takes their bytes as they are. */
 export async function loadableTable(

@@ -46,6 +46,7 @@ import { catchUp } from '../apply/schema/catch-up.pg.ts';
 import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
 import { MissedCollections, ofCollection } from './missed-collections.pg.ts';
 import { rangesToCopy } from './prepare-edge.ts';
+import { hasFieldsSql } from '../../model/columns/state.ts';
 
 export interface CopierOptions {
   readonly cluster: string;
@@ -324,7 +325,7 @@ async function republishFormer(client: pg.Client, signal: AbortSignal): Promise<
       // Operations on CRDT fields do not change a version's origin, so all versions with such fields are published.
       const out = await client.query(
         `with l as materialized (select ${keys} from ${version} v where v.shard = $1 and v.applied
-          and (v.origin = any($2::smallint[]) or v.crdt is not null) order by ${keys} for update)
+          and (v.origin = any($2::smallint[]) or ${hasFieldsSql}) order by ${keys} for update)
          update ${version} v set applied = false from l where ${same}`,
         [shard, former],
       );

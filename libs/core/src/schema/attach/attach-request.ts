@@ -139,9 +139,7 @@ export function parseDetach(request: z.output<typeof detachRequest>): DetachRequ
   return { losers: losers === undefined ? null : parseTableName(losers, 'losers'), waitMs, force };
 }
 
-/**
- * In an attached table, whole rows win or lose. Single fields are merged only in collections that pgquorum has created.
- */
+/** CRDT fields and resolvers are only for collections that pgquorum has created. */
 export function checkAttachedRules({ strategy }: ConflictRules): void {
   if (strategy !== 'lww' && strategy !== 'vector-clock')
     throw notSupported(

@@ -53,6 +53,7 @@ import { wantedIndexes } from '../indexes/wanted.ts';
 import { isSame, rowsDiffer, type RowReport } from './row-report.ts';
 import { createLikeStatements, isVectorIndex, notCreatable, vectorIndexesIn } from '../tables/table-ddl.ts';
 import { sessionRole } from '../../postgres/rights.pg.ts';
+import { checkMerged } from '../tables/merged-columns.pg.ts';
 
 export interface TableToAttach {
   /** The name of the collection. */
@@ -210,6 +211,7 @@ async function inspect(
     client.query<ChangedTable>('select t.* from pgquorum.changed_table t where t.collection = $1', [name]),
     sessionRole(client),
     inspectTable(client, node.name, request.table),
+    checkMerged(client, request.table, request.conflicts),
   ]);
   return { client, node, existing, changed: rows[0] ?? null, inspected, role };
 }

@@ -31,6 +31,7 @@ import { drain } from '../../replication/drain/drain.ts';
 import { logsOf, reachedOn } from '../../replication/drain/log-replica.pg.ts';
 import { placeWaitTriggers } from './place.pg.ts';
 import { refused, SchemaCluster } from './switch.pg.ts';
+import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
 
 export interface QuietOptions {
   /** Nodes that may be down. Writes that only they have may not fit the schema afterwards. */
@@ -152,6 +153,7 @@ async function endQuiet(
   };
   const ended = await ifUp(given.origin, async (origin) => {
     await origin.client.query('select pgquorum.end_permit($1)', [id]);
+    await renewTriggers(origin.client); // the migration may have called pgquorum.set_merge
     return { origin, keyless: await readKeyless(origin, schemaChangesOf(topology)!.schemas) };
   });
   if (ended === null) return { stillClosed: peers.map(({ name }) => name), keyless: [] };
@@ -405,8 +407,11 @@ export async function endAbandonedQuiet(self: NodeSession, sessions: Sessions<No
 }
 
 /** A permit stays while a schema change is under way. */
-const endPermits = (client: pg.Client): Promise<unknown> =>
-  client.query(
+async function endPermits(client: pg.Client): Promise<void> {
+  const { rowCount } = await client.query(
     `select pgquorum.end_permit(q.id) from pgquorum.quiet q where case when q.state <> 'closed' and ${isAbandonedSql}
       then pg_try_advisory_xact_lock(${locks.collections}) end`,
   );
+  // The migration may have called pgquorum.set_merge.
+  if (rowCount !== 0) await renewTriggers(client);
+}

@@ -13,7 +13,12 @@ import { edgesFor, openEdges } from '../../cluster/edges/edges.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isConnectionError, isKind, isLockConflict } from '../../postgres/classify.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
-import { type CollectionDefinition, sameDefinition, ownTable } from '../../collections/definition.ts';
+import {
+  type CollectionDefinition,
+  sameDefinition,
+  ownTable,
+  tableNameOf,
+} from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions, type Lender, type Session } from '../../postgres/sessions.pg.ts';
 import type { TableName } from '../../postgres/identifier.ts';
@@ -54,6 +59,7 @@ import {
 import { runAll } from '../tables/own-tables.pg.ts';
 import { cannotWrite, readUnwritable } from '../../postgres/unwritable.pg.ts';
 import { answerTimeoutMs, spreadTimeoutMs } from '../../postgres/timeouts.ts';
+import { checkMerged } from '../tables/merged-columns.pg.ts';
 
 export interface CollectionRequest {
   readonly nodes: readonly NodeAddress[];
@@ -114,6 +120,7 @@ export function changeCollection(options: ChangeOptions): Promise<void> {
       if (definition.writes === 'leased' && definition.attached !== undefined)
         await refuseLeasedPartitions(client, options.name);
       await options.check?.(client, definition);
+      await checkMerged(client, tableNameOf(change.live.table), definition.conflicts);
     });
     const getsMap = before.replicationFactor === undefined && definition.replicationFactor !== undefined;
     const replicas = getsMap && { replicas: options.order?.(definition) ?? [] };

@@ -14,8 +14,10 @@ import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { isAboutValues } from './nodes.pg.ts';
 import { checkShapes, refused, type TableShape } from './rules.ts';
 import { parseDdl, sqlOf, type DdlStatement, type RelationName } from './statement.ts';
+import { whyNotMerged } from '../tables/merged-columns.pg.ts';
 
 const copy = 'pg_temp.pgquorum_ddl';
+const copyName = { schema: 'pg_temp', name: 'pgquorum_ddl' };
 
 const shapeSql = `select coalesce(${describeTableSql(`'${copy}'::regclass`, declaredFacts)}, '[]') as columns,
   (select coalesce(jsonb_agg(pg_get_constraintdef(c.oid) order by 1), '[]') from pg_constraint c
@@ -53,13 +55,15 @@ async function tryOnCopy(
   await dryRun(client, async () => {
     await client.query(`create temporary table pgquorum_ddl (like ${table} including all) on commit drop`);
     const before = await readShape(client);
-    await run(client, sqlOf(statement, { schema: 'pg_temp', name: 'pgquorum_ddl' }));
+    await run(client, sqlOf(statement, copyName));
     checkShapes(
       before,
       await readShape(client),
       collection,
       statement.kind === 'alter' ? statement.converted : [],
     );
+    const reason = await whyNotMerged(client, copyName, collection.definition.conflicts);
+    if (reason !== null) throw refused(`${reason}; first change the counters or groups of the collection`);
   });
 }
 

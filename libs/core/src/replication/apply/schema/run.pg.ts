@@ -11,6 +11,7 @@ import { hasCondition, problemText } from '../../../postgres/sqlstate.ts';
 import { attempt, begin } from '../../../postgres/transaction.pg.ts';
 import { ApplySession, type SessionOptions } from '../target/session.pg.ts';
 import { findStatement, type StatementPlace } from './statement.ts';
+import { replaceTriggerFunctions } from '../../../collections/renew-triggers.pg.ts';
 
 /** The columns of pgquorum.schema_change that are read here. The others are passed on. */
 export interface SchemaChangeRow extends StatementPlace {
@@ -19,7 +20,10 @@ export interface SchemaChangeRow extends StatementPlace {
   readonly node: string;
   readonly fingerprint: Readonly<Record<string, string | null>>;
   readonly signature: string;
+  readonly collections: readonly { readonly name: string }[];
 }
+
+const setMergeTag = 'SET MERGE';
 
 export function parseSchemaChange(json: string): SchemaChangeRow {
   const row = JSON.parse(json) as SchemaChangeRow;
@@ -83,6 +87,7 @@ export async function runSchemaChange(session: ApplySession, change: SchemaChang
       await run();
       await client.query('set constraints all deferred');
     }
+    if (change.tag === setMergeTag) await replaceTriggerFunctions(client, change.collections[0]!.name);
     await client.query(plansSql('off'));
   } catch (cause) {
     if (isConnectionError(cause)) throw cause;
@@ -94,7 +99,7 @@ export async function runSchemaChange(session: ApplySession, change: SchemaChang
 }
 
 async function statementOf(client: pg.Client, change: SchemaChangeRow): Promise<string | null> {
-  if (change.tag === 'SETVAL') return null; // see pgquorum.send_sequences
+  if (['SETVAL', setMergeTag].includes(change.tag)) return null; // see pgquorum.send_sequences and set_merge
   const { rows } = await client.query<{ statement: string | null }>(
     'select r.statement from pgquorum.replaced_statement r where r.number = $1',
     [change.number],

@@ -5,6 +5,8 @@ export interface ApplyCounts {
   written: number;
   skipped: number;
   conflicts: number;
+  /** How many of the written rows were merged from concurrent ones. Absent: none. */
+  merged?: number;
   /** One entry per conflict. */
   readonly found: { readonly collection: string; readonly kind: string }[];
   /** Rows that were deleted without firing the triggers. No data was lost. */

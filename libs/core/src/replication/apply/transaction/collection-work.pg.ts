@@ -48,6 +48,7 @@ import * as sql from './statements.ts';
 import { holdingSql, keyOrderSql } from './statements.ts';
 import { writeTogether } from './together.pg.ts';
 import { writeVersions } from './version-writes.pg.ts';
+import { completeMerges } from './merges.pg.ts';
 
 /** Decides what to write in all collections of a transaction. Throws RowsNeeded if changes lack their rows. */
 export async function prepareAll(works: readonly CollectionWork[], counts: ApplyCounts): Promise<void> {
@@ -178,8 +179,9 @@ export class CollectionWork {
       const horizon = copied ? noHorizon : (this.local.horizons.get(work.shard) ?? noHorizon);
       const requests = this.local.requests.get(text) ?? noRequests;
       const present = this.local.present.has(text);
-      const { plan, rows, needed } = planWrites({ state, present, requests, horizon, copying }, work.writes);
-      if (!isNothing(plan) || needed.length > 0) planned.push({ work, local, plan, rows, needed, horizon });
+      const { merging } = this.local;
+      const one = planWrites({ state, present, requests, horizon, copying, merging }, work.writes);
+      if (!isNothing(one.plan) || one.needed.length > 0) planned.push({ ...one, work, local, horizon });
     }
     return this.order === null ? planned : inOrder(this.order, planned, ({ work }) => work.key);
   }
@@ -198,8 +200,9 @@ export class CollectionWork {
       (await this.local.readRequestClocks(undone.map(({ work }) => keyText(work.key))))
     )
       planned = this.plan();
-    this.writing = { planned, winners: planned.filter((one) => one.plan.winner !== null), records: [] };
     const needed = planned.flatMap((one) => one.needed);
+    if (needed.length === 0) planned = await completeMerges(this.statements, planned);
+    this.writing = { planned, winners: planned.filter((one) => one.plan.winner !== null), records: [] };
     if (!needed.some(({ baseUnseen }) => baseUnseen) || !(await this.local.isBeingCopied())) return needed;
     return needed.map(({ change }) => ({ change, baseUnseen: false }));
   }
@@ -217,6 +220,7 @@ export class CollectionWork {
     await this.fillRows(planned, { keeping: !needsWholeRows && !this.lacking.any });
     counts.vanished += this.local.vanished;
     counts.written += winners.length;
+    for (const { isOwn } of winners) if (isOwn) counts.merged = (counts.merged ?? 0) + 1;
     counts.skipped += this.passedCount + this.keys.size - winners.length;
     await this.lacking.check(winners);
     const { session, table } = this.statements;
@@ -352,6 +356,7 @@ export class CollectionWork {
    */
   send(sent: Promise<unknown>[]): boolean {
     const { planned, winners, records } = this.writing;
+    if (this.isPublished) sent.push(this.statements.session.publish());
     if (this.freeing !== null) this.free(this.freeing, sent);
     if (this.writes !== 'together') this.watch('write', sent, () => this.writeRows(winners, sent));
     this.checkDeferrable(sent);
@@ -361,7 +366,7 @@ export class CollectionWork {
     // Some records are published: see upsertConflictsSql.
     if (records.some(({ kind }) => kind === 'returned' || this.statements.table.keepsSiblings))
       sent.push(this.statements.session.publish());
-    const merged = mostAdvanced([...records, ...this.conflictChanges.map((change) => change.record)]);
+    const merged = mostAdvanced([...records, ...this.received]);
     if (merged.length > 0)
       sent.push(
         this.statements.run('conflicts', sql.upsertConflictsSql(this.statements.table), [
@@ -373,6 +378,25 @@ export class CollectionWork {
     this.supersede(planned, sent);
     this.rememberRequests(planned, sent);
     return !this.local.userTriggers && !this.local.acting;
+  }
+
+  /** Whether the other nodes must get a merged row, or the state of a record that they cannot find themselves. */
+  private get isPublished(): boolean {
+    return (
+      this.local.merging !== null &&
+      this.writing.planned.some(
+        ({ isOwn, plan }) => isOwn ?? plan.newLosers.length + plan.superseded.length > 0,
+      )
+    );
+  }
+
+  /** The records that other nodes have sent. Where columns merge, those of whole states take no part in the plan. */
+  private get received(): ConflictRecord[] {
+    const planned = this.local.merging === null ? [] : [...this.keys.values()];
+    return [
+      ...this.conflictChanges.map(({ record }) => record),
+      ...planned.flatMap(({ writes }) => writes.flatMap(({ losers }) => losers)),
+    ];
   }
 
   /**
@@ -456,6 +480,7 @@ export class CollectionWork {
       const idsOf = (dots: readonly Dot[]): string[] =>
         (this.local.openLosers.get(keyText(work.key)) ?? [])
           .filter((record) => dots.some((dot) => sameDot(dot, record.loser.dot)))
+          .filter(({ kind }) => kind !== 'clash' || this.local.merging === null)
           .map((record) => record.id);
       const withdrawn = idsOf(plan.withdrawn);
       if (withdrawn.length > 0)
@@ -463,13 +488,11 @@ export class CollectionWork {
       const ids = idsOf(plan.superseded);
       if (ids.length === 0) continue;
       const by = plan.winner?.version ?? local!.version;
-      sent.push(
-        this.statements.session.run('supersede', sql.supersedeSql, [
-          uuidArray(ids),
-          String(by.hlc),
-          by.dot.origin,
-        ]),
-      );
+      const [name, text] =
+        this.local.merging === null
+          ? ['supersede', sql.supersedeSql]
+          : ['supersede merged', sql.supersedeMergedSql];
+      sent.push(this.statements.session.run(name, text, [uuidArray(ids), String(by.hlc), by.dot.origin]));
     }
   }
 

@@ -24,6 +24,7 @@ import type { TargetColumn, TargetTable } from '../target/target-table.ts';
 import type { Chain } from './flight-plan.ts';
 import { isKeptApart, requestsOf } from './key-work.ts';
 import { collateOf, lockRowsSql, lockRowsToDeleteSql } from './statements.ts';
+import { hasFieldsSql } from '../../../model/columns/state.ts';
 
 export interface FlightStatement {
   /** Statements of one table have the same text if they have the same shape. */
@@ -213,6 +214,7 @@ const chainFields: readonly Field<Chain>[] = [
   field('counter', int8, ({ version }) => version.dot.counter),
   field('clock', jsonb, ({ version }) => version.clock as object),
   field('request', uuid, ({ version }) => version.request),
+  field('crdt', jsonb, ({ version }) => version.crdt as object | null),
   field('shard', int4, ({ shard }) => shard),
   field('write', int2, ({ write }) => writeNumbers[write] as number),
   field('base_origin', int2, ({ base }) => base && (base.origin as number)),
@@ -319,7 +321,7 @@ function batchChecks(table: TargetTable, chains: readonly Chain[], given: Parame
   };
 }
 
-const versionColumns = ['rank', 'epoch', 'hlc', 'origin', 'counter', 'clock', 'deleted', 'request'];
+const versionColumns = ['rank', 'epoch', 'hlc', 'origin', 'counter', 'clock', 'deleted', 'request', 'crdt'];
 const count = (of: string): string => `(select count(*) from ${of})`;
 const raced = 'another session has written a key meanwhile';
 
@@ -361,7 +363,7 @@ class WriteParts {
         when exists (select from ${relationOf(table)} t where ${this.#match('t')} offset 0)
           <> coalesce(not v.deleted, false) then ${refuse(table, 'a row does not agree with its version')}
         when v.seen is not null then ${refuse(table, 'a key has seen concurrent writes')}
-        when v.crdt is not null then ${refuse(table, 'a key has CRDT fields')}
+        when ${hasFieldsSql} then ${refuse(table, 'a key has CRDT fields')}
         when v.origin is null and u.base_origin is null then ${Step.add}
         when v.origin = u.origin and v.counter = u.counter then ${Step.known}
         when (v.origin = u.base_origin and v.counter = u.base_counter) or (${isEarlier}) then case
@@ -417,7 +419,7 @@ class WriteParts {
     const wanted = `u.step >= ${Step.replace} and u.read_origin is not null`;
     this.#parts.push(`replaced as (update ${versionTable(this.#table)} v
       set ${versionColumns.map((name) => `${name} = u.${name}`).join(', ')}, applied = true from u
-      where ${wanted} and ${this.#match('v')} and v.seen is null and v.crdt is null
+      where ${wanted} and ${this.#match('v')} and v.seen is null and not ${hasFieldsSql}
       and array[v.origin, v.counter] in (array[u.read_origin, u.read_counter], array[u.origin, u.counter])
       returning 1)`);
     this.#branches.push(

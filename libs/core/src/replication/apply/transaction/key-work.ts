@@ -8,6 +8,7 @@ import { isKeyedRequest } from '../../../model/versioning/request-id.ts';
 import type { Version } from '../../../model/versioning/version.ts';
 import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import type { WritesPlan } from './plan-writes.ts';
+import { withoutColumns } from '../../../model/columns/state.ts';
 
 export interface KeyWork {
   readonly key: readonly string[];
@@ -25,6 +26,8 @@ export interface Planned extends WritesPlan {
   readonly work: KeyWork;
   readonly local: LocalVersion | undefined;
   readonly horizon: PurgeHorizon;
+  /** The winner is a merge that this node has made, so it is published. */
+  readonly isOwn?: true;
 }
 
 /**
@@ -54,7 +57,7 @@ const rememberedOf = ({ request, dot, hlc, clock, crdt }: Version): RememberedRe
   request: request!,
   dot,
   hlc,
-  ...(crdt === null ? {} : { clock }),
+  ...(withoutColumns(crdt) === null ? {} : { clock }),
 });
 
 /** Keeps one record per id, the one with the most advanced state: one SQL statement cannot affect a row twice. */

@@ -22,6 +22,9 @@ import { ConcurrentLocalWrite, UnversionedRows } from '../target/outcomes.ts';
 import { type ApplySession } from '../target/session.pg.ts';
 import { requestsOf, type KeyWork, type LocalVersion } from './key-work.ts';
 import * as sql from './statements.ts';
+import { mergeRulesOf, type ConflictRules } from '../../../collections/conflict-rules.ts';
+import type { TargetTable } from '../target/target-table.ts';
+import type { Merging } from './plan-merge.ts';
 
 interface RequestRow {
   key: string;
@@ -40,6 +43,7 @@ type TableState = [
   losers: readonly ConflictJson[] | null,
   horizons: readonly HorizonRow[] | null,
   epoch: string,
+  merging: [rules: ConflictRules, ties: string[][]] | null,
 ];
 
 export class LocalStates {
@@ -53,6 +57,8 @@ export class LocalStates {
   userTriggers = false;
   /** Whether foreign keys would act on rows that refer to these. */
   acting = false;
+  /** Null unless the table has counters or merged columns. */
+  merging: Merging | null = null;
   private readonly statements: CollectionStatements;
   /** The roles of this node for the shards of the batch. They cannot change before the transaction ends. */
   roles: ReadonlyMap<number, ShardRole> = new Map();
@@ -78,13 +84,14 @@ export class LocalStates {
       this.readTableState([...keys.keys()], places),
     ]);
     this.updateRoles(places, shards.rows);
-    const [columnsMark, userTriggers, acting, losers, horizonRows, epoch] = readTableState;
+    const [columnsMark, userTriggers, acting, losers, horizonRows, epoch, merging] = readTableState;
     if (columnsMark !== table.columnsMark) {
       session.catalog.forget(table.collection);
       throw new ConcurrentLocalWrite(`the columns of table ${table.schema}.${table.table} have changed`);
     }
     this.userTriggers = userTriggers;
     this.acting = acting;
+    this.merging = merging && mergingOf(table, ...merging);
     const width = table.key.length;
     for (const row of rows.rows) this.present.add(keyText(row as string[]));
     for (const row of versions.rows)
@@ -253,6 +260,18 @@ export class LocalStates {
     return works.filter((work) => !harmless.includes(work)).map((work) => work.key);
   }
 }
+
+const mergingOf = (
+  { columns, key, updatedAt }: TargetTable,
+  rules: ConflictRules,
+  ties: string[][],
+): Merging => ({
+  rules: mergeRulesOf(rules, { ties, updatedAt })!,
+  columns: columns.flatMap(({ name, generated }) =>
+    generated || key.some((one) => one.name === name) ? [] : name,
+  ),
+  keepsSiblings: rules.strategy === 'vector-clock',
+});
 
 function push<V>(map: Map<string, V[]>, key: string, value: V): void {
   const list = map.get(key);

@@ -10,7 +10,7 @@ import {
   type WriteChange,
 } from '../../../model/changes/change.ts';
 import { hlcFromMs } from '../../../model/clocks/hlc.ts';
-import { conflictId } from '../../../model/changes/conflict-record.ts';
+import { conflictId, decisionOf } from '../../../model/changes/conflict-record.ts';
 import type { Stamped } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../../model/versioning/version.ts';
@@ -22,6 +22,7 @@ import type { ApplySession } from '../target/session.pg.ts';
 import { incomingJsonSql, localJsonSql, rowJsonSql } from './statements.ts';
 import { matchColumns, valuesFor } from '../target/target.pg.ts';
 import type { TargetColumn, TargetTable } from '../target/target-table.ts';
+import { ownColumns } from '../../../model/columns/state.ts';
 
 /** Rows as JSON. `local`: rows of this node, by key. `incoming`: rows that came with the changes. */
 interface Rows {
@@ -150,6 +151,7 @@ export class LoserRows {
   private record(work: Losing['work'], plan: KeyPlan, one: NewLoser, row: string | null): ConflictRecord {
     const { version } = one.loser;
     const superseded = plan.superseded.some((dot) => sameDot(dot, version.dot));
+    const lost = ownColumns(version)?.lost;
     return {
       id: conflictId(this.table.collection, keyText(work.key), version.dot),
       collection: this.table.collection,
@@ -162,8 +164,7 @@ export class LoserRows {
       state: superseded ? 'superseded' : 'open',
       stateHlc: one.winner.hlc,
       stateOrigin: one.winner.dot.origin,
-      decidedBy: 'lww',
-      reason: `${dotText(one.winner.dot)} is greater by rank, epoch, time, node and counter`,
+      ...decisionOf(one.winner.dot, lost),
     };
   }
 

@@ -10,6 +10,9 @@ import type { KeyState, KnownRequests } from '../../../model/versioning/merge.ts
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { NeededRow } from '../target/outcomes.ts';
 import { planKey, type KeyPlan, type ReceivedState, type RowSource } from './plan.ts';
+import { columnsOf, stampIn } from '../../../model/columns/state.ts';
+import type { Version } from '../../../model/versioning/version.ts';
+import { planMerge, type Merging, type PendingMerge } from './plan-merge.ts';
 
 export interface StoredKey {
   readonly state: KeyState<RowSource>;
@@ -19,6 +22,8 @@ export interface StoredKey {
   readonly horizon: PurgeHorizon;
   /** Whether the shard is being copied to this node. */
   readonly copying: boolean;
+  /** Set if the table has counters or merged columns. */
+  readonly merging?: Merging | null;
 }
 
 export interface WritesPlan {
@@ -30,16 +35,18 @@ export interface WritesPlan {
   readonly rows: readonly (RowDelta | null)[];
   /** If this is not empty, the plan must not be executed. */
   readonly needed: readonly NeededRow[];
+  /** If set, `withMerge` must complete the plan. */
+  readonly merge?: PendingMerge;
 }
 
 export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): WritesPlan {
-  const { state, requests, horizon } = stored;
+  const { state, requests, horizon, merging } = stored;
+  const planOf = (received: readonly ReceivedState[]): Pick<WritesPlan, 'plan' | 'merge'> =>
+    merging
+      ? planMerge({ ...stored, merging }, received)
+      : { plan: planKey(state, received, requests, horizon) };
   if (!writes.some(lacksRow))
-    return {
-      plan: planKey(state, writes.map(receivedOf), requests, horizon),
-      rows: writes.map(({ row }) => row),
-      needed: [],
-    };
+    return { ...planOf(writes.map(receivedOf)), rows: writes.map(({ row }) => row), needed: [] };
   const { steps, rows } = followBases(stored, writes);
   const isOpen = (at: number): boolean => steps[at] === 'wait' || steps[at] === 'fetch';
   // The `seen` of an operation covers losers that it does not carry. Merged too early, it would hide them for good.
@@ -50,12 +57,13 @@ export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): W
   const received = writes.flatMap((write, at) =>
     isPurged(at) || isEarly(at) ? [] : [receivedOf(write, at)],
   );
-  const plan = planKey(state, received, requests, horizon);
-  const unknown = [plan.winner, ...plan.newLosers.map(({ loser }) => loser), ...plan.returned].flatMap(
-    (one) =>
-      one?.row.kind === 'incoming' && !one.version.deleted && rows[one.row.at] === null ? [one.row.at] : [],
+  const planned = planOf(received);
+  const { plan, merge } = planned;
+  const losers = plan.newLosers.map(({ loser }) => loser);
+  const unknown = [plan.winner, ...losers, ...plan.returned, ...(merge?.versions ?? [])].flatMap((one) =>
+    one?.row.kind === 'incoming' && !one.version.deleted && rows[one.row.at] === null ? [one.row.at] : [],
   );
-  if (unknown.length === 0 && !writes.some((_, at) => isEarly(at))) return { plan, rows, needed: [] };
+  if (unknown.length === 0 && !writes.some((_, at) => isEarly(at))) return { ...planned, rows, needed: [] };
   const needed = writes.flatMap((change, at) =>
     isOpen(at) || unknown.includes(at) ? [{ change, baseUnseen: steps[at] === 'wait' }] : [],
   );
@@ -64,7 +72,7 @@ export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): W
 
 /** Takes the writes in order. The base of each may be the local winner, or an earlier one of these writes. */
 function followBases(
-  { state, present, horizon, copying }: StoredKey,
+  { state, present, horizon, copying, merging }: StoredKey,
   writes: readonly WriteChange[],
 ): { steps: (DeltaStep | null)[]; rows: (RowDelta | null)[] } {
   const winner = state.winner?.version;
@@ -84,6 +92,14 @@ function followBases(
       if (row !== null) step = 'keep';
       else if (steps[before] === 'wait') step = 'wait';
     }
+    if (
+      merging &&
+      live &&
+      delta &&
+      (step === 'fetch' || step === 'wait') &&
+      hasLeftOut(winner!, version, delta)
+    )
+      [step, row] = ['keep', delta];
     if (step !== 'skip') {
       if (base?.seen === undefined) places.set(dotText(version.dot), at);
       if (base?.seen === undefined || step === 'keep') seen = join(seen, write.seen ?? version.clock);
@@ -92,6 +108,14 @@ function followBases(
     rows.push(row);
   }
   return { steps, rows };
+}
+
+/** Whether the local row has the values that a delta has left out, because the same writes have set them. */
+function hasLeftOut(local: Version, incoming: Version, { table, values }: RowDelta): boolean {
+  const [ours, theirs] = [columnsOf(local), columnsOf(incoming)];
+  return table.columns.every(
+    ({ name }, at) => values[at] !== undefined || stampIn(ours, name) === stampIn(theirs, name),
+  );
 }
 
 const receivedOf = (write: WriteChange, at: number): ReceivedState => ({

@@ -20,6 +20,7 @@ import {
 import { admit, noHorizon, type PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { Version } from '../../../model/versioning/version.ts';
 import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
+import { withoutColumns } from '../../../model/columns/state.ts';
 
 /** Where to find the row of a version after the merge. */
 export type RowSource =
@@ -164,7 +165,7 @@ function planFast(state: KeyState<RowSource>, next: KeyState<RowSource>): KeySta
   if (state.winner === null) return Object.keys(state.seen).length === 0 ? next : null;
   const theirs = next.winner.version;
   // The two are identical only if both are null. Otherwise the CRDT fields need a full merge.
-  if (state.winner.version.crdt !== theirs.crdt) return null;
+  if (withoutColumns(state.winner.version.crdt) !== withoutColumns(theirs.crdt)) return null;
   if (covers(state.seen, theirs.dot)) {
     const seen = join(state.seen, next.seen);
     return seen === state.seen ? state : { ...state, seen };

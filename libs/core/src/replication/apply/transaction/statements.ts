@@ -20,11 +20,13 @@ import {
   conflictJsonSql,
   keepsSiblingsSql,
   outlastsWritesSql,
+  mergesSql,
 } from '../../../model/changes/conflict-record.ts';
 import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.ts';
 import { refuseCommitSql } from '../../../postgres/refusal.ts';
 import { epochSql } from '../../../collections/epoch.ts';
 import { missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
+import { confirmedSql } from '../../../changelog/wal/confirmed.pg.ts';
 
 const names = (count: number, prefix: string): string[] =>
   Array.from({ length: count }, (_, at) => `${prefix}${at}`);
@@ -86,6 +88,9 @@ function keyed(table: TargetTable, relation: string, alias: string): { from: str
   return { from: `${relation} ${alias} join ${key.from} on ${key.match(alias)}`, where: 'true' };
 }
 
+const relationSql = ({ schema, table }: TargetTable): string =>
+  `${quoteText(quoteTable({ schema, name: table }))}::regclass`;
+
 const triggersSql = (replicaRole: boolean, which: string): string =>
   `exists (select from pg_trigger g where ${which}
     and g.tgrelid = any (case r.relkind when 'p' then pgquorum.tree_of(r.oid) else array[r.oid] end)
@@ -102,8 +107,8 @@ const acting = `g.tgisinternal and g.tgfoid in (${actingFunctions.join(', ')})`;
 /**
  * Reads everything else that is needed for keys $2 of collection $1: whether the columns of the table have changed,
  * whether users' triggers or rules may change what is written, whether foreign keys act on referring rows, the open
- * losers, the purge horizons of shards $3, and the epoch. This is read every time, under the locks: a cached definition
- * could miss a new trigger.
+ * losers, the purge horizons of shards $3, the epoch, and how columns merge. This is read every time, under the locks:
+ * a cached definition could miss a new trigger.
  */
 const tableStateSql = (replicaRole: boolean) =>
   perTable(
@@ -115,8 +120,10 @@ const tableStateSql = (replicaRole: boolean) =>
       and c.key = any($2::text[]) and c.state = 'open'),
         (select json_agg(h) from (select h.shard, h.clock, h.hlc::text as hlc from pgquorum.horizon h
         where h.collection = $1 and h.shard = any($3::int[])) h),
-      ${epochSql('$1')}::text from pg_class r
-        where r.oid = ${quoteText(quoteTable({ schema: table.schema, name: table.table }))}::regclass`,
+      ${epochSql('$1')}::text,
+      (select jsonb_build_array(c.definition -> 'conflicts', pgquorum.planned_ties(${relationSql(table)}))
+        from pgquorum.collection c where c.name = $1 and ${mergesSql('c.definition')})
+      from pg_class r where r.oid = ${relationSql(table)}`,
   );
 export const tableStateAsReplicaSql = tableStateSql(true);
 export const tableStateAsOriginSql = tableStateSql(false);
@@ -422,6 +429,7 @@ const versionFields: readonly (readonly [string, string])[] = [
   ['deleted', 'boolean'],
   ['request', 'uuid'],
   ['crdt', 'jsonb'],
+  ['applied', 'boolean'],
 ];
 
 /**
@@ -445,7 +453,7 @@ export const updateVersionsSql = perTable((table) => {
   ];
   const match = hasGivenKeySql(inVersions(table), 'v');
   return allWritten(`update ${versionTable(table)} v
-    set ${versionFields.map(([name]) => `${name} = u.${name}`).join(', ')}, applied = true
+    set ${versionFields.map(([name]) => `${name} = u.${name}`).join(', ')}
     from unnest(${parameters(types)}) u(${fields.join(', ')})
     where ${match} and v.origin = u.read_origin and v.counter = u.read_counter
     and coalesce(v.seen, v.clock) = u.read_seen`);
@@ -457,9 +465,9 @@ export const insertVersionsSql = perTable((table) => {
   const fields = [...names(keys.length, 'k'), ...versionFields.map(([name]) => name), 'shard'];
   return allWritten(`insert into ${versionTable(table)}
     (${keyColumnsSql(inVersions(table))}, ${versionFields.map(([name]) => name).join(', ')},
-    shard, applied)
+    shard)
     select ${table.key.map((key, at) => `u.k${at}::${key.type}`).join(', ')},
-    ${versionFields.map(([name]) => `u.${name}`).join(', ')}, u.shard, true
+    ${versionFields.map(([name]) => `u.${name}`).join(', ')}, u.shard
     from unnest(${parameters(types)}) u(${fields.join(', ')})
     order by ${table.key.map((_, at) => `u.k${at}`).join(', ')} on conflict do nothing`);
 });
@@ -467,7 +475,7 @@ export const insertVersionsSql = perTable((table) => {
 /** New versions, in the text format of `copy`. */
 export const copyVersionsSql = (table: TargetTable): string =>
   `copy ${versionTable(table)} (${keyColumnsSql(inVersions(table))}, ` +
-  `${versionFields.map(([name]) => name).join(', ')}, shard, applied) from stdin`;
+  `${versionFields.map(([name]) => name).join(', ')}, shard) from stdin`;
 
 const conflictList = conflictColumns.join(', ');
 
@@ -506,6 +514,22 @@ export const upsertConflictsSql = (table: TargetTable): string =>
 
 export const supersedeSql = `update pgquorum.conflict c set state = 'superseded', state_hlc = $2, state_origin = $3,
   applied = true where c.id = any($1::uuid[]) and c.state = 'open' and not ${outlastsWritesSql('c')}`;
+
+/** Where columns merge, a record may reach a node after the write that closes it. So this is published. */
+export const supersedeMergedSql = `update pgquorum.conflict c set state = 'superseded', state_hlc = $2,
+  state_origin = $3, applied = false where c.id = any($1::uuid[]) and c.state = 'open'`;
+
+/**
+ * The number of this node, and $1 new counters above those in the clocks $2. A node that takes another number finds
+ * its unconfirmed writes by their time, so these get the present time at least. Other nodes may get a write as soon as
+ * it is visible, so the commit waits for the disk.
+ */
+export const drawSql = `with me as materialized (
+    select i.number, set_config('synchronous_commit', 'on', true),
+      case when ${confirmedSql} then 0 else pgquorum.now_hlc() end as floor,
+      pgquorum.advance_dot((select max((c ->> i.number::text)::bigint) from unnest($2::jsonb[]) c))
+    from (select * from pgquorum.identity limit 1) i, pgquorum.node n)
+  select me.number, me.floor::text, nextval('pgquorum.dot')::float8 as counter from me, generate_series(1, $1)`;
 
 export const withdrawSql = `delete from pgquorum.conflict c where c.id = any($1::uuid[]) and c.state = 'open'`;
 

@@ -51,7 +51,8 @@ export const firstVersionRows = (keys: readonly (KeyPlace & { readonly version: 
         version: one.version,
         clock: JSON.stringify(one.version.clock),
         seen: null,
-        crdt: null,
+        crdt: one.version.crdt && JSON.stringify(one.version.crdt),
+        applied: true,
       }),
     ),
   );
@@ -64,7 +65,10 @@ function copyVersions(statements: CollectionStatements, fresh: readonly Planned[
 type KeyPlace = Pick<KeyWork, 'key' | 'shard'>;
 
 /** The columns of copyVersionsSql. */
-const copyRow = ({ key, shard }: KeyPlace, { version, clock, seen, crdt }: ReturnType<typeof written>) => [
+const copyRow = (
+  { key, shard }: KeyPlace,
+  { version, clock, seen, crdt, applied }: ReturnType<typeof written>,
+) => [
   ...key,
   String(version.rank),
   String(version.epoch),
@@ -76,12 +80,12 @@ const copyRow = ({ key, shard }: KeyPlace, { version, clock, seen, crdt }: Retur
   version.deleted ? 't' : 'f',
   version.request,
   crdt,
+  applied ? 't' : 'f',
   String(shard),
-  't',
 ];
 
 /** The version to write, with its JSON parts as text. */
-function written({ local, plan }: Planned) {
+function written({ local, plan, isOwn }: Planned) {
   const version = plan.winner?.version ?? local!.version;
   const seen = plan.seen ?? local!.seen;
   const crdt = plan.crdt === undefined ? version.crdt : plan.crdt;
@@ -90,6 +94,7 @@ function written({ local, plan }: Planned) {
     clock: JSON.stringify(version.clock),
     seen: sameClock(seen, version.clock) ? null : JSON.stringify(seen),
     crdt: crdt === null ? null : JSON.stringify(crdt),
+    applied: isOwn !== true,
   };
 }
 
@@ -107,5 +112,6 @@ function versionArrays(statements: CollectionStatements, planned: readonly Plann
     boolArray(states.map(({ version }) => version.deleted)),
     uuidArray(states.map(({ version }) => version.request)),
     jsonbArray(states.map(({ crdt }) => crdt)),
+    boolArray(states.map(({ applied }) => applied)),
   ];
 }

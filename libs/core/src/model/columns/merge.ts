@@ -1,0 +1,190 @@
+/**
+ * Merges concurrent versions of a row column by column. Apply writes the result as an ordinary write of its node, which
+ * has seen all of them. So a version still names exactly one row, and the nodes converge as they do for any writes.
+ * Restores merge their dumps with the same function. It never looks at values. Pure.
+ *
+ * Every node that meets the versions merges them, so merged versions are concurrent too. That ends, because a merge is
+ * written only if a version has news: a write of a user that the other one does not contain. A merge adds no news.
+ */
+import { covers, join, type Clock } from '../clocks/clock.ts';
+import type { Dot } from '../clocks/dot.ts';
+import type { Version } from '../versioning/version.ts';
+import { addDecimals, isZero, negated } from './decimal.ts';
+import { changeOf, columnsOf, parseCellName, parseStamp, stampIn, withColumns } from './state.ts';
+import type { ColumnState, Stamp } from './state.ts';
+
+export interface MergeRules {
+  readonly counters: readonly string[];
+  /** Columns that change as one. Groups may overlap. `all`: the whole row does, except for what counters add. */
+  readonly groups: readonly (readonly string[])[] | 'all';
+  /** The column with the time of the last write. The later value wins, and that is no conflict. */
+  readonly updatedAt: string | null;
+}
+
+export interface Merge {
+  /** False if the first version has everything already. Then nothing is written, except for the conflicts. */
+  readonly isNew: boolean;
+  /** The index of the version from which the row stems. If that is a delete, so is the result. */
+  readonly from: number;
+  /** The index of the version that has the value of a column. For a column that is not listed, it is `from`. */
+  readonly sources: ReadonlyMap<string, number>;
+  /** For counters: what to add to the value of their source. */
+  readonly amounts: ReadonlyMap<string, string>;
+  readonly state: Omit<ColumnState, 'of'>;
+  /** By the index of the version: the columns that it has lost, or null if it has lost as a whole. */
+  readonly conflicts: ReadonlyMap<number, readonly string[] | null>;
+}
+
+/** One version, or several that are merged already. */
+type Side = Pick<Version, 'rank' | 'epoch' | 'deleted' | 'clock'> & Pick<Merge, 'from' | 'sources' | 'state'>;
+
+type Lose = (version: number, columns: readonly string[] | null) => void;
+
+/** `versions` are concurrent, and the greatest is the first. `columns` are those of the table, without its key. */
+export function mergeColumns(
+  versions: readonly Version[],
+  columns: readonly string[],
+  rules: MergeRules,
+): Merge {
+  const conflicts = new Map<number, readonly string[] | null>();
+  const lose: Lose = (at, lost) => {
+    const { request } = versions[at]!;
+    // Two tries of one request are one write.
+    if (request !== null && versions.some((one, other) => other !== at && one.request === request)) return;
+    const before = conflicts.get(at);
+    conflicts.set(at, lost === null || before === null ? null : [...new Set([...(before ?? []), ...lost])]);
+  };
+  const [first, ...others] = versions.map((version, from): Side => {
+    const { base, rivals, set, cells } = columnsOf(version);
+    return { ...version, state: { base, ...(rivals && { rivals }), set, cells }, from, sources: new Map() };
+  });
+  let merged = first!;
+  for (const other of others)
+    if (areRelated(merged, other, rules)) merged = mergePair(merged, other, { columns, rules, lose });
+    else if (!hasNews(other, merged.clock)) continue;
+    // The greater version only repeats what the other one has seen and replaced.
+    else if (!hasNews(merged, other.clock) && isSameRank(merged, other)) merged = other;
+    else lose(other.from, null);
+  const { from, sources, state } = merged;
+  return { isNew: merged !== first, from, sources, state, amounts: amountsOf(merged, versions), conflicts };
+}
+
+/** The version as its conflict record has it. */
+export const asLoser = (version: Version, lost: readonly string[] | null): Version =>
+  lost === null ? version : { ...version, crdt: withColumns(version.crdt, { ...columnsOf(version), lost }) };
+
+export const sourceIn = ({ sources, from }: Pick<Merge, 'sources' | 'from'>, column: string): number =>
+  sources.get(column) ?? from;
+
+const basesOf = ({ state }: Side): Stamp[] => [state.base, ...(state.rivals ?? [])];
+
+/** A later embedding model, or a later holder of a lease, wins with the whole row. */
+const isSameRank = (a: Side, b: Side): boolean => a.rank === b.rank && a.epoch === b.epoch;
+
+/** Whether both rows stem from one insert, or from concurrent inserts whose increments add up. */
+function areRelated(a: Side, b: Side, { counters }: MergeRules): boolean {
+  if (a.deleted || b.deleted || !isSameRank(a, b)) return false;
+  if (a.state.base === b.state.base) return true;
+  const isKnownOrNew = (one: Side, to: Side): boolean =>
+    basesOf(one).every((base) => basesOf(to).includes(base) || !covers(to.clock, parseStamp(base)));
+  return counters.length > 0 && isKnownOrNew(a, b) && isKnownOrNew(b, a);
+}
+
+function hasNews(side: Side, clock: Clock): boolean {
+  const { set, cells } = side.state;
+  const dots: Dot[] = [
+    ...[...basesOf(side), ...Object.values(set)].map(parseStamp),
+    ...Object.entries(cells).map(([name, [counter]]) => ({ origin: parseCellName(name).origin, counter })),
+  ];
+  return dots.some((dot) => !covers(clock, dot));
+}
+
+function compareStamps(first: Stamp, second: Stamp): number {
+  const [a, b] = [parseStamp(first), parseStamp(second)];
+  return Number(a.hlc - b.hlc) || a.origin - b.origin || a.counter - b.counter;
+}
+
+const lastOf = ({ state }: Side, group: readonly string[]): Stamp =>
+  group.map((column) => stampIn(state, column)).reduce((a, b) => (compareStamps(a, b) < 0 ? b : a));
+
+/** The columns whose values in `side` come from writes that `other` has not seen. */
+const newsIn = (group: readonly string[], side: Side, other: Side): string[] =>
+  group.filter((column) => {
+    const stamp = stampIn(side.state, column);
+    return stamp !== stampIn(other.state, column) && !covers(other.clock, parseStamp(stamp));
+  });
+
+interface Pairing {
+  readonly columns: readonly string[];
+  readonly rules: MergeRules;
+  readonly lose: Lose;
+}
+
+/** Returns `ours` itself if `theirs` has no news. */
+function mergePair(ours: Side, theirs: Side, { columns, rules, lose }: Pairing): Side {
+  const isSameBase = ours.state.base === theirs.state.base;
+  const taken: string[] = [];
+  let isNew = false;
+  for (const group of isSameBase ? groupsOf(columns, rules) : [columns]) {
+    if (newsIn(group, theirs, ours).length === 0) continue;
+    isNew = true;
+    const isTaken = compareStamps(lastOf(theirs, group), lastOf(ours, group)) > 0;
+    if (isTaken) taken.push(...group);
+    const [winner, loser] = isTaken ? [theirs, ours] : [ours, theirs];
+    const lost = newsIn(group, loser, winner).find((column) => column !== rules.updatedAt);
+    // Whoever restores the loser must not take back what was counted since.
+    const isCounted = (column: string): boolean =>
+      rules.counters.includes(column) && changeOf(loser.state, column) === undefined;
+    if (lost !== undefined)
+      lose(
+        sourceIn(loser, lost),
+        group.filter((column) => !isCounted(column)),
+      );
+  }
+  const cells = mergeCells(ours.state.cells, theirs.state.cells);
+  const bases = [...new Set([...basesOf(ours), ...basesOf(theirs)])];
+  if (!isNew && cells === ours.state.cells && bases.length === basesOf(ours).length) return ours;
+  const stem = isSameBase || taken.length === 0 ? ours : theirs;
+  const sideOf = (column: string): Side => (taken.includes(column) ? theirs : ours);
+  const stamps = columns.map((column) => [column, changeOf(sideOf(column).state, column)] as const);
+  const rivals = bases.filter((base) => base !== stem.state.base).toSorted();
+  return {
+    ...stem,
+    clock: join(ours.clock, theirs.clock),
+    sources: new Map(columns.map((column) => [column, sourceIn(sideOf(column), column)])),
+    state: {
+      base: stem.state.base,
+      ...(rivals.length > 0 && { rivals }),
+      set: Object.fromEntries(stamps.flatMap(([column, stamp]) => (stamp ? [[column, stamp]] : []))),
+      cells,
+    },
+  };
+}
+
+/** Each column is in exactly one of the returned groups. */
+function groupsOf(columns: readonly string[], { groups }: MergeRules): (readonly string[])[] {
+  if (groups === 'all') return [columns];
+  let joined = columns.map((column) => [column]);
+  for (const tied of groups) {
+    const isTied = (group: readonly string[]): boolean => group.some((column) => tied.includes(column));
+    joined = [joined.filter(isTied).flat(), ...joined.filter((group) => !isTied(group))];
+  }
+  return joined;
+}
+
+/** Only its node writes a cell, so the later one includes the earlier one. Returns `ours` if nothing is added. */
+function mergeCells(ours: ColumnState['cells'], theirs: ColumnState['cells']): ColumnState['cells'] {
+  const later = Object.entries(theirs).filter(([name, [counter]]) => counter > (ours[name]?.[0] ?? 0));
+  return later.length === 0 ? ours : { ...ours, ...Object.fromEntries(later) };
+}
+
+/** The value of a counter's source includes the cells of that version, and lacks the rest. */
+function amountsOf(merged: Side, versions: readonly Version[]): Map<string, string> {
+  const amounts = new Map<string, string>();
+  for (const [name, [, sum]] of Object.entries(merged.state.cells)) {
+    const { column } = parseCellName(name);
+    const had = columnsOf(versions[sourceIn(merged, column)]!).cells[name]?.[1] ?? '0';
+    amounts.set(column, addDecimals(amounts.get(column) ?? '0', addDecimals(sum, negated(had))));
+  }
+  return new Map([...amounts].filter(([, amount]) => !isZero(amount)));
+}

@@ -1,0 +1,109 @@
+/**
+ * What a version of a table with counters or merged columns says about its columns: which write last changed each of
+ * them, and how much each node has added to each counter. It is stored under the key `columns` in the column `crdt` of
+ * the version table. pgquorum.columns_after writes it, and `afterUpdate` is the same rule in TypeScript. Pure.
+ *
+ * The state holds no values. The start of a counter is the row's value minus its cells, so a row and its state cannot
+ * disagree. A state names its version. Whatever else makes a version leaves a state that names an older one, and so
+ * counts as a write of the whole row, like an insert.
+ */
+import { dotText, type Dot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
+import type { CrdtState } from '../crdt/state.ts';
+import { addDecimals } from './decimal.ts';
+
+/** A write, as `<origin>.<counter>.<hlc>`. */
+export type Stamp = string;
+
+/**
+ * What one node has added to one counter, and the counter of its last addition. While the start of the server is not
+ * confirmed, the earlier cell follows, so that a node that takes another number can move the difference there.
+ */
+export type Cell = readonly [counter: number, sum: string, ...before: (number | string)[]];
+
+export interface ColumnState {
+  /** The dot of the version that this describes. */
+  readonly of: string;
+  /** The write of the whole row from which this row stems. */
+  readonly base: Stamp;
+  /** Concurrent inserts that have lost against the base. Their increments count too. */
+  readonly rivals?: readonly Stamp[];
+  /** The columns that were changed since the base. */
+  readonly set: Readonly<Record<string, Stamp>>;
+  /** By `<dot of the base at that time> <node> <column>`. */
+  readonly cells: Readonly<Record<string, Cell>>;
+  /** Replication has made this version out of concurrent ones. */
+  readonly isMerged?: true;
+  /** Only in conflict records: the columns whose values have lost. */
+  readonly lost?: readonly string[];
+}
+
+/** The parts of a version that matter here. */
+interface Written {
+  readonly dot: Dot;
+  readonly hlc: HlcValue;
+  readonly crdt: CrdtState;
+}
+
+const stampOf = ({ dot, hlc }: Written): Stamp => `${dotText(dot)}.${hlc}`;
+
+export function parseStamp(stamp: Stamp): Dot & { readonly hlc: HlcValue } {
+  const [origin, counter, hlc] = stamp.split('.');
+  return { origin: Number(origin) as NodeNumber, counter: Number(counter), hlc: BigInt(hlc!) as HlcValue };
+}
+
+export function parseCellName(name: string): { origin: NodeNumber; column: string } {
+  const [, origin, column] = /^\S+ (\d+) (.*)$/s.exec(name)!;
+  return { origin: Number(origin) as NodeNumber, column: column! };
+}
+
+/** The stored state, whichever version it describes. */
+export const storedColumns = (crdt: unknown): ColumnState | undefined =>
+  (crdt as { readonly columns?: ColumnState } | null)?.columns;
+
+/** Undefined if the version has written the whole row. */
+export function ownColumns({ crdt, dot }: Written): ColumnState | undefined {
+  const state = storedColumns(crdt);
+  return state !== undefined && state.of === dotText(dot) ? state : undefined;
+}
+
+export const columnsOf = (version: Written): ColumnState =>
+  ownColumns(version) ?? { of: dotText(version.dot), base: stampOf(version), set: {}, cells: {} };
+
+/** Undefined if the column is unchanged since the base. */
+export const changeOf = ({ set }: Pick<ColumnState, 'set'>, column: string): Stamp | undefined =>
+  Object.hasOwn(set, column) ? set[column] : undefined;
+
+/** The write that gave the column its value. A counter also has what its cells add. */
+export const stampIn = (state: Pick<ColumnState, 'set' | 'base'>, column: string): Stamp =>
+  changeOf(state, column) ?? state.base;
+
+/** The rest of the column `crdt`: the state of the CRDT fields. */
+export function withoutColumns(crdt: CrdtState): CrdtState {
+  if (storedColumns(crdt) === undefined) return crdt;
+  const { columns: _, ...lives } = crdt!;
+  return Object.keys(lives).length === 0 ? null : lives;
+}
+
+/** SQL: whether the version `v` has a state of CRDT fields. */
+export const hasFieldsSql = `coalesce(v.crdt - 'columns' <> '{}', false)`;
+
+export const withColumns = (crdt: CrdtState, columns: ColumnState | undefined): CrdtState =>
+  columns === undefined ? crdt : ({ ...crdt, columns } as unknown as CrdtState);
+
+/** What an update has changed. `add` has the differences of the counters among these columns. */
+export interface ColumnChanges {
+  readonly set: readonly string[];
+  readonly add: Readonly<Record<string, string>>;
+}
+
+/** The state of the version `next`, which an update has made out of `before`. */
+export function afterUpdate(before: Written, next: Written, { set, add }: ColumnChanges): ColumnState {
+  const { isMerged: _, ...state } = columnsOf(before);
+  const [stamps, cells] = [{ ...state.set }, { ...state.cells }];
+  for (const column of set) {
+    const name = `${dotText(parseStamp(state.base))} ${next.dot.origin} ${column}`;
+    if (!Object.hasOwn(add, column)) stamps[column] = stampOf(next);
+    else cells[name] = [next.dot.counter, addDecimals(cells[name]?.[1] ?? '0', add[column]!)];
+  }
+  return { ...state, of: dotText(next.dot), set: stamps, cells };
+}

@@ -1,0 +1,68 @@
+/** Completes the merges that a batch has planned (plan-merge.ts). Call it while the rows are locked. */
+import type { RowDelta } from '../../../model/changes/change.ts';
+import type { HlcValue, NodeNumber } from '../../../model/clocks/dot.ts';
+import { jsonbArray } from '../../../postgres/binary-array.ts';
+import { settled } from '../../../postgres/settled.ts';
+import type { CollectionStatements } from '../target/collection-statements.pg.ts';
+import { ConcurrentLocalWrite } from '../target/outcomes.ts';
+import { completeRows } from './kept-values.pg.ts';
+import type { Planned } from './key-work.ts';
+import { chosenValues, withMerge } from './plan-merge.ts';
+import { drawSql } from './statements.ts';
+
+/** Adds each merge to the writes of its key. Returns the plans that have them as their winners. */
+export async function completeMerges(
+  statements: CollectionStatements,
+  planned: readonly Planned[],
+): Promise<Planned[]> {
+  const pending = planned.filter(({ merge }) => merge !== undefined);
+  if (pending.length === 0) return [...planned];
+  const [drawn, rows] = await settled([
+    statements.session.run<{ number: NodeNumber; floor: string; counter: number }>('draw', drawSql, [
+      pending.length,
+      jsonbArray(pending.map(({ merge }) => JSON.stringify(merge!.seen))),
+    ]),
+    rowsOf(statements, pending),
+  ]);
+  const completed = new Map(
+    pending.map((one, at): [Planned, Planned] => {
+      const { number: origin, floor, counter } = drawn.rows[at]!;
+      const { plan, write, row } = withMerge({ plan: one.plan, merge: one.merge! }, one.work.writes, {
+        row: rows[at]!,
+        dot: { origin, counter },
+        floor: BigInt(floor) as HlcValue,
+      });
+      one.work.writes.push(write);
+      return [one, { ...one, plan, rows: [...one.rows, row], isOwn: true }];
+    }),
+  );
+  return planned.map((one) => completed.get(one) ?? one);
+}
+
+/** Reads only those local values to which something is added. */
+async function rowsOf(
+  statements: CollectionStatements,
+  pending: readonly Planned[],
+): Promise<(RowDelta | null)[]> {
+  const chosen = pending.map(({ merge, rows, work: { key } }) => {
+    const row = chosenValues(merge!, rows);
+    const isWanted = (at: number): boolean =>
+      row!.values[at] === undefined && merge!.amounts.has(row!.table.columns[at]!.name);
+    const values = row?.values.map((_, at) => (isWanted(at) ? undefined : null)) ?? [];
+    return {
+      row,
+      isWanted,
+      question: values.includes(undefined) && { key, row: { table: row!.table, values } },
+    };
+  });
+  const found = await completeRows(
+    statements,
+    chosen.flatMap(({ question }) => question || []),
+  );
+  return chosen.map(({ row, isWanted, question }) => {
+    if (question === false) return row;
+    const local = found.get(question);
+    if (local === undefined) throw new ConcurrentLocalWrite('the row of a counter is gone');
+    return { ...local, values: row!.values.map((value, at) => (isWanted(at) ? local.values[at] : value)) };
+  });
+}

@@ -1,0 +1,182 @@
+/**
+ * Plans the changes of one key in a table with counters or merged columns (model/columns/merge.ts). If concurrent
+ * versions meet, the plan ends in a write of this node that has seen them all. The apply transaction and the simulation
+ * both run it. Pure.
+ *
+ * A merged write must not close the conflicts that it has found. So the records of such a table take no part in the
+ * merge of versions. They are published, and a write of a user that has seen the loser closes them.
+ */
+import { numericBytes, numericText } from '../../../changelog/encoding/json-value.ts';
+import type { ColumnImage, RowDelta, TableImage, WriteChange } from '../../../model/changes/change.ts';
+import { covers, type Clock } from '../../../model/clocks/clock.ts';
+import { dotText, sameDot, type Dot, type HlcValue } from '../../../model/clocks/dot.ts';
+import { addDecimals } from '../../../model/columns/decimal.ts';
+import {
+  asLoser,
+  mergeColumns,
+  sourceIn,
+  type Merge,
+  type MergeRules,
+} from '../../../model/columns/merge.ts';
+import { ownColumns, withColumns } from '../../../model/columns/state.ts';
+import {
+  conflictKind,
+  type KeyState,
+  type KnownRequests,
+  type Stamped,
+} from '../../../model/versioning/merge.ts';
+import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
+import { compareVersions, type Version } from '../../../model/versioning/version.ts';
+import { sqlState } from '../../../postgres/sqlstate.ts';
+import { planKey, type KeyPlan, type ReceivedState, type RowSource } from './plan.ts';
+
+export interface Merging {
+  readonly rules: MergeRules;
+  /** The columns that can be written, without the key. */
+  readonly columns: readonly string[];
+  /** Only a call closes a conflict. */
+  readonly keepsSiblings: boolean;
+}
+
+/** A merge that still needs its dot, and the values of local counters. */
+export interface PendingMerge extends Merge {
+  readonly versions: readonly Stamped<RowSource>[];
+  readonly seen: Clock;
+  readonly columns: Merging['columns'];
+}
+
+interface MergingKey {
+  readonly state: KeyState<RowSource>;
+  readonly requests: KnownRequests;
+  readonly horizon: PurgeHorizon;
+  readonly merging: Merging;
+}
+
+export function planMerge(
+  { state, requests, horizon, merging }: MergingKey,
+  received: readonly ReceivedState[],
+): { readonly plan: KeyPlan; readonly merge?: PendingMerge } {
+  const bare = received.map((one) => ({ ...one, losers: [] }));
+  const found = planKey({ ...state, losers: [] }, bare, requests, horizon);
+  const byUsers = received.flatMap(({ winner }) =>
+    ownColumns(winner!.version)?.isMerged ? [] : winner!.version,
+  );
+  const superseded = (merging.keepsSiblings ? [] : state.losers)
+    .map(({ version }) => version.dot)
+    .filter((dot) => byUsers.some((one) => covers(one.clock, dot) && !sameDot(one.dot, dot)));
+  // A loser that a later write of the batch has seen is part of that write, or its node has the record.
+  const losers = found.newLosers
+    .map(({ loser }) => loser)
+    .filter(({ version }) => !found.superseded.some((dot) => sameDot(dot, version.dot)))
+    .toSorted((a, b) => compareVersions(b.version, a.version));
+  if (losers.length === 0) return { plan: { ...found, superseded, newLosers: [] } };
+  const versions = [found.winner ?? state.winner!, ...losers];
+  const winner = versions[0]!.version;
+  const merge = mergeColumns(
+    versions.map(({ version }) => version),
+    merging.columns,
+    merging.rules,
+  );
+  const newLosers = [...merge.conflicts].map(([at, lost]) => {
+    const { version, row } = versions[at]!;
+    const other = at === 0 ? losers[0]!.version : winner;
+    return { kind: conflictKind(other, version), loser: { version: asLoser(version, lost), row }, winner };
+  });
+  const plan = { ...found, superseded, newLosers };
+  const seen = found.seen ?? state.seen;
+  return merge.isNew ? { plan, merge: { ...merge, versions, seen, columns: merging.columns } } : { plan };
+}
+
+/** The columns of the merged row: those of the widest row that has come. */
+function imageOf({ versions }: PendingMerge, rows: readonly (RowDelta | null)[]): RowDelta | null {
+  const came = versions.flatMap(({ row }) => (row.kind === 'incoming' ? (rows[row.at] ?? []) : []));
+  return came.reduce<RowDelta | null>((a, b) => (a && a.values.length >= b.values.length ? a : b), null);
+}
+
+/**
+ * The merged row, without the amounts of its counters. A value that is undefined is that of the row in the table. Null
+ * if the merge is a delete.
+ */
+export function chosenValues(merge: PendingMerge, rows: readonly (RowDelta | null)[]): RowDelta | null {
+  if (merge.versions[merge.from]!.version.deleted) return null;
+  const widest = imageOf(merge, rows)!;
+  const valueOf = ({ name }: ColumnImage, at: number): RowDelta['values'][number] => {
+    const { row } = merge.versions[sourceIn(merge, name)]!;
+    if (row.kind !== 'incoming') return merge.columns.includes(name) ? undefined : widest.values[at];
+    const { table, values } = rows[row.at]!;
+    const place = table.columns.findIndex((column) => column.name === name);
+    return place < 0 ? widest.values[at] : values[place];
+  };
+  return { table: widest.table, values: widest.table.columns.map(valueOf) };
+}
+
+export interface Drawn {
+  readonly dot: Dot;
+  /** The lowest hlc that the write may have. */
+  readonly floor: HlcValue;
+}
+
+/**
+ * Makes the merge the winner of the plan, as a further write of the batch. `row` is the result of `chosenValues`, in
+ * which the counters with amounts have their values.
+ */
+export function withMerge(
+  { plan, merge }: { readonly plan: KeyPlan; readonly merge: PendingMerge },
+  writes: readonly WriteChange[],
+  { row, dot, floor }: Drawn & { readonly row: RowDelta | null },
+): { readonly plan: KeyPlan; readonly write: WriteChange; readonly row: RowDelta | null } {
+  const greatest = merge.versions[0]!.version;
+  // Not the present time: a delete or an insert that came after all parts must still win.
+  const next = (greatest.hlc + 1n) as HlcValue;
+  const state = { ...merge.state, of: dotText(dot), isMerged: true } as const;
+  const version: Version = {
+    ...greatest,
+    hlc: floor > next ? floor : next,
+    dot,
+    clock: { ...merge.seen, [dot.origin]: dot.counter },
+    deleted: row === null,
+    request: null,
+    crdt: row === null ? null : withColumns(null, state),
+  };
+  const delta = row && { table: row.table, values: row.values.map(adding(row.table, merge.amounts)) };
+  const { kind, collection, key, shard } = writes[0]!;
+  const change = { kind, collection, key, shard, version, row: null, seen: null, losers: [], requests: [] };
+  return {
+    plan: {
+      ...plan,
+      winner: { version, row: { kind: 'incoming', at: writes.length } },
+      seen: version.clock,
+      crdt: version.crdt,
+      newLosers: plan.newLosers.map((one) => ({ ...one, winner: version })),
+    },
+    write: delta === null ? change : { ...change, delta },
+    row: delta,
+  };
+}
+
+/** The server would report the same for such a value. The change becomes a dead letter. */
+class CounterOverflow extends Error {
+  readonly code = sqlState('numeric_value_out_of_range');
+}
+
+const integerBytes: Readonly<Record<string, number>> = { int2: 2, int4: 4, int8: 8 };
+
+const adding =
+  ({ columns }: TableImage, amounts: Merge['amounts']) =>
+  (value: RowDelta['values'][number], at: number): RowDelta['values'][number] => {
+    const { name, type } = columns[at]!;
+    const amount = amounts.get(name);
+    if (amount === undefined || !value) return value;
+    if (type === 'numeric') {
+      const sum = addDecimals(numericText(value), amount);
+      return sum === 'NaN' ? value : numericBytes(sum);
+    }
+    const bytes = integerBytes[type];
+    if (bytes === undefined) return value; // it was a counter before its type was changed
+    const old = BigInt.asIntN(8 * bytes, BigInt(`0x${value.toString('hex')}`));
+    const sum = BigInt(addDecimals(String(old), amount).replace(/\..*/, ''));
+    if (sum !== BigInt.asIntN(8 * bytes, sum))
+      throw new CounterOverflow(`the sum of counter ${name} is out of range for its type: widen the column`);
+    const hex = BigInt.asUintN(8 * bytes, sum).toString(16);
+    return Buffer.from(hex.padStart(2 * bytes, '0'), 'hex');
+  };

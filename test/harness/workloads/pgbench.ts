@@ -1,0 +1,66 @@
+/**
+ * The TPC-B script of pgbench, unchanged, on all nodes at once. At scale 1 all transactions update the same branch. The
+ * balances are counters. The history gets a primary key, without which no table is replicated.
+ */
+import { expect } from '@jest/globals';
+import { run as runProgram } from '#embedded/process.ts';
+import { testInstallation } from '#testing/template.pg.ts';
+import { surely, type Workload } from '../run.ts';
+
+const balances = { accounts: 'abalance', tellers: 'tbalance', branches: 'bbalance', history: 'delta' };
+
+const sumsSql = `select ${Object.entries(balances)
+  .map(([table, column]) => `(select sum(${column})::int from pgbench_${table}) as ${table}`)
+  .join(', ')}, (select count(*)::int from pgbench_history) as transactions`;
+
+export const pgbench: Workload = async (run) => {
+  const { cluster } = run;
+  const installation = await testInstallation(18);
+  const bench = (place: number, options: string) => {
+    const { file, args } = installation.command('pgbench', [
+      ...options.split(' '),
+      cluster.nodes[place]!.url,
+    ]);
+    return runProgram(file, args);
+  };
+  for (const place of run.founders) {
+    expect(await bench(place, place === 0 ? '-i -q' : '-i -I dtp')).toMatchObject({ code: 0 });
+    await cluster.query(
+      place,
+      `alter table pgbench_history add id uuid primary key default gen_random_uuid();
+      alter table pgbench_accounts alter abalance set not null; alter table pgbench_tellers alter tbalance set not null;
+      alter table pgbench_branches alter bbalance set not null`,
+    );
+  }
+  for (const [table, column] of Object.entries(balances)) {
+    const request = {
+      table: `public.pgbench_${table}`,
+      conflicts: { counters: table === 'history' ? [] : [column] },
+    };
+    const { job } = await surely('it is attached', () => cluster.client().collections.attach(table, request));
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  }
+  let committed = 0;
+  const step = (place: number) => async (): Promise<boolean> => {
+    const { code, stdout, stderr } = await bench(place, '--no-vacuum --client=2 --rate=40 --time=3');
+    committed += Number(/actually processed: (\d+)/.exec(stdout)?.[1] ?? 0);
+    if (code !== 0) expect(stderr).toMatch(/connection|backend died|database system is/);
+    return code === 0;
+  };
+  return {
+    steps: Object.fromEntries(
+      run.founders.map((place) => [`pgbench on ${cluster.nodes[place]!.name}`, step(place)]),
+    ),
+    pauseMs: 100,
+    check: async () => {
+      const sums = (await cluster.everywhere<{ history: number; transactions: number }>(sumsSql)).flat();
+      run.say(`pgbench: ${JSON.stringify(sums[0])}`);
+      const { history, transactions } = sums[0]!;
+      const equal = { accounts: history, tellers: history, branches: history, history, transactions };
+      expect(sums).toEqual(cluster.places.map(() => equal));
+      // A transaction may have committed as its server was killed.
+      expect(transactions).toBeGreaterThanOrEqual(committed);
+      expect((await cluster.everywhere('select collection, key from pgquorum.conflict')).flat()).toEqual([]);
+    },
+  };
+};

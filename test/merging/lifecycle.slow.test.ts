@@ -1,0 +1,250 @@
+/** Counters and merged columns with migrations, Kafka, the change stream, joins, shards, backups and restored nodes. */
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { changeLogs } from '#testing/change-logs.ts';
+import { eventually } from '#testing/wait.ts';
+import type { Change } from '../../libs/client/index.ts';
+import { pgBin } from '../backup/taking.ts';
+import { jsonOfCli } from '../cli/run.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { baseBackup, copyFolder, identityOf } from '../identity/copies.ts';
+import { appUrl, asApp, quietly, startApplication } from '../schemas/application.ts';
+import { attachTable, concurrently, openConflicts, settledRows } from './tables.ts';
+
+const logs = await changeLogs(['kafka']);
+const add = (amount: number, where = 'id = 1'): string =>
+  `update account set balance = balance + ${amount} where ${where}`;
+const account = {
+  columns: 'id int primary key, balance bigint not null default 0, name text, city text',
+  rows: 'values (1, 100), (2, 100)',
+  conflicts: { counters: ['balance'], merge: 'columns' as const },
+};
+
+/** Adds 1 on each node until it is stopped. Returns how many of these have committed. */
+function keepAdding(cluster: Cluster, urls = cluster.members.map(({ url }) => url)): () => Promise<number> {
+  let [count, isOver] = [0, false];
+  const writers = urls.map(async (url) => {
+    await using session = await cluster.session(url);
+    while (!isOver)
+      await session.query(`select pg_sleep(0.02); ${add(1)}`).then(
+        () => (count += 1),
+        (cause: { code?: string }) => expect(cause.code).toBe('40001'),
+      );
+  });
+  return async () => {
+    isOver = true;
+    await Promise.all(writers);
+    return count;
+  };
+}
+
+const hasMerged = async (cluster: Cluster): Promise<unknown> => {
+  const sql = `select from pgquorum.version_account where id = 1 and crdt #> '{columns,isMerged}' = 'true'`;
+  return eventually('a merge happens', async () => (await cluster.everywhere(sql)).flat().length > 0);
+};
+
+describe.each(logs)('through %s', (log) => {
+  const target = mkdtempSync(join(tmpdir(), 'pgquorum-backups-'));
+  let cluster: Cluster;
+  const migrate = (sql: string) => quietly(cluster, () => asApp(cluster, 0, sql));
+  const cli = (...args: string[]) => jsonOfCli(args, { env: { PGQUORUM_URL: cluster.gateways[0]!.url } });
+  const rules = async () => (await cluster.client().collections.get('account')).definition.conflicts;
+  beforeAll(async () => {
+    cluster = await startApplication({
+      log,
+      env: { PGQUORUM_BACKUP_TARGET: target, PGQUORUM_PG_BIN: pgBin },
+    });
+    await asApp(cluster, 0, `create table account (${account.columns}); insert into account ${account.rows}`);
+    await eventually(
+      'the table is everywhere',
+      async () => (await settledRows(cluster, 'account')).length === 2,
+    );
+  });
+  afterAll(async () => {
+    await cluster?.[Symbol.asyncDispose]();
+    rmSync(target, { recursive: true });
+  });
+
+  test('a migration declares them, and the first writes after it merge', async () => {
+    const declare = `select pgquorum.set_merge('account', counters => '{balance}', merge => 'columns')`;
+    await expect(asApp(cluster, 0, declare)).rejects.toMatchObject({ code: 'PQ064' });
+    await expect(migrate(declare.replace('balance', 'name'))).rejects.toThrow('name cannot be a counter');
+    await expect(migrate(`select pgquorum.set_merge('account', together => '["name"]')`)).rejects.toThrow(
+      'be like',
+    );
+    await migrate(declare);
+    await concurrently(
+      cluster,
+      `${add(1)}; update account set name = 'a'`,
+      add(2),
+      `update account set city = 'b'`,
+    );
+    expect(await settledRows(cluster, 'account')).toEqual(['(1,103,a,b)', '(2,100,a,b)']);
+    await eventually('the API has the rules', async () => (await rules()).merge === 'columns');
+    for (const breaking of [
+      'add check (balance > 0)',
+      'rename balance to other',
+      'alter balance drop not null',
+    ])
+      await expect(migrate(`alter table account ${breaking}`)).rejects.toMatchObject({ code: 'PQ065' });
+  });
+
+  test('no increment is lost while migrations add, rename and drop columns', async () => {
+    const stop = keepAdding(
+      cluster,
+      cluster.places.map((place) => appUrl(cluster, place)),
+    );
+    await hasMerged(cluster);
+    await asApp(cluster, 0, 'alter table account add note text');
+    await migrate(
+      'alter table account rename note to remark; alter table account alter balance type numeric(20, 0)',
+    );
+    await hasMerged(cluster);
+    await migrate('alter table account drop remark');
+    const added = await stop();
+    expect(await settledRows(cluster, 'account', 'id, balance')).toEqual([`(1,${103 + added})`, '(2,100)']);
+    expect(await openConflicts(cluster, 'account')).toEqual([]);
+  });
+
+  test('the change stream has the merged row, with a greater version than its parts', async () => {
+    let from: string | undefined;
+    const options = { until: 'now', onPosition: (position: string) => void (from = position) } as const;
+    const read = async (): Promise<Change[]> => {
+      const changes = [];
+      for await (const one of cluster.client().changes('account', { ...options, from })) changes.push(one);
+      return changes;
+    };
+    await read();
+    await concurrently(
+      cluster,
+      add(1, 'id = 2'),
+      add(2, 'id = 2'),
+      `update account set name = 'c' where id = 2`,
+    );
+    await settledRows(cluster, 'account');
+    const writes = (await read()).flatMap((one) => ('version' in one && one.version ? [one] : []));
+    const last = writes.toSorted((a, b) => (a.version.order < b.version.order ? -1 : 1)).at(-1);
+    expect(last).toMatchObject({ row: { balance: '103', name: 'c' } });
+    expect(last).not.toHaveProperty('crdt');
+  });
+
+  test('the command line changes the rules, and a detach waits for the merges', async () => {
+    await cli('collections', 'change', 'account', '--together', 'name,city');
+    expect(await rules()).toMatchObject({ counters: ['balance'], together: [['name', 'city']] });
+    await cli('collections', 'change', 'account', '--merge-columns', 'off');
+    expect(await rules()).toEqual({ strategy: 'lww', counters: ['balance'] });
+    await cluster.query(0, 'update account set balance = 0');
+    await settledRows(cluster, 'account');
+    const stop = keepAdding(cluster);
+    await hasMerged(cluster);
+    const added = await stop();
+    await cluster.client().collections.detach('account', {});
+    const balances = await cluster.everywhere('select balance::int from account where id = 1');
+    expect(balances).toEqual(cluster.places.map(() => [{ balance: added }]));
+  });
+});
+
+describe('on servers of their own', () => {
+  const target = mkdtempSync(join(tmpdir(), 'pgquorum-backups-'));
+  let cluster: Cluster;
+  beforeAll(async () => {
+    const env = {
+      PGQUORUM_BACKUP_TARGET: target,
+      PGQUORUM_PG_BIN: pgBin,
+      PGQUORUM_ARCHIVE_INTERVAL_MS: '200',
+    };
+    cluster = await startCluster({ servers: true, replicators: 'each', regions: true, env });
+    await attachTable(cluster, 'account', account);
+  });
+  afterAll(async () => {
+    await cluster?.[Symbol.asyncDispose]();
+    rmSync(target, { recursive: true });
+  });
+
+  test('a restore to a moment merges what the nodes had not merged yet', async () => {
+    const api = cluster.client();
+    const archivedPast = (ms: number) =>
+      eventually(
+        'it is archived',
+        async () => Date.parse((await api.cluster.health()).archive!.reachedAt) > ms,
+      );
+    await api.backups.setSchedule({ everyMs: 3_600_000, keep: { count: 2 }, verify: 'off' });
+    await archivedPast(0);
+    // Apply waits for this lock, so the nodes have only their own writes at the moment.
+    const locks = await Promise.all(cluster.places.map((place) => cluster.session(place)));
+    for (const lock of locks) await lock.query('begin; select from pgquorum.progress for update');
+    await concurrently(
+      cluster,
+      `${add(1)}; update account set name = 'a'`,
+      add(2),
+      `${add(4)}; update account set city = 'b'`,
+    );
+    const apart = await cluster.everywhere('select balance::int from account where id = 1');
+    expect(apart).toEqual([101, 102, 104].map((balance) => [{ balance }]));
+    const to = new Date(Date.now() + 1);
+    await cluster.query(0, 'select pg_sleep(0.01)');
+    await cluster.endUsers();
+    await concurrently(cluster, add(1000), add(1000));
+    await settledRows(cluster, 'account');
+    await archivedPast(Date.now());
+    const { job } = await api.backups.restore({ to: { time: to.toISOString() }, collections: ['account'] });
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+    expect(await settledRows(cluster, 'account')).toEqual(['(1,107,a,b)', '(2,100,a,b)']);
+    await api.backups.deleteSchedule();
+  });
+
+  test('a restored node loses neither what it counts before it is confirmed, nor what only the others have', async () => {
+    const server = cluster.servers[2]!;
+    const [backup, { spare }] = [`${server.dataDir}-backup`, await identityOf(server)];
+    await cluster.query(0, 'update account set balance = 0');
+    await settledRows(cluster, 'account');
+    await cluster.query(2, add(5, 'true'));
+    await baseBackup(server, backup, []);
+    await cluster.query(2, `${add(40, 'true')}; update account set name = 'lost here'`);
+    // The counters of the lost writes are above those that the node draws after the restore.
+    await cluster.query(
+      2,
+      `select pgquorum.advance_dot(last_value + 1000) from pgquorum.dot; ${add(-1, 'true')}; ${add(1, 'true')}`,
+    );
+    await settledRows(cluster, 'account');
+    await cluster.replicators[2]!.stop();
+    await server.stop();
+    await copyFolder(backup, server.dataDir);
+    await server.start();
+    await cluster.query(
+      2,
+      `${add(100, 'true')}; ${add(200)}; update account set city = 'unconfirmed' where id = 1`,
+    );
+    await cluster.query(2, `insert into account values (3, 7); ${add(1, 'id = 3')}`);
+    await cluster.query(0, `insert into account values (3, 7); ${add(2, 'id = 3')}`);
+    await cluster.replicators[2]!.start();
+    await eventually('it has its spare number', async () => (await identityOf(server)).number === spare);
+    await cluster.ready();
+    expect(await settledRows(cluster, 'account')).toEqual([
+      '(1,345,"lost here",unconfirmed)',
+      '(2,145,"lost here",b)',
+      '(3,10,,)',
+    ]);
+    await cluster.query(2, `call pgquorum.await_replicas('all', 120000)`);
+  });
+});
+
+test('three nodes join under load, and on six nodes every increment counts', async () => {
+  await using cluster = await startCluster({ spare: 3 });
+  await attachTable(cluster, 'account', account);
+  for (const place of [3, 4, 5]) await cluster.query(place, `create table account (${account.columns})`);
+  const stop = keepAdding(cluster);
+  await hasMerged(cluster);
+  const { job } = await cluster
+    .client()
+    .replication.resize({ add: [3, 4, 5].map((place) => cluster.address(place)) });
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  const added = await stop();
+  cluster.places = [0, 1, 2, 3, 4, 5];
+  await cluster.ready();
+  await concurrently(cluster, ...cluster.places.map((place) => add(1000 * 2 ** place)));
+  await cluster.query(5, `call pgquorum.await_replicas('all', 120000)`);
+  expect(await settledRows(cluster, 'account', 'id, balance')).toEqual([`(1,${63_100 + added})`, '(2,100)']);
+});
