@@ -22,7 +22,8 @@ test('it names all obstacles at once, runs the migration on the copy, and leaves
     { url: superUrl },
     `create role ${role} login password 'secret'; grant create on schema public to ${role}; set role ${role};
     create table customer (id serial primary key, email text unique); insert into customer (email) values ('a');
-    create table bill (id int primary key, customer int references customer);
+    create table bill (id int primary key, customer int references customer, total int, year int not null,
+      updated_at date);
     create table scan (id int primary key, body oid); create table place (at interval primary key);
     create unlogged table cache (id int primary key); reset role;
     grant select on docs to ${role}; create schema other; create table other.secret (id serial);
@@ -56,6 +57,8 @@ test('it names all obstacles at once, runs the migration on the copy, and leaves
     /key column "at" has type interval/,
     /public.cache +unlogged/,
     /public.bill +bill_customer_fkey: one node can delete a row of customer/,
+    /public.bill +concurrent increments .* make total not null, and run .* change bill --counters total\n/,
+    /public.bill +of two concurrent updates, .* change bill --merge-columns on/,
     /public.customer +the numbers of id have gaps/,
   ])
     expect(stdout).toMatch(line);

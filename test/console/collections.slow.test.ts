@@ -406,6 +406,34 @@ describeInBrowser('the collections', (open) => {
     expect(await client.aliases.list()).toEqual([]);
   });
 
+  test('an attached table gets a counter, and columns that merge', async () => {
+    await gateway.sql(
+      0,
+      'create table wallet (id int primary key, balance int not null, city text, zip text)',
+    );
+    await client.jobs.wait(await client.collections.attach('wallet', { table: 'public.wallet' }));
+    const { page, allowErrors, checkLook } = await visit('/wallet');
+    await page.getByRole('tab', { name: 'Details' }).click();
+    await press(page, 'Change');
+    await labelled(page, 'Counters').fill('city');
+    allowErrors(/status of 400.*wallet$/);
+    await press(page, 'Save');
+    await page.getByText('column city cannot be a counter').waitFor();
+    await labelled(page, 'Counters').fill('balance');
+    await labelled(page, 'Concurrent updates').selectOption('columns');
+    await labelled(page, 'Columns that change as one').fill('city, zip');
+    await checkLook('collection-merging');
+    await press(page, 'Save');
+    await page.getByText('Changed wallet.').waitFor();
+    await page.getByText('city, zip', { exact: true }).waitFor();
+    expect((await client.collections.get('wallet')).definition.conflicts).toEqual({
+      strategy: 'lww',
+      counters: ['balance'],
+      merge: 'columns',
+      together: [['city', 'zip']],
+    });
+  });
+
   test('the rows of an attached table without metadata are listed and searched', async () => {
     await gateway.sql(
       0,
