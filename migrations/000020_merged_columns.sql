@@ -43,7 +43,7 @@ begin
     end loop;
   end loop;
   return coalesce(crdt, '{}') || jsonb_build_object('columns',
-    state - 'isMerged' || jsonb_build_object('of', concat(me, '.', drawn)));
+    state || jsonb_build_object('of', concat(me, '.', drawn)));
 end
 $$;
 comment on function pgquorum.columns_after(
@@ -199,7 +199,8 @@ comment on function pgquorum.why_not_merged(oid, jsonb) is
 
 create function pgquorum.possible_counters(of_table oid) returns jsonb
   language sql stable set search_path = pg_catalog, pg_temp as $$
-  select coalesce(jsonb_agg(jsonb_build_object('name', a.attname, 'isNullable', not a.attnotnull) order by a.attnum), '[]')
+  select coalesce(
+    jsonb_agg(jsonb_build_object('name', a.attname, 'isNullable', not a.attnotnull) order by a.attnum), '[]')
   from pg_attribute a where a.attrelid = of_table and a.attnum > 0 and not a.attisdropped
     and a.attname !~* '^.?id$|_id$|version' and a.attname !~ '[a-z]Id$'
     and coalesce(pgquorum.why_no_counter(of_table, a.attname) like 'it can be null%', true)

@@ -16,6 +16,10 @@ const simulated = {
   test: 'under partitions, crashes, lost answers and wrong clocks, requests keep their guarantees',
 };
 
+const simulatedColumns = {
+  testFile: 'test/simulation/columns.test.ts',
+  test: 'all nodes stop merging and are equal, each increment counts once, and nothing is lost in silence',
+};
 const simulatedTransactions = {
   ...simulated,
   test: 'under the same faults, transactions are atomic, lose no update, and commit once',
@@ -375,6 +379,30 @@ export const mistakes = [
     replacement: 'elsif place.is_here is null then',
     testFile: 'test/schemas/replay.test.ts',
     test: 'another node repeats statements and rows in their order',
+  },
+  {
+    guarantee: 'Counters add up',
+    name: 'older-cell-replaces-a-newer-one',
+    file: `${core}/model/columns/merge.ts`,
+    text: 'counter > (ours[name]?.[0] ?? 0)',
+    replacement: 'counter !== (ours[name]?.[0] ?? 0)',
+    ...simulatedColumns,
+  },
+  {
+    guarantee: 'Counters add up',
+    name: 'second-insert-loses-its-increments',
+    file: `${core}/model/columns/merge.ts`,
+    text: 'return counters.length > 0 && isKnownOrNew',
+    replacement: 'return counters.length < 0 && isKnownOrNew',
+    ...simulatedColumns,
+  },
+  {
+    guarantee: 'Counters add up',
+    name: 'tied-columns-merge-one-by-one',
+    file: `${core}/model/columns/merge.ts`,
+    text: 'for (const tied of groups) {',
+    replacement: 'for (const tied of groups.slice(1)) {',
+    ...simulatedColumns,
   },
   {
     guarantee: 'Tenants',

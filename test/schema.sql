@@ -932,7 +932,7 @@ begin
     end loop;
   end loop;
   return coalesce(crdt, '{}') || jsonb_build_object('columns',
-    state - 'isMerged' || jsonb_build_object('of', concat(me, '.', drawn)));
+    state || jsonb_build_object('of', concat(me, '.', drawn)));
 end
 $$;
 
@@ -3960,7 +3960,8 @@ CREATE FUNCTION pgquorum.possible_counters(of_table oid) RETURNS jsonb
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $_$
-  select coalesce(jsonb_agg(jsonb_build_object('name', a.attname, 'isNullable', not a.attnotnull) order by a.attnum), '[]')
+  select coalesce(
+    jsonb_agg(jsonb_build_object('name', a.attname, 'isNullable', not a.attnotnull) order by a.attnum), '[]')
   from pg_attribute a where a.attrelid = of_table and a.attnum > 0 and not a.attisdropped
     and a.attname !~* '^.?id$|_id$|version' and a.attname !~ '[a-z]Id$'
     and coalesce(pgquorum.why_no_counter(of_table, a.attname) like 'it can be null%', true)

@@ -41,7 +41,7 @@ function keepAdding(cluster: Cluster, urls = cluster.members.map(({ url }) => ur
 }
 
 const hasMerged = async (cluster: Cluster): Promise<unknown> => {
-  const sql = `select from pgquorum.version_account where id = 1 and crdt #> '{columns,isMerged}' = 'true'`;
+  const sql = `select from pgquorum.version_account where id = 1 and crdt -> 'columns' ? 'merged'`;
   return eventually('a merge happens', async () => (await cluster.everywhere(sql)).flat().length > 0);
 };
 
@@ -124,9 +124,9 @@ describe.each(logs)('through %s', (log) => {
       `update account set name = 'c' where id = 2`,
     );
     await settledRows(cluster, 'account');
-    const writes = (await read()).flatMap((one) => ('version' in one && one.version ? [one] : []));
+    const writes = (await read()).filter((one) => 'version' in one) as { version: { order: string } }[];
     const last = writes.toSorted((a, b) => (a.version.order < b.version.order ? -1 : 1)).at(-1);
-    expect(last).toMatchObject({ row: { balance: '103', name: 'c' } });
+    expect(last).toMatchObject({ row: { balance: 103, name: 'c' } });
     expect(last).not.toHaveProperty('crdt');
   });
 
@@ -170,6 +170,8 @@ describe('on servers of their own', () => {
         'it is archived',
         async () => Date.parse((await api.cluster.health()).archive!.reachedAt) > ms,
       );
+    // With this collection, a backup dumps every node.
+    await api.collections.put('spread', { dimension: 1, replicationFactor: 2, shards: 4 });
     await api.backups.setSchedule({ everyMs: 3_600_000, keep: { count: 2 }, verify: 'off' });
     await archivedPast(0);
     // Apply waits for this lock, so the nodes have only their own writes at the moment.
@@ -195,7 +197,7 @@ describe('on servers of their own', () => {
     await api.backups.deleteSchedule();
   });
 
-  test('a restored node loses neither what it counts before it is confirmed, nor what only the others have', async () => {
+  test('a restored node keeps what it counts before it is confirmed, and what only the others have', async () => {
     const server = cluster.servers[2]!;
     const [backup, { spare }] = [`${server.dataDir}-backup`, await identityOf(server)];
     await cluster.query(0, 'update account set balance = 0');

@@ -1,10 +1,10 @@
 /** Counters and merged columns, with plain SQL on three nodes. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { freePorts } from '#embedded/ports.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { attachTable, concurrently as atOnce, openConflicts, settledRows } from './tables.ts';
-import { freePorts } from '#embedded/ports.ts';
 
 let cluster: Cluster;
 let metricsPort: number;
@@ -169,7 +169,8 @@ describe('counters', () => {
   test('what cannot be a counter is refused with the reason', async () => {
     await attachTable(cluster, 'unfit', {
       columns: `id int primary key, maybe int, real_one float8 not null, free numeric not null, word text not null,
-        stock int not null check (stock >= 0), code int not null unique, twice int generated always as (part * 2) stored,
+        stock int not null check (stock >= 0), code int not null unique,
+        twice int generated always as (part * 2) stored,
         part int not null, check (twice < 10), place int not null, fine int not null`,
       after: '; create unique index on unfit ((place + 1))',
       conflicts: {},
@@ -265,6 +266,34 @@ describe('merged columns', () => {
     expect(await conflictsOf('page', 4)).toEqual([]);
   });
 
+  test('a conflict stays open when the losing node writes another column before it hears of it', async () => {
+    await using lock = await cluster.session(0);
+    await lock.query('begin; select from pgquorum.progress for update');
+    await concurrently(set(12, `title = 'first'`), set(12, `title = 'second'`));
+    const has = async (sql: string) => (await cluster.query(1, sql)).length > 0;
+    await eventually('n2 has the conflict', () => has(`select from pgquorum.conflict where key = '12'`));
+    await cluster.query(0, set(12, 'views = 1'));
+    await eventually('n2 has the next write', () => has('select from page where id = 12 and views = 1'));
+    await lock.query('commit');
+    expect(await rowOf('page', 12, 'title, views')).toBe('(12,second,1)');
+    expect(await conflictsOf('page', 12)).toContain('12 update-update ["title"]');
+  });
+
+  test('a transaction that has locked the row wins, and a concurrent increment still counts', async () => {
+    await using stack = new AsyncDisposableStack();
+    for (const place of cluster.places)
+      await stack.use(await cluster.session(place)).query('begin; select from pgquorum.progress for update');
+    // A locking transaction gives its rows the epoch of its locks.
+    await cluster.query(
+      0,
+      `${set(13, `title = 'locked'`)}; update pgquorum.version_page set epoch = epoch + 1 where id = 13`,
+    );
+    await cluster.query(1, set(13, `title = 'later', views = views + 1`));
+    await stack.disposeAsync();
+    expect(await rowOf('page', 13, 'title, views')).toBe('(13,locked,1)');
+    expect(await conflictsOf('page', 13)).toHaveLength(1);
+  });
+
   test('writing the same value is no change', async () => {
     await concurrently(set(5, `title = 'new'`), set(5, `title = title, body = body || ''`));
     expect(await rowOf('page', 5, 'title')).toBe('(5,new)');
@@ -306,6 +335,11 @@ describe('merged columns', () => {
     await concurrently(`update page set low = 1 where id = 9; ${request}`, request);
     expect(await rowOf('page', 9, 'views, title, low')).toBe('(9,5,asked,1)');
     expect(await conflictsOf('page', 9)).toEqual([]);
+    const after = (low: number) =>
+      `update page set low = ${low} where id = 14; ${request.replace('0001', '0002').replace('id = 9', 'id = 14')}`;
+    await concurrently(after(1), after(2));
+    expect(await rowOf('page', 14, 'views, low')).toBe('(14,5,2)');
+    expect(await conflictsOf('page', 14)).toHaveLength(1);
   });
 
   test('writes go on and merge while columns are added, renamed and dropped by hand', async () => {

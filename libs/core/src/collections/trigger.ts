@@ -213,8 +213,6 @@ const requestOfSql = (table: CollectionTable, prefix: string): string =>
   `case when __requests is null then __request else (__requests ->> ${keyTextSql(table, prefix)})::uuid end`;
 
 /** Where columns merge, a key may have open conflicts although its version has seen everything. */
-const closesRecords = (rules: ConflictRules): boolean => mergesColumns(rules) && rules.strategy === 'lww';
-
 const openRecordsSql = (table: CollectionTable, keyed: CollectionTable, prefix: string): string =>
   `pgquorum.conflict c where c.collection = ${quoteText(table.collection)} and c.state = 'open'
     and c.key = ${keyTextSql(keyed, prefix)}`;
@@ -264,7 +262,7 @@ function oneKeyStatement(
     (ranked ? ' and (__rank is null or __rank >= v.rank)' : '') +
     (rules.strategy === 'crdt' || changes !== undefined ? ' and not v.deleted' : '') +
     (changes === undefined ? '' : ' and not exists (select from old_rows offset 1)') +
-    (closesRecords(rules)
+    (mergesColumns(rules)
       ? ` and not exists (select from ${openRecordsSql(table, oneTable(table), '')})`
       : '');
   const columns =
@@ -297,7 +295,7 @@ function handleOpenConflicts(
 ): string {
   const seen = `  -- Only what was seen beyond a version's clock can be an open loser of its key.
   if ${
-    closesRecords(rules)
+    mergesColumns(rules)
       ? `exists (select from pgquorum.conflict c where c.collection = ${quoteText(table.collection)}
     and c.state = 'open')`
       : `current_setting('pgquorum.seen_more', true) = 'on'`

@@ -183,7 +183,7 @@ export interface WriteGroup<T extends KeyItem> {
 }
 
 /** The version that a key has on a node. */
-export type CurrentVersion = Pick<Version, 'dot' | 'clock' | 'request' | 'deleted'>;
+export type CurrentVersion = Pick<Version, 'dot' | 'clock' | 'request' | 'deleted' | 'crdt'>;
 
 /** Makes a group the second write of its only request (data/writes/superseded-writes.ts). */
 export interface SecondWrite {

@@ -190,7 +190,9 @@ function mergeRows(collection: BackupCollection, rules: MergeRules, states: read
     ...sides[at]!,
     version: asLoser(sides[at]!.version, lost),
   }));
-  if (!merge.isNew || sides[merge.from]!.version.deleted) return { winner, seen, losers };
+  if (!merge.isNew) return { winner, seen, losers };
+  // The stage has the row of the greater version already.
+  if (sides[merge.from]!.version.deleted) return { winner, seen, losers: [sides[merge.from]!] };
   const rows = sides.map(({ row }) => JSON.parse(row ?? '{}') as NonNullable<Outcome['row']>);
   const valueOf = (name: string): string | null => {
     const [value = null, amount] = [rows[sourceIn(merge, name)]![name], merge.amounts.get(name)];

@@ -28,6 +28,8 @@ export interface Cutover<T, Fenced> extends Partial<Unapplied> {
   readonly catchUpMs?: number;
   /** The limit for the drain, during which writers wait. */
   readonly drainMs: number;
+  /** How often to drain inside the fence, if not once. See `drainsOfMerges`. */
+  readonly drains?: number;
   readonly signal?: AbortSignal | undefined;
   /** Stops the writers, runs `inside`, and releases what need not stay. It may run `inside` again. */
   readonly fence: (inside: (fenced: Fenced) => Promise<T>) => Promise<T>;
@@ -52,6 +54,7 @@ export async function cutover<T, Fenced = void>(steps: Cutover<T, Fenced>): Prom
   };
   if (steps.catchUpMs !== undefined) await drainWithin(steps.catchUpMs);
   return steps.fence(async (fenced) => {
+    for (let left = steps.drains ?? 1; left > 1; left--) await drainWithin(steps.drainMs);
     const barriers = await drainWithin(steps.drainMs);
     await steps.compare?.();
     return steps.commit(fenced, barriers);

@@ -393,7 +393,8 @@ function noiseSql({ table, columns, cosineTolerance }: NoiseOptions): string {
   const near = close.length === 0 ? 'false' : `coalesce(least(${close.join(', ')}), false)`;
   return `case when c.loser_deleted or ${absent} then c.loser_deleted
     and ${absent}
-    when c.loser_crdt #> '{columns,lost,0}' is not null then ${rowTextsSql(columns, 't')} @> (select jsonb_object_agg(l, c.loser_row -> l)
+    when c.loser_crdt #> '{columns,lost,0}' is not null and c.kind <> 'insert-insert'
+      then ${rowTextsSql(columns, 't')} @> (select jsonb_object_agg(l, c.loser_row -> l)
         from jsonb_array_elements_text(c.loser_crdt #> '{columns,lost}') l)
     else c.loser_row = ${rowTextsSql(columns, 't')} or ${near} end`;
 }

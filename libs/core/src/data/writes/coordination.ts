@@ -24,7 +24,6 @@ import { fulfils, judge, notWrittenAgain, type Contested } from './superseded-wr
 import type { Attempt, BlindKind, Committed, Outcomes, WriteKind } from './write-kind.ts';
 import { writeOrder } from './write-order.ts';
 import { tokenOfWrites } from './write-token.ts';
-import { mergesColumns } from '../../collections/conflict-rules.ts';
 
 export class Coordination<T extends KeyItem> {
   /** The answers so far, by id. */
@@ -211,8 +210,8 @@ export class Coordination<T extends KeyItem> {
 
   /** Makes sure that no contested write loses to an earlier one. Returns whether a key was written again. */
   async #writeAgain(items: readonly T[], { deletes, again: kindOf }: BlindKind<T>): Promise<boolean> {
-    const { router, request, collection } = this.#attempt;
-    const blind = { id: request.id, deletes, merges: mergesColumns(collection.definition.conflicts) };
+    const { router, request } = this.#attempt;
+    const blind = { id: request.id, deletes };
     const { carried, again, final } = await judge(
       router.replicas,
       this.#attempt,

@@ -12,12 +12,14 @@
  */
 import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
+import { hasMergedBeyond } from '../../model/columns/state.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
-import { compareVersions, type Version } from '../../model/versioning/version.ts';
+import { compareVersions } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { remainingMs } from '../../postgres/deadline.ts';
 import { replicaLists } from '../../replica/expected-topology.ts';
 import type { Fate, Replicas } from '../../replica/port.ts';
+import type { CurrentVersion } from '../../replica/writes.ts';
 import type { Acknowledgement, CommittedWrite, LevelContext } from './acknowledgement.ts';
 import { askFates } from './lost-writes.ts';
 
@@ -25,8 +27,6 @@ import { askFates } from './lost-writes.ts';
 export interface BlindRequest {
   readonly id: string;
   readonly deletes: boolean;
-  /** The table merges columns. A version that has seen the write may then have the values of another one. */
-  readonly merges: boolean;
 }
 
 /** A write whose key has another winner on some of its replicas. */
@@ -37,11 +37,12 @@ export interface Contested {
 
 /** Whether the request has its effect if this version wins: it has seen the write, or does the same. */
 export function fulfils(
-  { clock, request, deleted }: Pick<Version, 'clock' | 'request' | 'deleted'>,
+  version: CurrentVersion,
   write: CommittedWrite,
-  { id, deletes, merges }: BlindRequest,
+  { id, deletes }: BlindRequest,
 ): boolean {
-  const follows = covers(clock, write.dots[0]!) && (!merges || includes(knownTo(write), clock));
+  const { clock, request, deleted } = version;
+  const follows = covers(clock, write.dots[0]!) && !hasMergedBeyond(version, knownTo(write));
   return follows || request === id || (deleted && deletes);
 }
 

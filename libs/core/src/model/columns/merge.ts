@@ -7,7 +7,7 @@
  * written only if a version has news: a write of a user that the other one does not contain. A merge adds no news.
  */
 import { covers, join, type Clock } from '../clocks/clock.ts';
-import type { Dot } from '../clocks/dot.ts';
+import { sameDot, type Dot } from '../clocks/dot.ts';
 import type { Version } from '../versioning/version.ts';
 import { addDecimals, isZero, negated } from './decimal.ts';
 import { changeOf, columnsOf, parseCellName, parseStamp, stampIn, withColumns } from './state.ts';
@@ -48,22 +48,24 @@ export function mergeColumns(
 ): Merge {
   const conflicts = new Map<number, readonly string[] | null>();
   const lose: Lose = (at, lost) => {
-    const { request } = versions[at]!;
-    // Two tries of one request are one write.
-    if (request !== null && versions.some((one, other) => other !== at && one.request === request)) return;
     const before = conflicts.get(at);
     conflicts.set(at, lost === null || before === null ? null : [...new Set([...(before ?? []), ...lost])]);
   };
+  // Two tries of one request are one write, so what only the lesser one has written is no conflict.
+  const tries = versions.filter(
+    ({ request }, at) => request !== null && versions.findIndex((one) => one.request === request) < at,
+  );
+  const isTry = (dot: Dot): boolean => tries.some((one) => sameDot(one.dot, dot));
   const [first, ...others] = versions.map((version, from): Side => {
     const { base, rivals, set, cells } = columnsOf(version);
     return { ...version, state: { base, ...(rivals && { rivals }), set, cells }, from, sources: new Map() };
   });
   let merged = first!;
   for (const other of others)
-    if (areRelated(merged, other, rules)) merged = mergePair(merged, other, { columns, rules, lose });
-    else if (!hasNews(other, merged.clock)) continue;
+    if (areRelated(merged, other, rules)) merged = mergePair(merged, other, { columns, rules, lose, isTry });
+    else if (newsOf(other, merged.clock).every(isTry)) continue;
     // The greater version only repeats what the other one has seen and replaced.
-    else if (!hasNews(merged, other.clock) && isSameRank(merged, other)) merged = other;
+    else if (newsOf(merged, other.clock).length === 0 && isSameRank(merged, other)) merged = other;
     else lose(other.from, null);
   const { from, sources, state } = merged;
   return { isNew: merged !== first, from, sources, state, amounts: amountsOf(merged, versions), conflicts };
@@ -78,25 +80,26 @@ export const sourceIn = ({ sources, from }: Pick<Merge, 'sources' | 'from'>, col
 
 const basesOf = ({ state }: Side): Stamp[] => [state.base, ...(state.rivals ?? [])];
 
-/** A later embedding model, or a later holder of a lease, wins with the whole row. */
+/** A later embedding model, lease or row lock wins with all columns. The increments of the other side still count. */
 const isSameRank = (a: Side, b: Side): boolean => a.rank === b.rank && a.epoch === b.epoch;
 
 /** Whether both rows stem from one insert, or from concurrent inserts whose increments add up. */
 function areRelated(a: Side, b: Side, { counters }: MergeRules): boolean {
-  if (a.deleted || b.deleted || !isSameRank(a, b)) return false;
+  if (a.deleted || b.deleted) return false;
   if (a.state.base === b.state.base) return true;
   const isKnownOrNew = (one: Side, to: Side): boolean =>
     basesOf(one).every((base) => basesOf(to).includes(base) || !covers(to.clock, parseStamp(base)));
   return counters.length > 0 && isKnownOrNew(a, b) && isKnownOrNew(b, a);
 }
 
-function hasNews(side: Side, clock: Clock): boolean {
+/** The writes of users that `side` has, and `clock` does not cover. */
+function newsOf(side: Side, clock: Clock): Dot[] {
   const { set, cells } = side.state;
   const dots: Dot[] = [
     ...[...basesOf(side), ...Object.values(set)].map(parseStamp),
     ...Object.entries(cells).map(([name, [counter]]) => ({ origin: parseCellName(name).origin, counter })),
   ];
-  return dots.some((dot) => !covers(clock, dot));
+  return dots.filter((dot) => !covers(clock, dot));
 }
 
 function compareStamps(first: Stamp, second: Stamp): number {
@@ -118,20 +121,24 @@ interface Pairing {
   readonly columns: readonly string[];
   readonly rules: MergeRules;
   readonly lose: Lose;
+  readonly isTry: (dot: Dot) => boolean;
 }
 
 /** Returns `ours` itself if `theirs` has no news. */
-function mergePair(ours: Side, theirs: Side, { columns, rules, lose }: Pairing): Side {
+function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pairing): Side {
   const isSameBase = ours.state.base === theirs.state.base;
+  const isPeer = isSameRank(ours, theirs);
   const taken: string[] = [];
   let isNew = false;
-  for (const group of isSameBase ? groupsOf(columns, rules) : [columns]) {
+  for (const group of isSameBase && isPeer ? groupsOf(columns, rules) : [columns]) {
     if (newsIn(group, theirs, ours).length === 0) continue;
     isNew = true;
-    const isTaken = compareStamps(lastOf(theirs, group), lastOf(ours, group)) > 0;
+    const isTaken = isPeer && compareStamps(lastOf(theirs, group), lastOf(ours, group)) > 0;
     if (isTaken) taken.push(...group);
     const [winner, loser] = isTaken ? [theirs, ours] : [ours, theirs];
-    const lost = newsIn(group, loser, winner).find((column) => column !== rules.updatedAt);
+    const lost = newsIn(group, loser, winner).find(
+      (column) => column !== rules.updatedAt && !isTry(parseStamp(stampIn(loser.state, column))),
+    );
     // Whoever restores the loser must not take back what was counted since.
     const isCounted = (column: string): boolean =>
       rules.counters.includes(column) && changeOf(loser.state, column) === undefined;

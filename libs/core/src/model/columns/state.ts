@@ -7,6 +7,7 @@
  * disagree. A state names its version. Whatever else makes a version leaves a state that names an older one, and so
  * counts as a write of the whole row, like an insert.
  */
+import { covers, type Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
 import type { CrdtState } from '../crdt/state.ts';
 import { addDecimals } from './decimal.ts';
@@ -31,8 +32,8 @@ export interface ColumnState {
   readonly set: Readonly<Record<string, Stamp>>;
   /** By `<dot of the base at that time> <node> <column>`. */
   readonly cells: Readonly<Record<string, Cell>>;
-  /** Replication has made this version out of concurrent ones. */
-  readonly isMerged?: true;
+  /** The dot of the last merge from which this row stems. */
+  readonly merged?: string;
   /** Only in conflict records: the columns whose values have lost. */
   readonly lost?: readonly string[];
 }
@@ -61,13 +62,28 @@ export const storedColumns = (crdt: unknown): ColumnState | undefined =>
   (crdt as { readonly columns?: ColumnState } | null)?.columns;
 
 /** Undefined if the version has written the whole row. */
-export function ownColumns({ crdt, dot }: Written): ColumnState | undefined {
+export function ownColumns({ crdt, dot }: Pick<Written, 'dot' | 'crdt'>): ColumnState | undefined {
   const state = storedColumns(crdt);
   return state !== undefined && state.of === dotText(dot) ? state : undefined;
 }
 
 export const columnsOf = (version: Written): ColumnState =>
   ownColumns(version) ?? { of: dotText(version.dot), base: stampOf(version), set: {}, cells: {} };
+
+/** Whether replication has made this version out of concurrent ones. */
+export const isMerge = (version: Written): boolean => ownColumns(version)?.merged === dotText(version.dot);
+
+/**
+ * Whether a merge that `clock` does not cover may have given the row a value that it does not cover either. Such a
+ * version has seen a write without having replaced it on purpose.
+ */
+export function hasMergedBeyond(version: Pick<Written, 'dot' | 'crdt'>, clock: Clock): boolean {
+  const state = ownColumns(version);
+  if (state?.merged === undefined) return false;
+  const [origin, counter] = state.merged.split('.').map(Number) as [NodeNumber, number];
+  const stamps = [state.base, ...Object.values(state.set)];
+  return !covers(clock, { origin, counter }) && stamps.some((stamp) => !covers(clock, parseStamp(stamp)));
+}
 
 /** Undefined if the column is unchanged since the base. */
 export const changeOf = ({ set }: Pick<ColumnState, 'set'>, column: string): Stamp | undefined =>
@@ -87,6 +103,9 @@ export function withoutColumns(crdt: CrdtState): CrdtState {
 /** SQL: whether the version `v` has a state of CRDT fields. */
 export const hasFieldsSql = `coalesce(v.crdt - 'columns' <> '{}', false)`;
 
+/** SQL: the column `crdt` of the version `v`, if `hasMergedBeyond` needs it. */
+export const mergedStateSql = `case when v.crdt -> 'columns' ? 'merged' then v.crdt end`;
+
 export const withColumns = (crdt: CrdtState, columns: ColumnState | undefined): CrdtState =>
   columns === undefined ? crdt : ({ ...crdt, columns } as unknown as CrdtState);
 
@@ -98,7 +117,7 @@ export interface ColumnChanges {
 
 /** The state of the version `next`, which an update has made out of `before`. */
 export function afterUpdate(before: Written, next: Written, { set, add }: ColumnChanges): ColumnState {
-  const { isMerged: _, ...state } = columnsOf(before);
+  const state = columnsOf(before);
   const [stamps, cells] = [{ ...state.set }, { ...state.cells }];
   for (const column of set) {
     const name = `${dotText(parseStamp(state.base))} ${next.dot.origin} ${column}`;

@@ -16,6 +16,7 @@ import { inVersions } from '../../collections/key-sql.ts';
 import { hasIdSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
+import { mergedStateSql } from '../../model/columns/state.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import { versionFrom, type Version, type VersionFields } from '../../model/versioning/version.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -254,7 +255,7 @@ export class ArrivalWatcher {
   }
 }
 
-type WinnerColumns = Pick<Version, 'clock' | 'deleted' | 'request'> & {
+type WinnerColumns = Pick<Version, 'clock' | 'deleted' | 'request' | 'crdt'> & {
   readonly fields: VersionFields;
   readonly seen: Clock | null;
 };
@@ -270,7 +271,8 @@ const foundStatement = (table: CollectionTable): NamedStatement =>
     `select not bool_and(w.has) as lacks_any, bool_or(w.has) as has_any,
       jsonb_object_agg(u.place, case when w.has then jsonb_build_object(
           'fields', jsonb_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text),
-          'clock', v.clock, 'seen', v.seen, 'deleted', v.deleted, 'request', v.request) end)
+          'clock', v.clock, 'seen', v.seen, 'deleted', v.deleted, 'request', v.request,
+          'crdt', ${mergedStateSql}) end)
         filter (where not w.has or (v.origin, v.counter) <> (u.origin, u.counter)) as others
     from unnest($1::text[], $2::smallint[], $3::bigint[], $4::uuid[]) with ordinality
       u(id, origin, counter, request, place)
@@ -379,6 +381,6 @@ function arrivedOf(keys: readonly AwaitedKey[], { others }: Found): Arrived {
 }
 
 const winnerFrom = ({ fields, seen, ...version }: WinnerColumns): Winner => ({
-  version: versionFrom(fields, { ...version, crdt: null }),
+  version: versionFrom(fields, version),
   seen: seen ?? version.clock,
 });

@@ -7,6 +7,7 @@ import { hasIdSql, hasAnyIdSql, idSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
+import { mergedStateSql } from '../../model/columns/state.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
 import type { Version } from '../../model/versioning/version.ts';
 import { int2Array, int8Array, textArray } from '../../postgres/binary-array.ts';
@@ -58,12 +59,13 @@ export async function readFates(
 }
 
 type Current = Pick<VersionColumns, 'origin' | 'counter' | 'clock'> &
-  Pick<Version, 'request' | 'deleted'> & { readonly id: string };
+  Pick<Version, 'request' | 'deleted' | 'crdt'> & { readonly id: string };
 
 const currentStatement = (table: CollectionTable): NamedStatement =>
   statement(
     `select ${idSql(inVersions(table), 'v')} as id, v.origin, v.counter::text as counter, v.clock, v.request::text,
-      v.deleted from ${versionTable(table)} v where ${hasAnyIdSql(inVersions(table), 'v')}`,
+      v.deleted, ${mergedStateSql} as crdt
+    from ${versionTable(table)} v where ${hasAnyIdSql(inVersions(table), 'v')}`,
   );
 
 const closeStatement = statement(

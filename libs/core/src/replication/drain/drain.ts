@@ -62,6 +62,12 @@ const pollBackoff = { firstMs: 10, maxMs: 200, growth: 1.3 };
 /** An edge is expedited for a second, so a longer wait asks again after so many checks. */
 const expediteEvery = 8;
 
+/**
+ * A node that merges columns answers a change with a write of its own, and another node may answer that one. So where
+ * columns merge, it takes several drains until no write is on its way.
+ */
+export const drainsOfMerges = 4;
+
 export const barriersOf = (origins: readonly LogReplica[]): Promise<Barrier[]> =>
   settled(origins.map((origin) => origin.barrier()));
 

@@ -12,6 +12,8 @@
 import type pg from 'pg';
 import { cutover } from '../../cluster/edges/cutover.ts';
 import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
+import { listCollections } from '../../collections/catalog.pg.ts';
+import { mergesColumns } from '../../collections/conflict-rules.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, until } from '../../platform/loops.ts';
@@ -27,7 +29,7 @@ import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
-import { drain } from '../../replication/drain/drain.ts';
+import { drain, drainsOfMerges } from '../../replication/drain/drain.ts';
 import { logsOf, reachedOn } from '../../replication/drain/log-replica.pg.ts';
 import { placeWaitTriggers } from './place.pg.ts';
 import { refused, SchemaCluster } from './switch.pg.ts';
@@ -105,10 +107,12 @@ export async function whileQuiet<T>(
   let end: { stillClosed: string[]; keyless: KeylessTable[] };
   try {
     const logs = logsOf(await reachedOn([origin, ...peers]));
+    const collections = await listCollections(origin.client);
     result = await cutover({
       origins: logs,
       targets: logs,
       drainMs: options.waitMs,
+      drains: collections.some(({ definition }) => mergesColumns(definition.conflicts)) ? drainsOfMerges : 1,
       refuse: ([lag]) =>
         refused(
           `changes of ${lag!.origin} have not reached ${lag!.target} in time: pgquorum status says why`,

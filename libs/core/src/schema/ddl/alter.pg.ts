@@ -15,13 +15,14 @@ import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
 import { isConnectionError, isLockConflict } from '../../postgres/classify.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
-import { lockCollections } from '../../collections/catalog.pg.ts';
+import { lockCollections, readCollection } from '../../collections/catalog.pg.ts';
+import { mergesColumns } from '../../collections/conflict-rules.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { retry, until } from '../../platform/loops.ts';
 import { jittered, monotonicMs } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
-import { drain } from '../../replication/drain/drain.ts';
+import { drain, drainsOfMerges } from '../../replication/drain/drain.ts';
 import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -84,8 +85,10 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
   // Changes that are still on their way in the old form would have to be fetched again, so wait for them.
   if (!additive) {
     const patience = { withinMs: catchUpWithinMs, signal: job.signal };
+    const { conflicts } = (await readCollection(open[0]!.client, name))?.definition ?? {};
     // Do not wait for parked keys. They may be parked until the statement has run.
-    await drain(logsOf(open), logsOf(open), { collections: [name], keys: [], ...patience });
+    for (let left = conflicts && mergesColumns(conflicts) ? drainsOfMerges : 1; left > 0; left--)
+      await drain(logsOf(open), logsOf(open), { collections: [name], keys: [], ...patience });
   }
   // Some nodes may have to rewrite the table for hours after others are done.
   using _awake = keepAwake(

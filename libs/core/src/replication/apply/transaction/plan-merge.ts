@@ -18,7 +18,7 @@ import {
   type Merge,
   type MergeRules,
 } from '../../../model/columns/merge.ts';
-import { ownColumns, withColumns } from '../../../model/columns/state.ts';
+import { isMerge, ownColumns, withColumns } from '../../../model/columns/state.ts';
 import {
   conflictKind,
   type KeyState,
@@ -58,18 +58,15 @@ export function planMerge(
 ): { readonly plan: KeyPlan; readonly merge?: PendingMerge } {
   const bare = received.map((one) => ({ ...one, losers: [] }));
   const found = planKey({ ...state, losers: [] }, bare, requests, horizon);
-  const byUsers = received.flatMap(({ winner }) =>
-    ownColumns(winner!.version)?.isMerged ? [] : winner!.version,
-  );
-  const superseded = (merging.keepsSiblings ? [] : state.losers)
-    .map(({ version }) => version.dot)
-    .filter((dot) => byUsers.some((one) => covers(one.clock, dot) && !sameDot(one.dot, dot)));
+  const byUsers = received.flatMap(({ winner }) => (isMerge(winner!.version) ? [] : winner!.version));
+  const open = merging.keepsSiblings ? [] : state.losers.map(({ version }) => version);
   // A loser that a later write of the batch has seen is part of that write, or its node has the record.
   const losers = found.newLosers
     .map(({ loser }) => loser)
     .filter(({ version }) => !found.superseded.some((dot) => sameDot(dot, version.dot)))
     .toSorted((a, b) => compareVersions(b.version, a.version));
-  if (losers.length === 0) return { plan: { ...found, superseded, newLosers: [] } };
+  if (losers.length === 0)
+    return { plan: { ...found, superseded: replaced(open, byUsers, []), newLosers: [] } };
   const versions = [found.winner ?? state.winner!, ...losers];
   const winner = versions[0]!.version;
   const merge = mergeColumns(
@@ -82,9 +79,32 @@ export function planMerge(
     const other = at === 0 ? losers[0]!.version : winner;
     return { kind: conflictKind(other, version), loser: { version: asLoser(version, lost), row }, winner };
   });
-  const plan = { ...found, superseded, newLosers };
+  const recorded = newLosers.map(({ loser }) => loser.version);
+  const plan = { ...found, superseded: replaced(open, byUsers, recorded), newLosers };
   const seen = found.seen ?? state.seen;
   return merge.isNew ? { plan, merge: { ...merge, versions, seen, columns: merging.columns } } : { plan };
+}
+
+/**
+ * The open losers that need no record any more. A later write of the same node has seen a loser without having seen
+ * that it lost. If that write sets other columns, nothing else tells of the lost ones. So such a record is only closed
+ * by one that has its columns too, or by the trigger of a node that has it.
+ */
+function replaced(
+  open: readonly Version[],
+  byUsers: readonly Version[],
+  recorded: readonly Version[],
+): Dot[] {
+  const isReplaced = (loser: Version): boolean => {
+    const follows = ({ clock, dot }: Version): boolean =>
+      covers(clock, loser.dot) && !sameDot(dot, loser.dot);
+    const lost = ownColumns(loser)?.lost;
+    if (lost === undefined) return byUsers.some(follows);
+    return recorded
+      .filter(follows)
+      .some((one) => lost.every((column) => ownColumns(one)?.lost?.includes(column) ?? true));
+  };
+  return open.filter(isReplaced).map(({ dot }) => dot);
 }
 
 /** The columns of the merged row: those of the widest row that has come. */
@@ -128,7 +148,7 @@ export function withMerge(
   const greatest = merge.versions[0]!.version;
   // Not the present time: a delete or an insert that came after all parts must still win.
   const next = (greatest.hlc + 1n) as HlcValue;
-  const state = { ...merge.state, of: dotText(dot), isMerged: true } as const;
+  const state = { ...merge.state, of: dotText(dot), merged: dotText(dot) };
   const version: Version = {
     ...greatest,
     hlc: floor > next ? floor : next,
