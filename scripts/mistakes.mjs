@@ -181,8 +181,8 @@ export const mistakes = [
     guarantee: 'Nothing lost in silence',
     name: 'sql-writes-count-as-repeats',
     file: `${core}/model/versioning/merge.ts`,
-    text: 'if (one.request === null) return false;',
-    replacement: 'if (one.request === undefined) return false;',
+    text: 'if (one.request === null || ownColumns',
+    replacement: 'if (one.request === undefined || ownColumns',
     testFile: 'test/apply/merge.test.ts',
     test: 'concurrent writes on three nodes have one winner everywhere, and every node records each loser',
   },
@@ -383,7 +383,7 @@ export const mistakes = [
   {
     guarantee: 'Counters add up',
     name: 'older-cell-replaces-a-newer-one',
-    file: `${core}/model/columns/merge.ts`,
+    file: `${core}/model/versioning/merge-columns.ts`,
     text: 'counter > (ours[name]?.[0] ?? 0)',
     replacement: 'counter !== (ours[name]?.[0] ?? 0)',
     ...simulatedColumns,
@@ -391,7 +391,7 @@ export const mistakes = [
   {
     guarantee: 'Counters add up',
     name: 'second-insert-loses-its-increments',
-    file: `${core}/model/columns/merge.ts`,
+    file: `${core}/model/versioning/merge-columns.ts`,
     text: 'return counters.length > 0 && isKnownOrNew',
     replacement: 'return counters.length < 0 && isKnownOrNew',
     ...simulatedColumns,
@@ -399,7 +399,7 @@ export const mistakes = [
   {
     guarantee: 'Counters add up',
     name: 'tied-columns-merge-one-by-one',
-    file: `${core}/model/columns/merge.ts`,
+    file: `${core}/model/versioning/merge-columns.ts`,
     text: 'for (const tied of groups) {',
     replacement: 'for (const tied of groups.slice(1)) {',
     ...simulatedColumns,

@@ -170,7 +170,7 @@ describe('on servers of their own', () => {
         'it is archived',
         async () => Date.parse((await api.cluster.health()).archive!.reachedAt) > ms,
       );
-    // With this collection, a backup dumps every node.
+    // With this collection, a restore uses the dumps of all nodes.
     await api.collections.put('spread', { dimension: 1, replicationFactor: 2, shards: 4 });
     await api.backups.setSchedule({ everyMs: 3_600_000, keep: { count: 2 }, verify: 'off' });
     await archivedPast(0);
@@ -191,7 +191,7 @@ describe('on servers of their own', () => {
     await concurrently(cluster, add(1000), add(1000));
     await settledRows(cluster, 'account');
     await archivedPast(Date.now());
-    const { job } = await api.backups.restore({ to: { time: to.toISOString() }, collections: ['account'] });
+    const { job } = await api.backups.restore({ to: { time: to.toISOString() } });
     expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
     expect(await settledRows(cluster, 'account')).toEqual(['(1,107,a,b)', '(2,100,a,b)']);
     await api.backups.deleteSchedule();

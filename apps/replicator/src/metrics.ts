@@ -40,12 +40,7 @@ export class ReplicationMetrics {
       labelNames: ['origin', 'target', 'collection', 'kind'],
       registers,
     });
-    this.merged = new Counter({
-      name: 'pgquorum_rows_merged_total',
-      help: 'Rows that a target has written by merging the counters and columns of concurrent updates.',
-      labelNames: ['origin', 'target'],
-      registers,
-    });
+    this.merged = mergedCounter(registry);
     this.openConflicts = new Gauge({
       name: 'pgquorum_conflicts_open',
       help: 'Open conflict records of a served node, by collection; counted by housekeeping.',
@@ -91,6 +86,14 @@ export class ReplicationMetrics {
     this.restarts = restartsCounter(registry);
   }
 }
+
+const mergedCounter = (registry: Registry): Counter<'origin' | 'target'> =>
+  new Counter({
+    name: 'pgquorum_rows_merged_total',
+    help: 'Rows that a target has written by merging the counters and columns of concurrent updates.',
+    labelNames: ['origin', 'target'],
+    registers: [registry],
+  });
 
 const publishedCounter = (registry: Registry): Counter<'origin' | 'format'> =>
   new Counter({

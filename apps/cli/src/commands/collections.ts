@@ -4,6 +4,7 @@ import type { Refusal } from '#core/schema/attach/attach-refusals.ts';
 import type { DdlJob } from '#core/schema/ddl/ddl-job.ts';
 import type {
   AttachPreview,
+  AttachRequest,
   Collection,
   CollectionChange,
   CollectionRequest,
@@ -344,6 +345,22 @@ function explainAttach(cause: PgquorumError, cli: Cli): never {
   });
 }
 
+/** The gateway compares all rows before it answers. */
+const slowly = { deadlineMs: 3_600_000 };
+
+async function previewAttach(name: string, request: AttachRequest, cli: Cli): Promise<void> {
+  const preview = await cli.client.collections
+    .previewAttach(name, request, slowly)
+    .catch((cause: PgquorumError) => explainAttach(cause, cli));
+  for (const warning of preview.warnings) cli.warn(warning);
+  const lines = [
+    `${request.table} would become the collection ${name}`,
+    ...(preview.created.length === 0 ? [] : [`The table would be created on ${preview.created.join(', ')}.`]),
+    ...(preview.rows === null ? [] : [rowsText(preview.rows, cli)]),
+  ];
+  cli.print(preview, lines.join('\n'));
+}
+
 export const attach = command({
   use: 'attach [table]',
   about: 'Make an existing table a collection, or all tables of a schema',
@@ -409,22 +426,7 @@ export const attach = command({
       tenant: given.tenantColumn === undefined ? undefined : { column: given.tenantColumn },
     };
     const { client } = cli;
-    // The gateway compares all rows before it answers.
-    const slowly = { deadlineMs: 3_600_000 };
-    if (given.dryRun) {
-      const preview = await client.collections
-        .previewAttach(name, request, slowly)
-        .catch((cause: PgquorumError) => explainAttach(cause, cli));
-      for (const warning of preview.warnings) cli.warn(warning);
-      const lines = [
-        `${table} would become the collection ${name}`,
-        ...(preview.created.length === 0
-          ? []
-          : [`The table would be created on ${preview.created.join(', ')}.`]),
-        ...(preview.rows === null ? [] : [rowsText(preview.rows, cli)]),
-      ];
-      return cli.print(preview, lines.join('\n'));
-    }
+    if (given.dryRun) return previewAttach(name, request, cli);
     if (merge?.startsWith('only:') === true)
       await cli.confirm(
         `This deletes the rows of ${table} on all nodes except ${merge.slice('only:'.length)}.`,

@@ -60,7 +60,8 @@ export function pairedSql(table: CollectionTable, changes: string): string {
   const keys = table.key
     .map(({ name }) => quoteName(name))
     .map((name) => `coalesce(o.${name}, n.${name}) as ${name}`);
-  return `select ${keyColumnsSql(table)}, case when bool_and(__change is not null) then jsonb_agg(__change) end as __changes
+  return `select ${keyColumnsSql(table)},
+        case when bool_and(__change is not null) then jsonb_agg(__change) end as __changes
       from (select ${keys.join(', ')}, case when o.__nth = n.__nth then ${changes} end as __change
         from ${numbered('old_rows')} o
         full join ${numbered('new_rows')} n on ${sameKeySql(table, 'o', 'n')} and o.__nth = n.__nth) pairs

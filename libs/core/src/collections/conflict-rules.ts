@@ -7,7 +7,7 @@ import { PgquorumError } from '../platform/errors/error.ts';
 import { invalid } from '../platform/requests/fields.ts';
 import { crdtTypes, type CrdtFields } from '../model/crdt/field.ts';
 import { crdtFieldsMax } from '../model/crdt/operation.ts';
-import type { MergeRules } from '../model/columns/merge.ts';
+import type { MergeRules } from '../model/versioning/merge-columns.ts';
 
 export const strategies = ['lww', 'vector-clock', 'crdt', 'custom'] as const;
 export type Strategy = (typeof strategies)[number];
@@ -33,7 +33,7 @@ export interface ConflictRules {
   readonly together?: readonly (readonly string[])[] | undefined;
 }
 
-/** Whether concurrent updates of a row are merged (model/columns/merge.ts). `mergesSql` is the same in SQL. */
+/** Whether concurrent updates of a row are merged (model/versioning/merge-columns.ts). `mergesSql` is the same in SQL. */
 export const mergesColumns = ({ counters, merge }: ConflictRules): boolean =>
   counters !== undefined || merge !== undefined;
 

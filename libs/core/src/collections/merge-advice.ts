@@ -29,6 +29,7 @@ export function counterAdvice(
 /** Returns null if the columns merge already. */
 export const columnsAdvice = (collection: string, { merge }: ConflictRules): string | null =>
   merge === undefined
-    ? `if the application updates different columns of a row, run pgquorum collections change ${shellWord(collection)} ` +
+    ? `if the application updates different columns of a row, ` +
+      `run pgquorum collections change ${shellWord(collection)} ` +
       '--merge-columns on'
     : null;

@@ -24,7 +24,8 @@ import { quoteText } from '../postgres/identifier.ts';
 const shapeSql = `case when ${mergesSql('c.definition')} then (
   select jsonb_build_object('mark', ${columnsMarkSql('c.relation')},
     'columns', coalesce(jsonb_agg(a.name order by a.number), '[]'),
-    'numbers', coalesce(jsonb_agg(a.name) filter (where a."typeOid" = any ('{int2,int4,int8,numeric}'::regtype[])), '[]'))
+    'numbers', coalesce(jsonb_agg(a.name)
+      filter (where a."typeOid" = any ('{int2,int4,int8,numeric}'::regtype[])), '[]'))
   from ${columnsFrom('typeOid', 'generated')} a
   where a.relation = c.relation and a.generated = '' and a.name::text <> all (c.key_columns)
   having ${columnsMarkSql('c.relation')} is not null) end`;

@@ -350,6 +350,8 @@ const recordLostWrites = (table: CollectionTable): string => `
       v.clock, v.seen) then null`;
 
 /** The changes come in the place of the state. A new version stores them, as a state that describes no version. */
+const changesAsState = `case when k.__changes is not null then jsonb_build_object('columns', k.__changes) end`;
+
 const setColumns = `,
     crdt = ${columnsAfterSql(`case when not v.deleted then excluded.crdt -> 'columns' end`, {
       counter: 'excluded.counter',
@@ -378,13 +380,8 @@ function bulkStatements(
       ${ownClock('k.__counter')} end`
     : ownClock('k.__counter');
   const seenOwn = `coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)`;
-  const [carried, state] =
-    changes === undefined
-      ? ['', lives ? newLifeSql('__me', 'k.__counter') : 'null']
-      : [
-          ', __changes',
-          `case when k.__changes is not null then jsonb_build_object('columns', k.__changes) end`,
-        ];
+  const carried = changes === undefined ? '' : ', __changes';
+  const state = changes !== undefined ? changesAsState : lives ? newLifeSql('__me', 'k.__counter') : 'null';
   return `  insert into ${version} as v (${versionKeys(table)}, ${versionColumns(table)})
   select ${keyColumnsSql(table, 'k.')},
   ${firstEpoch(table, shardSql(table, 'k.'))}${ranked ? 'coalesce(__rank, 0)' : 0},

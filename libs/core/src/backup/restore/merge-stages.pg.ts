@@ -30,7 +30,7 @@ import { runAll } from '../../schema/tables/own-tables.pg.ts';
 import type { BackupCollection, DumpPart } from '../format/manifest.ts';
 import { mergeRulesOf, mergesColumns } from '../../collections/conflict-rules.ts';
 import { addDecimals } from '../../model/columns/decimal.ts';
-import { asLoser, mergeColumns, sourceIn, type MergeRules } from '../../model/columns/merge.ts';
+import { asLoser, mergeColumns, sourceIn, type MergeRules } from '../../model/versioning/merge-columns.ts';
 import { ownColumns, withColumns } from '../../model/columns/state.ts';
 import { describeTable } from '../../postgres/columns.pg.ts';
 

@@ -1,5 +1,5 @@
 /**
- * Plans the changes of one key in a table with counters or merged columns (model/columns/merge.ts). If concurrent
+ * Plans the changes of one key in a table with counters or merged columns (model/versioning/merge-columns.ts). If concurrent
  * versions meet, the plan ends in a write of this node that has seen them all. The apply transaction and the simulation
  * both run it. Pure.
  *
@@ -17,7 +17,7 @@ import {
   sourceIn,
   type Merge,
   type MergeRules,
-} from '../../../model/columns/merge.ts';
+} from '../../../model/versioning/merge-columns.ts';
 import { isMerge, ownColumns, withColumns } from '../../../model/columns/state.ts';
 import {
   conflictKind,
