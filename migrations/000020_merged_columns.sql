@@ -6,12 +6,12 @@
 -- What the triggers call
 -- ---------------------------------------------------------------------------------------------------------------------
 
--- It has no queries, because every update of a row calls it.
+-- Every update of a row calls it. So it has no queries, and keeps the search path that the trigger has set.
 create function pgquorum.columns_after(
   crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb,
   me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint
 ) returns jsonb
-  language plpgsql immutable set search_path = pg_catalog, pg_temp as $$
+  language plpgsql immutable as $$
 declare
   state jsonb := crdt -> 'columns';
   changed text;

@@ -899,7 +899,6 @@ COMMENT ON FUNCTION pgquorum.clock_join(a jsonb, b jsonb) IS 'The clock that has
 
 CREATE FUNCTION pgquorum.columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint) RETURNS jsonb
     LANGUAGE plpgsql IMMUTABLE
-    SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
   state jsonb := crdt -> 'columns';

@@ -209,11 +209,21 @@ async function updateRisks(
     'select pgquorum.possible_counters($1::regclass) as possible',
     [quoteTable(table)],
   );
+  const unfit = await client.query<{ name: string; why: string }>(
+    `select a.attname as name, why from pg_attribute a, pgquorum.why_no_counter(a.attrelid, a.attname) why
+     where a.attrelid = $1::regclass and a.atttypid = any ('{int2,int4,int8,numeric,float4,float8}'::regtype[])
+       and a.attname ~* $2 and a.attname !~* 'id$' and a.attgenerated = '' and why not like 'it can be null%'
+     order by a.attnum`,
+    [quoteTable(table), countedName.source],
+  );
   const counted = rows[0]!.possible.filter((one) => countedName.test(one.name));
   const counters = counterAdvice(name, conflicts, counted);
   const columns = table.columns.some((one) => updatedName.test(one.name)) && columnsAdvice(name, conflicts);
   return [
     ...(counters ? [`concurrent increments count once: ${counters}`] : []),
+    ...unfit.rows.map(
+      (one) => `concurrent increments of ${one.name} count once, and it cannot be a counter: ${one.why}`,
+    ),
     ...(columns ? [`of two concurrent updates, one whole row wins: ${columns}`] : []),
   ];
 }

@@ -23,7 +23,7 @@ test('it names all obstacles at once, runs the migration on the copy, and leaves
     `create role ${role} login password 'secret'; grant create on schema public to ${role}; set role ${role};
     create table customer (id serial primary key, email text unique); insert into customer (email) values ('a');
     create table bill (id int primary key, customer int references customer, total int, year int not null,
-      updated_at date);
+      updated_at date, balance real);
     create table scan (id int primary key, body oid); create table place (at interval primary key);
     create unlogged table cache (id int primary key); reset role;
     grant select on docs to ${role}; create schema other; create table other.secret (id serial);
@@ -59,6 +59,7 @@ test('it names all obstacles at once, runs the migration on the copy, and leaves
     /public.bill +bill_customer_fkey: one node can delete a row of customer/,
     /public.bill +concurrent increments .* make total not null, and run .* change bill --counters total\n/,
     /public.bill +of two concurrent updates, .* change bill --merge-columns on/,
+    /public.bill +concurrent increments of balance .* cannot be a counter: a sum of floating-point/,
     /public.customer +the numbers of id have gaps/,
   ])
     expect(stdout).toMatch(line);

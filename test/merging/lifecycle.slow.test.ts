@@ -124,10 +124,23 @@ describe.each(logs)('through %s', (log) => {
       `update account set name = 'c' where id = 2`,
     );
     await settledRows(cluster, 'account');
-    const writes = (await read()).filter((one) => 'version' in one) as { version: { order: string } }[];
-    const last = writes.toSorted((a, b) => (a.version.order < b.version.order ? -1 : 1)).at(-1);
+    const writes = (await read()).filter(({ op }) => op === 'upsert');
+    const orderOf = ({ version }: Change): string => (version as { order: string }).order;
+    const last = writes.toSorted((a, b) => (orderOf(a) < orderOf(b) ? -1 : 1)).at(-1);
+    expect(orderOf(last!)).toEqual(expect.any(String));
     expect(last).toMatchObject({ row: { balance: 103, name: 'c' } });
     expect(last).not.toHaveProperty('crdt');
+  });
+
+  test('a sum that does not fit waits as a dead letter until a migration widens the column', async () => {
+    await concurrently(cluster, add(6e19, 'id = 2'), add(6e19, 'id = 2'));
+    await eventually('all nodes have a dead letter', async () =>
+      (await cluster.everywhere('select from pgquorum.dead_letter')).every(({ length }) => length > 0),
+    );
+    await migrate('alter table account alter balance type numeric(30, 0)');
+    for (const { id } of (await cluster.client().deadLetters.list()).items)
+      await cluster.insist('POST', `/v1/dead-letters/${id}/replay`);
+    expect(await settledRows(cluster, 'account', 'id, balance')).toContain('(2,120000000000000000103)');
   });
 
   test('the command line changes the rules, and a detach waits for the merges', async () => {

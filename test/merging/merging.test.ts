@@ -36,7 +36,7 @@ beforeAll(async () => {
   });
   await attachTable(cluster, 'account', {
     columns: `id int primary key, balance numeric(30, 2) not null default 0, visits smallint not null default 0,
-      big bigint not null default 0, name text, city text, parent int`,
+      big bigint not null default 0, name text, city text, parent int, "updatedAt" timestamptz`,
     rows: 'select n, 100 from generate_series(1, 30) n',
     conflicts: { counters: ['visits', 'balance', 'big'] },
   });
@@ -96,6 +96,29 @@ describe('counters', () => {
       'insert into account (id, visits) values (101, 1) on conflict (id) do update set visits = account.visits + 1';
     await concurrently(`${hit}; ${hit}; ${hit}`, `${hit}; ${hit}`, hit);
     expect(await rowOf('account', 101, 'visits')).toBe('(101,4)');
+    const first = hit.replace('101', '102');
+    await concurrently(first, first);
+    await settledRows(cluster, 'account');
+    const { items } = await cluster.client().conflicts.list({ collection: 'account', key: '102' });
+    expect(items).toMatchObject([{ noise: false }]);
+  });
+
+  test('of three inserts, both losers stay open', async () => {
+    await concurrently(
+      ...['a', 'b', 'c'].map((name) => `insert into account (id, name) values (103, '${name}')`),
+    );
+    expect(await rowOf('account', 103, 'name')).toBe('(103,c)');
+    const open = `select distinct loser_row ->> 'name' as name from pgquorum.conflict
+      where key = '103' and state = 'open' order by 1`;
+    expect(await cluster.query(0, open)).toEqual([{ name: 'a' }, { name: 'b' }]);
+  });
+
+  test('the time of the last write is no conflict', async () => {
+    const save = (values: string) =>
+      `update account set ${values}, "updatedAt" = clock_timestamp() where id = 6`;
+    await concurrently(save(`name = 'new'`), save('visits = visits + 1'));
+    expect(await rowOf('account', 6, 'name, visits')).toBe('(6,new,1)');
+    expect(await conflictsOf('account', 6)).toEqual([]);
   });
 
   test('a delete conflicts with an increment, and a new row starts anew', async () => {
@@ -251,9 +274,13 @@ describe('merged columns', () => {
     expect(items).toMatchObject([
       { decidedBy: 'merge', noise: false, reason: expect.stringContaining('title') },
     ]);
-    await cluster.client().conflicts.restore(items[0]!.id);
+    const { replaced } = await cluster.client().conflicts.restore(items[0]!.id);
     expect(await rowOf('page', 3, 'title, opens, low, views')).toBe('(3,first,1,1,5)');
     expect(await conflictsOf('page', 3)).toEqual([]);
+    await cluster.query(1, set(3, 'views = views + 1, low = 2'));
+    await settledRows(cluster, 'page');
+    await cluster.client().conflicts.restore(replaced!);
+    expect(await rowOf('page', 3, 'title, opens, low, views')).toBe('(3,second,1,2,6)');
   });
 
   test('a conflict whose values survive is noise, and the next write closes it', async () => {

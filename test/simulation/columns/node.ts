@@ -60,10 +60,11 @@ export class MergingNode {
   merges = 0;
   readonly #merging: Merging;
 
-  constructor(number: number, groups: Merging['rules']['groups']) {
+  constructor(number: number, rules: Pick<Merging['rules'], 'groups' | 'mergesRows'>) {
     this.number = number as NodeNumber;
     this.#merging = {
-      rules: { counters: ['count'], groups, updatedAt: null },
+      rules: { counters: ['count'], updatedAt: null, ...rules },
+      digits: new Map(),
       columns,
       keepsSiblings: false,
     };

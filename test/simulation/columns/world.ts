@@ -45,8 +45,8 @@ export class MergingWorld {
     this.#mergesRows = random.below(4) === 0;
     this.#deletes = random.below(2) === 0;
     this.#numbers = 2 + random.below(4);
-    const groups = this.#mergesRows ? 'all' : [tied];
-    this.#nodes = Array.from({ length: this.#numbers }, (_, at) => new MergingNode(at + 1, groups));
+    const rules = { groups: [tied], mergesRows: this.#mergesRows };
+    this.#nodes = Array.from({ length: this.#numbers }, (_, at) => new MergingNode(at + 1, rules));
     this.#skewsMs = this.#nodes.map(() => (random.below(3) === 0 ? random.below(2000) - 1000 : 0));
   }
 

@@ -33,7 +33,7 @@ export interface ConflictRules {
   readonly together?: readonly (readonly string[])[] | undefined;
 }
 
-/** Whether concurrent updates of a row are merged (model/versioning/merge-columns.ts). `mergesSql` is the same in SQL. */
+/** Whether concurrent updates of a row are merged. `mergesSql` is the same in SQL. */
 export const mergesColumns = ({ counters, merge }: ConflictRules): boolean =>
   counters !== undefined || merge !== undefined;
 
@@ -44,7 +44,7 @@ export function mergeRulesOf(
 ): MergeRules | null {
   if (!mergesColumns(rules)) return null;
   const { counters = [], merge, together = [] } = rules;
-  return { counters, groups: merge === 'columns' ? [...ties, ...together] : 'all', updatedAt };
+  return { counters, groups: [...ties, ...together], mergesRows: merge === undefined, updatedAt };
 }
 
 /** The trigger passes all counters of a table to one function call. */
@@ -118,7 +118,7 @@ export const conflictRulesSchema = z
           'different columns both stay.',
       ),
     together: z
-      .array(z.array(columnName).min(2))
+      .array(z.array(columnName).min(2, 'a group needs at least two columns'))
       .max(100)
       .optional()
       .describe(

@@ -221,7 +221,8 @@ async function noiseOptions(
   { table, definition }: CollectionRow,
 ): Promise<NoiseOptions> {
   const { rows: columns } = await client.query<TableColumn>(columnsSql, [table.schema, table.table]);
-  return { table, columns, cosineTolerance: definition.conflicts.cosineTolerance };
+  const { cosineTolerance, counters = [] } = definition.conflicts;
+  return { table, columns, cosineTolerance, counters };
 }
 
 async function countOn(client: pg.ClientBase, filter: ConflictFilter & Scoped): Promise<ConflictCount[]> {
@@ -369,6 +370,7 @@ export interface NoiseOptions {
   readonly table: CollectionTable;
   readonly columns: readonly TableColumn[];
   readonly cosineTolerance: number | undefined;
+  readonly counters: readonly string[];
 }
 
 /** Joins the records `c` with the current row `t` and version `v` of their keys. */
@@ -381,7 +383,7 @@ function currentJoinSql({ table }: NoiseOptions): string {
 }
 
 /** An expression that is true or false, over the aliases of `currentJoinSql`. */
-function noiseSql({ table, columns, cosineTolerance }: NoiseOptions): string {
+function noiseSql({ table, columns, cosineTolerance, counters }: NoiseOptions): string {
   const absent = `t.${quoteName(table.key[0]!.name)} is null`;
   const close = columns.flatMap(({ name, vector, sparse }) => {
     const type = sparse === true ? 'sparsevec' : vector;
@@ -391,8 +393,11 @@ function noiseSql({ table, columns, cosineTolerance }: NoiseOptions): string {
   });
   // If neither row has a vector, every comparison is null. Such rows do not count as near.
   const near = close.length === 0 ? 'false' : `coalesce(least(${close.join(', ')}), false)`;
+  // An insert of 1 may be the first increment of a counter. It is lost even if the winner has inserted 1 too.
+  const counted = counters.map((name) => `c.loser_row ->> ${quoteText(name)} ~ '[1-9]'`);
   return `case when c.loser_deleted or ${absent} then c.loser_deleted
     and ${absent}
+    when c.kind = 'insert-insert' and (${counted.join(' or ') || 'false'}) then false
     when c.loser_crdt #> '{columns,lost,0}' is not null and c.kind <> 'insert-insert'
       then ${rowTextsSql(columns, 't')} @> (select jsonb_object_agg(l, c.loser_row -> l)
         from jsonb_array_elements_text(c.loser_crdt #> '{columns,lost}') l)

@@ -120,6 +120,8 @@ interface ReplacedOptions {
 }
 
 async function recordReplaced({ client, record, current, row, version }: ReplacedOptions): Promise<string> {
+  // To undo the restore of some columns writes only these too.
+  const lost = storedColumns(record.loser_crdt)?.lost;
   const id = conflictId(record.collection, record.key, {
     origin: current.origin as NodeNumber,
     counter: Number(current.counter),
@@ -139,7 +141,7 @@ async function recordReplaced({ client, record, current, row, version }: Replace
     loser_clock: current.clock,
     loser_deleted: current.deleted,
     loser_request: current.request,
-    loser_crdt: current.crdt ?? null,
+    loser_crdt: lost === undefined ? (current.crdt ?? null) : { columns: { lost } },
     loser_row: current.deleted ? null : row,
     winner_hlc: version.hlc,
     winner_origin: version.origin,

@@ -173,7 +173,9 @@ export const decisionOf = (
     ? { decidedBy: 'lww', reason: `${dotText(winner)} is greater by rank, epoch, time, node and counter` }
     : {
         decidedBy: 'merge',
-        reason: `a later write has replaced ${lost.join(', ') || 'the start of the counters'}; the rest is merged`,
+        reason:
+          `a later write has replaced ${lost.join(', ') || 'the start of the counters'}; ` +
+          'updates of the rest are merged',
       };
 
 /** A record on its way to other nodes. */

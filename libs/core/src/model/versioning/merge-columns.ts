@@ -15,9 +15,11 @@ import type { ColumnState, Stamp } from '../columns/state.ts';
 
 export interface MergeRules {
   readonly counters: readonly string[];
-  /** Columns that change as one. Groups may overlap. `all`: the whole row does, except for what counters add. */
-  readonly groups: readonly (readonly string[])[] | 'all';
-  /** The column with the time of the last write. The later value wins, and that is no conflict. */
+  /** Columns that change as one. Groups may overlap. */
+  readonly groups: readonly (readonly string[])[];
+  /** All columns change as one, except for what counters add, and for the time of the last write. */
+  readonly mergesRows: boolean;
+  /** The column that the user has named as the time of the last write. See `isTime`. */
   readonly updatedAt: string | null;
 }
 
@@ -137,7 +139,7 @@ function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pa
     if (isTaken) taken.push(...group);
     const [winner, loser] = isTaken ? [theirs, ours] : [ours, theirs];
     const lost = newsIn(group, loser, winner).find(
-      (column) => column !== rules.updatedAt && !isTry(parseStamp(stampIn(loser.state, column))),
+      (column) => !isTime(column, rules) && !isTry(parseStamp(stampIn(loser.state, column))),
     );
     // Whoever restores the loser must not take back what was counted since.
     const isCounted = (column: string): boolean =>
@@ -168,9 +170,15 @@ function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pa
   };
 }
 
+const timeName = /^((last_?)?(updated|modified)_?(at|on)|last_?(updated|modified))$/i;
+
+/** Many applications write the time into each row that they update. The later time wins, and that is no conflict. */
+const isTime = (column: string, { updatedAt }: MergeRules): boolean =>
+  column === updatedAt || timeName.test(column);
+
 /** Each column is in exactly one of the returned groups. */
-function groupsOf(columns: readonly string[], { groups }: MergeRules): (readonly string[])[] {
-  if (groups === 'all') return [columns];
+function groupsOf(columns: readonly string[], rules: MergeRules): (readonly string[])[] {
+  const groups = [...rules.groups, rules.mergesRows ? columns.filter((one) => !isTime(one, rules)) : []];
   let joined = columns.map((column) => [column]);
   for (const tied of groups) {
     const isTied = (group: readonly string[]): boolean => group.some((column) => tied.includes(column));

@@ -14,6 +14,7 @@ import { cutover } from '../../cluster/edges/cutover.ts';
 import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { mergesColumns } from '../../collections/conflict-rules.ts';
+import { mergesSql } from '../../model/changes/conflict-record.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, until } from '../../platform/loops.ts';
@@ -26,7 +27,7 @@ import type { TableName } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import type { Session, Sessions } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { hasCondition } from '../../postgres/sqlstate.ts';
+import { hasCondition, sqlState } from '../../postgres/sqlstate.ts';
 import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
 import { drain, drainsOfMerges } from '../../replication/drain/drain.ts';
@@ -326,10 +327,15 @@ async function close({ name, client }: NodeSession, id: string, waitMs: number):
 const inReplicatedSql = `in (select c.name from pgquorum.collection c
   join pgquorum_ddl.replicated_schema s on s.name = c.table_schema)`;
 
+/** The sum of a counter does not fit. Only a migration can cure that, and a replay then fetches the row. */
+const isOverflowSql = `(sqlstate is not distinct from '${sqlState('numeric_value_out_of_range')}' and collection in (
+  select c.name from pgquorum.collection c where ${mergesSql('c.definition')}))`;
+
 /** The collections of which the node has changes that it has received and not applied, or may have missed. */
 async function unapplied({ client }: NodeSession, tables: readonly string[]): Promise<string[]> {
   const selects = tables.map(
-    (table) => `select collection from pgquorum.${table} where collection ${inReplicatedSql}`,
+    (table) => `select collection from pgquorum.${table} where collection ${inReplicatedSql}
+      ${table === 'dead_letter' ? `and not ${isOverflowSql}` : ''}`,
   );
   const { rows } = await client.query<{ collection: string }>(
     `select distinct collection from (${selects.join(' union all ')}) found order by 1`,

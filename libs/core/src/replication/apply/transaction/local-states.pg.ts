@@ -270,6 +270,12 @@ const mergingOf = (
   columns: columns.flatMap(({ name, generated }) =>
     generated || key.some((one) => one.name === name) ? [] : name,
   ),
+  digits: new Map(
+    columns.flatMap(({ name, sqlType }) => {
+      const [, precision, scale] = /^numeric\((\d+),(-?\d+)\)$/.exec(sqlType) ?? [];
+      return precision === undefined ? [] : [[name, Math.max(0, Number(precision) - Number(scale))]];
+    }),
+  ),
   keepsSiblings: rules.strategy === 'vector-clock',
 });
 

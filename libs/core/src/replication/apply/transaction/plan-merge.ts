@@ -1,7 +1,7 @@
 /**
- * Plans the changes of one key in a table with counters or merged columns (model/versioning/merge-columns.ts). If concurrent
- * versions meet, the plan ends in a write of this node that has seen them all. The apply transaction and the simulation
- * both run it. Pure.
+ * Plans the changes of one key in a table with counters or merged columns (model/versioning/merge-columns.ts). If
+ * concurrent versions meet, the plan ends in a write of this node that has seen them all. The apply transaction and the
+ * simulation both run it. Pure.
  *
  * A merged write must not close the conflicts that it has found. So the records of such a table take no part in the
  * merge of versions. They are published, and a write of a user that has seen the loser closes them.
@@ -34,15 +34,16 @@ export interface Merging {
   readonly rules: MergeRules;
   /** The columns that can be written, without the key. */
   readonly columns: readonly string[];
+  /** For the columns of the type numeric: how many digits fit before the point. */
+  readonly digits: ReadonlyMap<string, number>;
   /** Only a call closes a conflict. */
   readonly keepsSiblings: boolean;
 }
 
 /** A merge that still needs its dot, and the values of local counters. */
-export interface PendingMerge extends Merge {
+export interface PendingMerge extends Merge, Pick<Merging, 'columns' | 'digits'> {
   readonly versions: readonly Stamped<RowSource>[];
   readonly seen: Clock;
-  readonly columns: Merging['columns'];
 }
 
 interface MergingKey {
@@ -79,16 +80,17 @@ export function planMerge(
     const other = at === 0 ? losers[0]!.version : winner;
     return { kind: conflictKind(other, version), loser: { version: asLoser(version, lost), row }, winner };
   });
-  const recorded = newLosers.map(({ loser }) => loser.version);
+  const recorded = newLosers.map(({ loser }) => loser.version).filter((one) => !isMerge(one));
   const plan = { ...found, superseded: replaced(open, byUsers, recorded), newLosers };
   const seen = found.seen ?? state.seen;
-  return merge.isNew ? { plan, merge: { ...merge, versions, seen, columns: merging.columns } } : { plan };
+  const { columns, digits } = merging;
+  return merge.isNew ? { plan, merge: { ...merge, versions, seen, columns, digits } } : { plan };
 }
 
 /**
  * The open losers that need no record any more. A later write of the same node has seen a loser without having seen
  * that it lost. If that write sets other columns, nothing else tells of the lost ones. So such a record is only closed
- * by one that has its columns too, or by the trigger of a node that has it.
+ * by a user's record that has its columns too, or by the trigger of a node that has it.
  */
 function replaced(
   open: readonly Version[],
@@ -158,7 +160,7 @@ export function withMerge(
     request: null,
     crdt: row === null ? null : withColumns(null, state),
   };
-  const delta = row && { table: row.table, values: row.values.map(adding(row.table, merge.amounts)) };
+  const delta = row && { table: row.table, values: row.values.map(adding(row.table, merge)) };
   const { kind, collection, key, shard } = writes[0]!;
   const change = { kind, collection, key, shard, version, row: null, seen: null, losers: [], requests: [] };
   return {
@@ -177,26 +179,32 @@ export function withMerge(
 /** The server would report the same for such a value. The change becomes a dead letter. */
 class CounterOverflow extends Error {
   readonly code = sqlState('numeric_value_out_of_range');
+
+  constructor(column: string) {
+    super(`the sum of counter ${column} is out of range for its type: widen the column, and replay`);
+  }
 }
 
 const integerBytes: Readonly<Record<string, number>> = { int2: 2, int4: 4, int8: 8 };
 
 const adding =
-  ({ columns }: TableImage, amounts: Merge['amounts']) =>
+  ({ columns }: TableImage, { amounts, digits }: PendingMerge) =>
   (value: RowDelta['values'][number], at: number): RowDelta['values'][number] => {
     const { name, type } = columns[at]!;
     const amount = amounts.get(name);
     if (amount === undefined || !value) return value;
     if (type === 'numeric') {
       const sum = addDecimals(numericText(value), amount);
-      return sum === 'NaN' ? value : numericBytes(sum);
+      if (sum === 'NaN') return value;
+      if (/^-?0*(\d*)/.exec(sum)![1]!.length > (digits.get(name) ?? Infinity))
+        throw new CounterOverflow(name);
+      return numericBytes(sum);
     }
     const bytes = integerBytes[type];
     if (bytes === undefined) return value; // it was a counter before its type was changed
     const old = BigInt.asIntN(8 * bytes, BigInt(`0x${value.toString('hex')}`));
     const sum = BigInt(addDecimals(String(old), amount).replace(/\..*/, ''));
-    if (sum !== BigInt.asIntN(8 * bytes, sum))
-      throw new CounterOverflow(`the sum of counter ${name} is out of range for its type: widen the column`);
+    if (sum !== BigInt.asIntN(8 * bytes, sum)) throw new CounterOverflow(name);
     const hex = BigInt.asUintN(8 * bytes, sum).toString(16);
     return Buffer.from(hex.padStart(2 * bytes, '0'), 'hex');
   };
