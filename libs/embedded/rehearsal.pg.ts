@@ -24,6 +24,7 @@ import { inspectTable } from '#core/schema/tables/inspect-table.pg.ts';
 import { runtimeDatabase, runtimeRole, withClient, withDatabase } from './database.pg.ts';
 import type { PostgresSettings } from './find-postgres.ts';
 import { throwAwayNodes } from './throw-away.pg.ts';
+import { columnsFrom } from '#core/postgres/columns.pg.ts';
 import { columnsAdvice, counterAdvice, type PossibleCounter } from '#core/collections/merge-advice.ts';
 
 export interface RehearsalOptions {
@@ -210,10 +211,10 @@ async function updateRisks(
     [quoteTable(table)],
   );
   const unfit = await client.query<{ name: string; why: string }>(
-    `select a.attname as name, why from pg_attribute a, pgquorum.why_no_counter(a.attrelid, a.attname) why
-     where a.attrelid = $1::regclass and a.atttypid = any ('{int2,int4,int8,numeric,float4,float8}'::regtype[])
-       and a.attname ~* $2 and a.attname !~* 'id$' and a.attgenerated = '' and why not like 'it can be null%'
-     order by a.attnum`,
+    `select a.name, why from ${columnsFrom('typeOid', 'generated')} a, pgquorum.why_no_counter(a.relation, a.name) why
+     where a.relation = $1::regclass and a."typeOid" = any ('{int2,int4,int8,numeric,float4,float8}'::regtype[])
+       and a.name ~* $2 and a.name !~* 'id$' and a.generated = '' and why not like 'it can be null%'
+     order by a.number`,
     [quoteTable(table), countedName.source],
   );
   const counted = rows[0]!.possible.filter((one) => countedName.test(one.name));

@@ -125,9 +125,8 @@ describe.each(logs)('through %s', (log) => {
     );
     await settledRows(cluster, 'account');
     const writes = (await read()).filter(({ op }) => op === 'upsert');
-    const orderOf = ({ version }: Change): string => (version as { order: string }).order;
-    const last = writes.toSorted((a, b) => (orderOf(a) < orderOf(b) ? -1 : 1)).at(-1);
-    expect(orderOf(last!)).toEqual(expect.any(String));
+    const hlcOf = ({ version }: Change): bigint => BigInt((version as { hlc: string }).hlc);
+    const last = writes.reduce((a, b) => (hlcOf(a) < hlcOf(b) ? b : a));
     expect(last).toMatchObject({ row: { balance: 103, name: 'c' } });
     expect(last).not.toHaveProperty('crdt');
   });
@@ -187,9 +186,7 @@ describe('on servers of their own', () => {
     await api.collections.put('spread', { dimension: 1, replicationFactor: 2, shards: 4 });
     await api.backups.setSchedule({ everyMs: 3_600_000, keep: { count: 2 }, verify: 'off' });
     await archivedPast(0);
-    // Apply waits for this lock, so the nodes have only their own writes at the moment.
-    const locks = await Promise.all(cluster.places.map((place) => cluster.session(place)));
-    for (const lock of locks) await lock.query('begin; select from pgquorum.progress for update');
+    for (const region of ['n1', 'n2']) cluster.regions.cutOff(region);
     await concurrently(
       cluster,
       `${add(1)}; update account set name = 'a'`,
@@ -200,7 +197,7 @@ describe('on servers of their own', () => {
     expect(apart).toEqual([101, 102, 104].map((balance) => [{ balance }]));
     const to = new Date(Date.now() + 1);
     await cluster.query(0, 'select pg_sleep(0.01)');
-    await cluster.endUsers();
+    cluster.regions.reconnect();
     await concurrently(cluster, add(1000), add(1000));
     await settledRows(cluster, 'account');
     await archivedPast(Date.now());

@@ -294,29 +294,25 @@ describe('merged columns', () => {
   });
 
   test('a conflict stays open when the losing node writes another column before it hears of it', async () => {
-    await using lock = await cluster.session(0);
-    await lock.query('begin; select from pgquorum.progress for update');
-    await concurrently(set(12, `title = 'first'`), set(12, `title = 'second'`));
+    await using first = await cluster.session(0);
+    await using second = await cluster.session(1);
+    await first.query(`begin; ${set(12, `title = 'first'`)}; select pg_sleep(0.002)`);
+    await second.query(`begin; ${set(12, `title = 'second'`)}`);
+    await first.query(`commit; begin; ${set(12, 'views = 1')}`);
+    await second.query('commit');
     const has = async (sql: string) => (await cluster.query(1, sql)).length > 0;
     await eventually('n2 has the conflict', () => has(`select from pgquorum.conflict where key = '12'`));
-    await cluster.query(0, set(12, 'views = 1'));
-    await eventually('n2 has the next write', () => has('select from page where id = 12 and views = 1'));
-    await lock.query('commit');
+    await first.query('commit');
     expect(await rowOf('page', 12, 'title, views')).toBe('(12,second,1)');
     expect(await conflictsOf('page', 12)).toContain('12 update-update ["title"]');
   });
 
   test('a transaction that has locked the row wins, and a concurrent increment still counts', async () => {
-    await using stack = new AsyncDisposableStack();
-    for (const place of cluster.places)
-      await stack.use(await cluster.session(place)).query('begin; select from pgquorum.progress for update');
     // A locking transaction gives its rows the epoch of its locks.
-    await cluster.query(
-      0,
+    await concurrently(
       `${set(13, `title = 'locked'`)}; update pgquorum.version_page set epoch = epoch + 1 where id = 13`,
+      set(13, `title = 'later', views = views + 1`),
     );
-    await cluster.query(1, set(13, `title = 'later', views = views + 1`));
-    await stack.disposeAsync();
     expect(await rowOf('page', 13, 'title, views')).toBe('(13,locked,1)');
     expect(await conflictsOf('page', 13)).toHaveLength(1);
   });

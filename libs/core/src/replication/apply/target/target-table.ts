@@ -5,7 +5,7 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 import type { RowImage, TableImage } from '../../../model/changes/change.ts';
 import type { TypeShape } from './type-shape.ts';
 
-export interface TargetColumn extends Column<'name' | 'sqlType'> {
+export interface TargetColumn extends Column<'name' | 'sqlType' | 'modifier'> {
   /** Type name without schema, as in a TableImage. For a domain, the name of its base type. */
   readonly type: string;
   readonly typeOid: number;

@@ -145,6 +145,7 @@ export class TargetCatalog {
         type: column.baseType,
         typeOid: Number(column.typeOid),
         sqlType: column.sqlType,
+        modifier: column.modifier,
         send: column.send!,
         goesAlone: ['A', 'C'].includes(column.typeCategory),
         generated: column.generated !== '',

@@ -261,6 +261,9 @@ export class LocalStates {
   }
 }
 
+/** The modifier of numeric has the precision in its upper half, and a signed scale in its lowest 11 bits. */
+const wholeDigits = (modifier: number): number => Math.max(0, (modifier >> 16) - ((modifier << 21) >> 21));
+
 const mergingOf = (
   { columns, key, updatedAt }: TargetTable,
   rules: ConflictRules,
@@ -271,10 +274,9 @@ const mergingOf = (
     generated || key.some((one) => one.name === name) ? [] : name,
   ),
   digits: new Map(
-    columns.flatMap(({ name, sqlType }) => {
-      const [, precision, scale] = /^numeric\((\d+),(-?\d+)\)$/.exec(sqlType) ?? [];
-      return precision === undefined ? [] : [[name, Math.max(0, Number(precision) - Number(scale))]];
-    }),
+    columns.flatMap((one) =>
+      one.type === 'numeric' && one.modifier >= 0 ? [[one.name, wholeDigits(one.modifier - 4)]] : [],
+    ),
   ),
   keepsSiblings: rules.strategy === 'vector-clock',
 });
