@@ -15,6 +15,7 @@ import { mistakes } from '../mistakes.mjs';
 const longest = `
   regions/control shards/sets guarantees/resizing shards/edges
   python/package schemas/applications containers/cluster servers/cases regions/idle simulation/leases console/operations
+  guarantees/sql-application merging/lifecycle
   schemas/fuzz transactions/in-doubt leases/takeovers schemas/clashes console/collections transactions/recovery
   documents/whole-database upgrade/rolling backup/moments schemas/replay shards/filling attach/foreign-clients
   guarantees/failpoints-replication schemas/partitions transactions/backup transactions/topology cli/commands
@@ -26,7 +27,7 @@ const longest = `
   cluster/liveness shards/rebalance-automatic transactions/histories membership/lost-node console/overview
   containers/embedded backup/complete gateway/failover transactions/locks membership/remove-node apply/trouble
   schemas/tables backup/archive-faults guarantees/five-nodes kafka/data-loss shards/moves leases/leases
-  identity/identity search/vector-index
+  identity/identity search/vector-index merging/merging
 `
   .trim()
   .split(/\s+/);
