@@ -25,7 +25,7 @@ import { runtimeDatabase, runtimeRole, withClient, withDatabase } from './databa
 import type { PostgresSettings } from './find-postgres.ts';
 import { throwAwayNodes } from './throw-away.pg.ts';
 import { columnsFrom } from '#core/postgres/columns.pg.ts';
-import { columnsAdvice, counterAdvice, type PossibleCounter } from '#core/collections/merge-advice.ts';
+import { columnsAdvice, counterAdvice, type PossibleCounter } from '#core/collections/conflict-rules.ts';
 
 export interface RehearsalOptions {
   /** The address of the real database. */

@@ -51,7 +51,7 @@ const names = (about: string) =>
 const merging = {
   counters: names(`The columns whose concurrent changes add up; '' for none`),
   mergeColumns: choice('Concurrent updates of different columns both stay', ['on', 'off']),
-  together: repeated(names(`With --merge-columns: these columns change as one; '' for no groups`)),
+  together: repeated(names(`Merged columns that change as one; '' for none`)),
 };
 
 const mergingOf = ({ counters, mergeColumns, together }: Given<typeof merging>): ConflictRules => ({
@@ -216,10 +216,7 @@ const change = command({
   },
   startsJob: true,
   examples: [
-    'pgquorum collections change docs --conflicts vector-clock',
-    'pgquorum collections change docs --index hnsw',
-    'pgquorum collections change docs --quantization halfvec',
-    `pgquorum collections change docs --range-fields price,year`,
+    'pgquorum collections change docs --quantization halfvec --range-fields price,year',
     'pgquorum collections change accounts --counters balance --merge-columns on',
   ],
   run: async (given, cli) => {
@@ -388,8 +385,7 @@ export const attach = command({
   startsJob: true,
   examples: [
     'pgquorum attach --schema public --fix',
-    'pgquorum attach public.papers --dry-run',
-    'pgquorum attach public.papers --merge all --updated-at updated_at',
+    'pgquorum attach public.papers --merge all --updated-at updated_at --dry-run',
   ],
   run: async (given, cli) => {
     if (given.schema !== undefined && Object.keys(mergingOf(given)).length > 0)

@@ -19,8 +19,7 @@ import type { ShardEntry } from '../../model/shards/entry.ts';
 import type { InDoubtFacts } from './in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
 import type { Versions } from '../../cluster/versions/versions.ts';
-import type { ConflictRules } from '../../collections/conflict-rules.ts';
-import type { PossibleCounter } from '../../collections/merge-advice.ts';
+import type { ConflictRules, PossibleCounter } from '../../collections/conflict-rules.ts';
 
 /** The sections besides the facts. A witness has only `member`. */
 export interface Report {
