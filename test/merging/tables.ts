@@ -8,7 +8,7 @@ export interface MergingTable {
   readonly conflicts: ConflictRulesRequest;
   /** A list of values, or a query. They are inserted before the attach. */
   readonly rows?: string;
-  /** What follows the columns in the statement that creates the table. */
+  /** SQL that is appended to `create table`, such as `partition by`. */
   readonly after?: string;
   readonly request?: object;
 }

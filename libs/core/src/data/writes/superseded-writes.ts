@@ -46,7 +46,7 @@ export function fulfils(
   return follows || request === id || (deleted && deletes);
 }
 
-/** What the write had seen, and all that its coordinator writes later. */
+/** The clock of the write, extended to cover every later write of its coordinator. */
 const knownTo = ({ clock, dots }: CommittedWrite): Clock => ({ ...clock, [dots[0]!.origin]: Infinity });
 
 /**

@@ -176,9 +176,9 @@ export interface NodeDetails {
   readonly sequences?: readonly { sequence: string; problem: string | null; sinceMs: number }[];
   /** Whether a schema was attached as a whole, or its changes are replicated. */
   readonly hasWholeSchema?: boolean;
-  /** The columns of collections that name large objects, if the database has any. */
   /** The collections whose table was altered by hand, so that their counters or groups no longer fit it. */
   readonly unfitRules?: readonly { collection: string; reason: string }[];
+  /** The columns of collections that name large objects, if the database has any. */
   readonly largeObjects?: readonly { collection: string; table: string; column: string }[];
   readonly children?: readonly ChildTable[];
   readonly local?: readonly Omit<LocalTable, 'nodes'>[];

@@ -1,7 +1,7 @@
 /**
- * What a version of a table with counters or merged columns says about its columns: which write last changed each of
- * them, and how much each node has added to each counter. It is stored under the key `columns` in the column `crdt` of
- * the version table. pgquorum.columns_after writes it, and `afterUpdate` is the same rule in TypeScript. Pure.
+ * In a table with counters or merged columns, each version records which write last changed each column, and how much
+ * each node has added to each counter. This state is stored under the key `columns` in the column `crdt` of the version
+ * table. pgquorum.columns_after writes it, and `afterUpdate` is the same rule in TypeScript. Pure.
  *
  * The state holds no values. The start of a counter is the row's value minus its cells, so a row and its state cannot
  * disagree. A state names its version. Whatever else makes a version leaves a state that names an older one, and so
@@ -9,15 +9,16 @@
  */
 import { covers, type Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
-import type { CrdtState } from '../crdt/state.ts';
+import { dotOf, type CrdtState } from '../crdt/state.ts';
 import { addDecimals } from './decimal.ts';
 
 /** A write, as `<origin>.<counter>.<hlc>`. */
 export type Stamp = string;
 
 /**
- * What one node has added to one counter, and the counter of its last addition. While the start of the server is not
- * confirmed, the earlier cell follows, so that a node that takes another number can move the difference there.
+ * A cell has the sum that one node has added to one column, and the counter of the dot of its last addition. Until the
+ * start of its server is confirmed, the node also keeps the earlier cell. If it then takes another number, it moves the
+ * difference to a cell of that number.
  */
 export type Cell = readonly [counter: number, sum: string, ...before: (number | string)[]];
 
@@ -80,9 +81,8 @@ export const isMerge = (version: Written): boolean => ownColumns(version)?.merge
 export function hasMergedBeyond(version: Pick<Written, 'dot' | 'crdt'>, clock: Clock): boolean {
   const state = ownColumns(version);
   if (state?.merged === undefined) return false;
-  const [origin, counter] = state.merged.split('.').map(Number) as [NodeNumber, number];
   const stamps = [state.base, ...Object.values(state.set)];
-  return !covers(clock, { origin, counter }) && stamps.some((stamp) => !covers(clock, parseStamp(stamp)));
+  return !covers(clock, dotOf(state.merged)) && stamps.some((stamp) => !covers(clock, parseStamp(stamp)));
 }
 
 /** Undefined if the column is unchanged since the base. */
@@ -109,7 +109,7 @@ export const mergedStateSql = `case when v.crdt -> 'columns' ? 'merged' then v.c
 export const withColumns = (crdt: CrdtState, columns: ColumnState | undefined): CrdtState =>
   columns === undefined ? crdt : ({ ...crdt, columns } as unknown as CrdtState);
 
-/** What an update has changed. `add` has the differences of the counters among these columns. */
+/** `set` names the columns that an update has changed. For each counter among them, `add` has new minus old. */
 export interface ColumnChanges {
   readonly set: readonly string[];
   readonly add: Readonly<Record<string, string>>;

@@ -141,7 +141,7 @@ function mergePair(ours: Side, theirs: Side, { columns, rules, lose, isTry }: Pa
     const lost = newsIn(group, loser, winner).find(
       (column) => !isTime(column, rules) && !isTry(parseStamp(stampIn(loser.state, column))),
     );
-    // Whoever restores the loser must not take back what was counted since.
+    // The record does not list a counter that was only added to. Otherwise its restore would undo later increments.
     const isCounted = (column: string): boolean =>
       rules.counters.includes(column) && changeOf(loser.state, column) === undefined;
     if (lost !== undefined)

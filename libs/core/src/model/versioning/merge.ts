@@ -122,7 +122,7 @@ function mergeFields<R>(a: KeyState<R>, b: KeyState<R>): CrdtState {
   return mergeCrdt({ crdt: fieldsOf(a), seen: a.seen }, { crdt: fieldsOf(b), seen: b.seen });
 }
 
-/** What a version says about its columns belongs to its row, and is not merged here. */
+/** The winner gets the merged CRDT fields. It keeps its own state of the columns, which describes its own row. */
 const withFields = (own: CrdtState, fields: CrdtState): CrdtState =>
   withoutColumns(own) === fields ? own : withColumns(fields, storedColumns(own));
 
