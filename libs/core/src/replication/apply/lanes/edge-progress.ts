@@ -8,10 +8,11 @@ import { advance, type Marks, type ProgressMark, type Reached } from '../reached
 /** How often an edge that applies changes writes its progress. */
 const busyMsMax = 100;
 /**
- * After `expedite`: how often an edge writes its progress, and for how long. A barrier ends with a commit. Other
- * positions must wait longer, because each write of progress moves the position for the opposite edge.
+ * After `expedite`: how often an edge writes its progress, and for how long. A barrier ends with a commit, whose
+ * position is written at once. Other positions must wait, because each write of progress moves the position for the
+ * opposite edge.
  */
-const expedited = { everyMs: 25, afterCommitMs: 2, forMs: 1000 };
+const expedited = { everyMs: 25, forMs: 1000 };
 
 export interface ProgressOptions {
   /** How often an idle edge writes its progress. */
@@ -37,15 +38,19 @@ export class EdgeProgress {
   get dueInMs(): number | null {
     if (this.#pending.size === 0) return null;
     const isUrgent =
-      monotonicMs() < this.#expeditedUntilMs &&
-      [...this.#pending.values()].some(({ commitTimeMs }) => commitTimeMs > 0);
-    const everyMs = isUrgent ? expedited.afterCommitMs : this.#uncounted > 0 ? this.#busyMs : this.#idleMs;
+      this.isExpedited && [...this.#pending.values()].some(({ commitTimeMs }) => commitTimeMs > 0);
+    const everyMs = isUrgent ? 0 : this.#uncounted > 0 ? this.#busyMs : this.#idleMs;
     return Math.max(0, this.#writtenMs + everyMs - monotonicMs());
   }
 
   /** Whether progress should be written now by an edge that writes rows anyway. */
   get isDue(): boolean {
-    return monotonicMs() >= this.#writtenMs + this.#busyMs;
+    return this.isExpedited || monotonicMs() >= this.#writtenMs + this.#busyMs;
+  }
+
+  /** Whether a caller waits for the progress of this edge. */
+  get isExpedited(): boolean {
+    return monotonicMs() < this.#expeditedUntilMs;
   }
 
   /** Makes progress due more often for a short time, because a caller waits for it. */
@@ -82,9 +87,7 @@ export class EdgeProgress {
 
   get #idleMs(): number {
     const { idleProgressMs } = this.#options;
-    return monotonicMs() < this.#expeditedUntilMs
-      ? Math.min(expedited.everyMs, idleProgressMs)
-      : idleProgressMs;
+    return this.isExpedited ? Math.min(expedited.everyMs, idleProgressMs) : idleProgressMs;
   }
 
   get #busyMs(): number {

@@ -145,7 +145,8 @@ export class Lanes {
       progress.reach(queue.takeMarks());
       waitMs = progress.dueInMs;
     } else if (queue.changes < limit.changes) {
-      const pauseMs = queue.changes < fullRunChanges ? this.#pause.leftMs : 0;
+      // Those who wait for this edge write nothing meanwhile, so a pause would not make the next run larger.
+      const pauseMs = queue.changes < fullRunChanges && !progress.isExpedited ? this.#pause.leftMs : 0;
       waitMs = Math.max(0, this.#oldestMs + syncIntervalMs - monotonicMs(), pauseMs);
     }
     if (waitMs === null || (waitMs > 0 && !this.#draining)) return waitMs;
