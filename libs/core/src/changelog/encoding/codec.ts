@@ -30,7 +30,7 @@ import {
 } from './message.ts';
 import { ProtoWriters, type WriteMessage } from './proto-writer.ts';
 import { SharedHeaders, type RecordContent } from './record-batch.ts';
-import { withoutColumns } from '../../model/columns/state.ts';
+import { hasFields } from '../../model/columns/state.ts';
 
 export const PROTOBUF = 'application/protobuf';
 
@@ -209,9 +209,7 @@ export function eventId(change: Change, commit: Commit): string {
         .padStart(8, '0');
       const id = `${dotText(change.version.dot)}.${hash}`;
       // An operation on CRDT fields keeps the version of the row, so the id also needs a hash of `seen`.
-      return withoutColumns(change.version.crdt) === null || change.seen === null
-        ? id
-        : `${id}.${clockHash(change.seen)}`;
+      return !hasFields(change.version.crdt) || change.seen === null ? id : `${id}.${clockHash(change.seen)}`;
     }
     case 'conflict': {
       const { id, state, stateHlc, stateOrigin } = change.record;

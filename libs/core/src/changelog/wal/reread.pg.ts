@@ -48,7 +48,7 @@ import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { binaryColumnsSql, binarySql, ColumnsChanged, type PublishedCollection } from './catalog.pg.ts';
 import type { ConflictMark, Reread } from './join.ts';
 import { keySizesSql } from './state-size.pg.ts';
-import { withoutColumns } from '../../model/columns/state.ts';
+import { hasFields } from '../../model/columns/state.ts';
 
 type Queryable = Pick<pg.ClientBase, 'query'>;
 
@@ -528,5 +528,5 @@ export function overwrittenRequest(
 ): RememberedRequest[] {
   const { request, dot, hlc, clock } = written;
   if (request === null || [winner, ...losers].some((one) => sameDot(one.dot, dot))) return [];
-  return [{ request, dot, hlc, ...(withoutColumns(winner.crdt) === null ? {} : { clock }) }];
+  return [{ request, dot, hlc, ...(hasFields(winner.crdt) && { clock }) }];
 }

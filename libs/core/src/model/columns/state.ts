@@ -100,7 +100,9 @@ export function withoutColumns(crdt: CrdtState): CrdtState {
   return Object.keys(lives).length === 0 ? null : lives;
 }
 
-/** SQL: whether the version `v` has a state of CRDT fields. */
+export const hasFields = (crdt: CrdtState): boolean => withoutColumns(crdt) !== null;
+
+/** SQL: `hasFields` for the version `v`. */
 export const hasFieldsSql = `coalesce(v.crdt - 'columns' <> '{}', false)`;
 
 /** SQL: the column `crdt` of the version `v`, if `hasMergedBeyond` needs it. */

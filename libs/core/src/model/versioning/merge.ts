@@ -24,7 +24,7 @@ import { covers, emptyClock, join, type Clock } from '../clocks/clock.ts';
 import { dotOf, livesOf, mergeCrdt, type CrdtState } from '../crdt/state.ts';
 import { compareVersions, type Version } from './version.ts';
 import { dotText, sameDot, type Dot, type HlcValue } from '../clocks/dot.ts';
-import { ownColumns, storedColumns, withColumns, withoutColumns } from '../columns/state.ts';
+import { ownColumns, storedColumns, withColumns, hasFields, withoutColumns } from '../columns/state.ts';
 
 export interface Stamped<R> {
   readonly version: Version;
@@ -251,8 +251,7 @@ export function conflictKind(winner: Version, loser: Version): ConflictKind {
  * have also seen everything that was purged, of any key.
  */
 function haveCommonPast(a: Version, b: Version): boolean {
-  if (withoutColumns(a.crdt) === null || withoutColumns(b.crdt) === null)
-    return Object.keys(a.clock).some((node) => node in b.clock);
+  if (!hasFields(a.crdt) || !hasFields(b.crdt)) return Object.keys(a.clock).some((node) => node in b.clock);
   return [a, b].some(({ crdt }) =>
     Object.keys(livesOf(withoutColumns(crdt))).some(
       (life) => covers(a.clock, dotOf(life)) && covers(b.clock, dotOf(life)),

@@ -11,7 +11,7 @@ import { covers, includes } from '../../../model/clocks/clock.ts';
 import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import type { Version } from '../../../model/versioning/version.ts';
 import { backoffMs } from '../../../platform/backoff.ts';
-import { withoutColumns } from '../../../model/columns/state.ts';
+import { hasFields } from '../../../model/columns/state.ts';
 
 /**
  * How the row of a key is written.
@@ -38,7 +38,7 @@ const isSingleWrite = ({ base, seen, losers, requests, version }: WriteChange): 
   base !== undefined &&
   (base === null || (base.seen === undefined && covers(version.clock, base.dot))) &&
   seen === null &&
-  withoutColumns(version.crdt) === null &&
+  !hasFields(version.crdt) &&
   losers.length === 0 &&
   requests.length === 0;
 

@@ -8,7 +8,7 @@ import { isKeyedRequest } from '../../../model/versioning/request-id.ts';
 import type { Version } from '../../../model/versioning/version.ts';
 import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import type { WritesPlan } from './plan-writes.ts';
-import { withoutColumns } from '../../../model/columns/state.ts';
+import { hasFields } from '../../../model/columns/state.ts';
 
 export interface KeyWork {
   readonly key: readonly string[];
@@ -57,7 +57,7 @@ const rememberedOf = ({ request, dot, hlc, clock, crdt }: Version): RememberedRe
   request: request!,
   dot,
   hlc,
-  ...(withoutColumns(crdt) === null ? {} : { clock }),
+  ...(hasFields(crdt) && { clock }),
 });
 
 /** Keeps one record per id, the one with the most advanced state: one SQL statement cannot affect a row twice. */
