@@ -426,7 +426,7 @@ begin
       select v.*, nextval('pgquorum.dot') as __counter from %1$s v
       where not v.deleted and not exists (select from %2$s t where %3$s)
     ), deleted as (
-      update %1$s v set hlc = greatest($2, v.hlc + 1), origin = $1, counter = g.__counter, seen = null, request = null,
+      update %1$s v set hlc = greatest($2, v.hlc + 16), origin = $1, counter = g.__counter, seen = null, request = null,
         clock = coalesce(v.seen, v.clock) || jsonb_build_object($1, g.__counter), deleted = true, applied = false
       from gone g where %4$s and (v.origin, v.counter) = (g.origin, g.counter) returning v.*
     ) update pgquorum.conflict c set state = 'superseded', state_hlc = $2, state_origin = $1, applied = false

@@ -341,7 +341,7 @@ begin
       and (is_plain.columns_mark is null or pgquorum.columns_mark(r.oid) = is_plain.columns_mark)
       and not exists (
         select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
-          and g.tgname not like 'pgquorum\_%' and g.tgname <> '!pgquorum_guard'
+          and g.tgname not like 'pgquorum\_%' and g.tgname not in ('!pgquorum_guard', '~pgquorum_text')
       )
       and not exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', fires))
       and not exists (select from pg_index i where i.indrelid = r.oid and i.indisunique and not i.indimmediate)

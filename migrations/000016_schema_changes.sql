@@ -477,7 +477,7 @@ begin
   for statement in
     select format('alter table %s enable %s trigger %I', g.tgrelid::regclass, w.mode, g.tgname)
     from pg_trigger g join pg_proc p on p.oid = g.tgfoid,
-      lateral (select case when g.tgname like 'pgquorum%' then 'always' end) w (mode)
+      lateral (select case when g.tgname ~ '^~?pgquorum' then 'always' end) w (mode)
     where g.tgrelid = any (pgquorum.tree_of(of_table)) and p.pronamespace = 'pgquorum'::regnamespace
       and g.tgenabled <> case when w.mode is null then 'O' else 'A' end
   loop
@@ -944,7 +944,7 @@ begin
   if not here.definition ? 'attached' then
     if exists (select from pgquorum.changed_table t where t.collection = here.name) or key is null
       or (select count(*) from pg_attribute a where a.attrelid = of_table
-        and a.attname in ('embedding', 'metadata')) < 2
+        and a.attname in (coalesce(here.definition ->> 'embeddingColumn', 'embedding'), 'metadata')) < 2
     then
       perform pgquorum.refuse_schema_change(format('pgquorum has made table %s, and needs it as it is', named),
         'You can add to it. To drop it: pgquorum collections drop ' || here.name);

@@ -63,17 +63,26 @@ comment on column pgquorum.index_progress.waiting_max is
 
 create function pgquorum.indexed_vectors(definition jsonb) returns jsonb
   language sql immutable
-  return jsonb_build_object('column', coalesce(definition #> '{attached,embedding}', '"embedding"'),
+  return jsonb_build_object(
+    'column', coalesce(definition #> '{attached,embedding}', definition -> 'embeddingColumn', '"embedding"'),
     'vectorType', definition -> 'vectorType', 'dimension', definition -> 'dimension', 'metric', definition -> 'metric');
 comment on function pgquorum.indexed_vectors(jsonb) is
   'The part of a collection''s definition that a generation must have in order to serve its searches.';
 
+create function pgquorum.wanted_vectors(definition jsonb) returns jsonb
+  language sql immutable
+  return pgquorum.indexed_vectors(definition) || case when definition -> 'nextEmbedder' ? 'isFilled' then
+    jsonb_build_object('column', definition #> '{nextEmbedder,into}',
+      'dimension', definition #> '{nextEmbedder,dimension}') else '{}' end;
+comment on function pgquorum.wanted_vectors(jsonb) is
+  'Like indexed_vectors, for the next generation. Before a collection switches to a new model, that is its column.';
+
 create function pgquorum.index_source(c pgquorum.collection) returns text
   language sql stable
   return md5(concat_ws(' ', c.relation::oid, extract(epoch from c.unversioned_at), c.partitions,
-    pgquorum.indexed_vectors(c.definition), c.definition -> 'index', c.definition -> 'quantization', (
+    pgquorum.wanted_vectors(c.definition), c.definition -> 'index', c.definition -> 'quantization', (
       select a.xmin::text from pg_attribute a
-      where a.attrelid = c.relation and a.attname = (pgquorum.indexed_vectors(c.definition) ->> 'column')::name)));
+      where a.attrelid = c.relation and a.attname = (pgquorum.wanted_vectors(c.definition) ->> 'column')::name)));
 comment on function pgquorum.index_source(pgquorum.collection) is
   'A text that changes when the index needs a new generation: its options have changed, or vectors may have changed'
   ' without a trigger.';

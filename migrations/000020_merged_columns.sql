@@ -124,6 +124,13 @@ comment on function pgquorum.renumbered_columns(jsonb, smallint, bigint, smallin
 -- Which columns can merge
 -- ---------------------------------------------------------------------------------------------------------------------
 
+create function pgquorum.embedded_columns(definition jsonb) returns text[]
+  language sql immutable
+  return array_remove(array[
+    case when definition ? 'embedder' then pgquorum.indexed_vectors(definition) ->> 'column' end,
+    definition #>> '{nextEmbedder,into}'], null);
+comment on function pgquorum.embedded_columns(jsonb) is 'The columns that the embedders of a collection fill.';
+
 create function pgquorum.ties_of(of_table oid) returns table (name text, columns text[])
   language sql stable set search_path = pg_catalog, pg_temp as $$
   with tie (name, relation, numbers) as (
@@ -138,6 +145,12 @@ create function pgquorum.ties_of(of_table oid) returns table (name text, columns
     select format('generated column %I', a.attname), a.attrelid, array[a.attnum::integer] from pg_attribute a
     where a.attrelid = of_table and a.attgenerated <> '' and not a.attisdropped
       and (a.attnotnull or pgquorum.base_type(a.atttypid) <> a.atttypid)
+    union all
+    select 'the embedder', of_table, array(select a.attnum::integer from pg_attribute a where a.attrelid = of_table
+      and a.attname = any (pgquorum.embedded_columns(c.definition)
+        || coalesce(e.embedder ->> 'column', c.definition #>> '{attached,metadata}')))
+    from pgquorum.collection c, coalesce(c.definition -> 'embedder', c.definition -> 'nextEmbedder') e (embedder)
+    where c.relation = of_table and e.embedder is not null
   )
   -- A generated column stands for those from which it is computed. A check of the whole row has the number 0.
   select t.name, array(select a.attname::text from pg_attribute a

@@ -32,6 +32,24 @@ const simulatedSets = {
 
 export const mistakes = [
   {
+    guarantee: 'Embeddings follow their texts',
+    name: 'embedding-of-an-older-text',
+    file: `${core}/data/embedding/queue.pg.ts`,
+    text: `and \${digestSql(textSql(table, 't'))} = u.digest offset 0`,
+    replacement: 'offset 0',
+    testFile: 'test/embedding/embedding.test.ts',
+    test: 'a text that changes while it is embedded does not get the old embedding',
+  },
+  {
+    guarantee: 'Embeddings follow their texts',
+    name: 'embedding-as-an-ordinary-write',
+    file: `${core}/data/embedding/queue.pg.ts`,
+    text: 'set pgquorum.derives = on;',
+    replacement: '',
+    testFile: 'test/embedding/embedding.test.ts',
+    test: 'the embedding makes no write of a user lose, and leaves no conflict',
+  },
+  {
     guarantee: 'Durable',
     name: 'dead-letter-counts-for-a-call',
     file: `${core}/cluster/edges/sql-waits.pg.ts`,
@@ -87,7 +105,7 @@ export const mistakes = [
     guarantee: 'Causal',
     name: 'trigger-trusts-the-clock',
     file: `${core}/collections/trigger.ts`,
-    text: 'hlc = greatest(__floor, v.hlc + 1),\n      origin = __me',
+    text: 'hlc = greatest(__floor, v.hlc + ${writeStep}),\n      origin = __me',
     replacement: 'hlc = __floor,\n      origin = __me',
     testFile: 'test/capture/trigger-versions.test.ts',
     test: 'the hlc is above the old one, however far the wall clock is behind',

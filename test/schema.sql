@@ -496,7 +496,7 @@ begin
   if not here.definition ? 'attached' then
     if exists (select from pgquorum.changed_table t where t.collection = here.name) or key is null
       or (select count(*) from pg_attribute a where a.attrelid = of_table
-        and a.attname in ('embedding', 'metadata')) < 2
+        and a.attname in (coalesce(here.definition ->> 'embeddingColumn', 'embedding'), 'metadata')) < 2
     then
       perform pgquorum.refuse_schema_change(format('pgquorum has made table %s, and needs it as it is', named),
         'You can add to it. To drop it: pgquorum collections drop ' || here.name);
@@ -2046,7 +2046,7 @@ begin
       select v.*, nextval('pgquorum.dot') as __counter from %1$s v
       where not v.deleted and not exists (select from %2$s t where %3$s)
     ), deleted as (
-      update %1$s v set hlc = greatest($2, v.hlc + 1), origin = $1, counter = g.__counter, seen = null, request = null,
+      update %1$s v set hlc = greatest($2, v.hlc + 16), origin = $1, counter = g.__counter, seen = null, request = null,
         clock = coalesce(v.seen, v.clock) || jsonb_build_object($1, g.__counter), deleted = true, applied = false
       from gone g where %4$s and (v.origin, v.counter) = (g.origin, g.counter) returning v.*
     ) update pgquorum.conflict c set state = 'superseded', state_hlc = $2, state_origin = $1, applied = false
@@ -2065,6 +2065,51 @@ $_$;
 --
 
 COMMENT ON FUNCTION pgquorum.delete_vanished(here pgquorum.collection, is_all boolean) IS 'Writes tombstones for the keys whose rows are gone, or for all keys. The other nodes then delete their rows.';
+
+--
+-- Name: derived_from(uuid, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.derived_from(request uuid, counter bigint) RETURNS text
+    LANGUAGE plpgsql IMMUTABLE STRICT
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  digits text := replace(request::text, '-', '');
+begin
+  return case when substr(digits, 13, 1) = 'e' and right(digits, 13) = right(lpad(to_hex(counter), 16, '0'), 13) then
+    concat(('x' || left(digits, 4))::bit(16)::integer, '.',
+      ('x' || substr(digits, 5, 8) || substr(digits, 14, 6))::bit(56)::bigint) end;
+end
+$$;
+
+--
+-- Name: FUNCTION derived_from(request uuid, counter bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.derived_from(request uuid, counter bigint) IS 'If a version has only added an embedding to a row: the version that the user has written. Otherwise null.';
+
+--
+-- Name: derived_request(uuid, smallint, bigint, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.derived_request(request uuid, origin smallint, counter bigint, drawn bigint) RETURNS uuid
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  dot text := lpad(to_hex(origin::integer), 4, '0') || lpad(to_hex(counter), 14, '0');
+begin
+  return (case when pgquorum.derived_from(request, counter) is null then overlay(dot placing 'e' from 13 for 0)
+    else left(replace(request::text, '-', ''), 19) end || right(lpad(to_hex(drawn), 16, '0'), 13))::uuid;
+end
+$$;
+
+--
+-- Name: FUNCTION derived_request(request uuid, origin smallint, counter bigint, drawn bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.derived_request(request uuid, origin smallint, counter bigint, drawn bigint) IS 'The request id of a derived write with the counter drawn. The other arguments are of the version that it replaces.';
 
 --
 -- Name: describe_collection(regclass, text, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2111,6 +2156,48 @@ $_$;
 --
 
 COMMENT ON FUNCTION pgquorum.describe_collection(of_table regclass, name text, definition jsonb) IS 'An entry of pgquorum.schema_change.collections for a table as it is now. Chooses a free name if it gets none.';
+
+--
+-- Name: indexed_vectors(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.indexed_vectors(definition jsonb) RETURNS jsonb
+    LANGUAGE sql IMMUTABLE
+    RETURN jsonb_build_object('column', COALESCE((definition #> '{attached,embedding}'::text[]), (definition -> 'embeddingColumn'::text), '"embedding"'::jsonb), 'vectorType', (definition -> 'vectorType'::text), 'dimension', (definition -> 'dimension'::text), 'metric', (definition -> 'metric'::text));
+
+--
+-- Name: FUNCTION indexed_vectors(definition jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.indexed_vectors(definition jsonb) IS 'The part of a collection''s definition that a generation must have in order to serve its searches.';
+
+--
+-- Name: embedded_columns(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.embedded_columns(definition jsonb) RETURNS text[]
+    LANGUAGE sql IMMUTABLE
+    RETURN array_remove(ARRAY[CASE WHEN (definition ? 'embedder'::text) THEN (pgquorum.indexed_vectors(definition) ->> 'column'::text) ELSE NULL::text END, (definition #>> '{nextEmbedder,into}'::text[])], NULL::text);
+
+--
+-- Name: FUNCTION embedded_columns(definition jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.embedded_columns(definition jsonb) IS 'The columns that the embedders of a collection fill.';
+
+--
+-- Name: embedding_source(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.embedding_source(c pgquorum.collection) RETURNS text
+    LANGUAGE sql STABLE
+    RETURN md5(concat_ws(' '::text, ((c).relation)::oid, EXTRACT(epoch FROM (c).unversioned_at), (c).partitions, pgquorum.columns_mark(((c).relation)::oid), pgquorum.embedded_columns((c).definition)));
+
+--
+-- Name: FUNCTION embedding_source(c pgquorum.collection); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.embedding_source(c pgquorum.collection) IS 'A text that changes when rows may have begun to wait for an embedding without a trigger.';
 
 --
 -- Name: empty_number_cache(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2874,18 +2961,18 @@ $$;
 COMMENT ON FUNCTION pgquorum.hold_shards(of_collection text, wanted integer[]) IS 'The roles of this node for these shards. They stay the same until the end of the transaction.';
 
 --
--- Name: indexed_vectors(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: wanted_vectors(jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.indexed_vectors(definition jsonb) RETURNS jsonb
+CREATE FUNCTION pgquorum.wanted_vectors(definition jsonb) RETURNS jsonb
     LANGUAGE sql IMMUTABLE
-    RETURN jsonb_build_object('column', COALESCE((definition #> '{attached,embedding}'::text[]), '"embedding"'::jsonb), 'vectorType', (definition -> 'vectorType'::text), 'dimension', (definition -> 'dimension'::text), 'metric', (definition -> 'metric'::text));
+    RETURN (pgquorum.indexed_vectors(definition) || CASE WHEN ((definition -> 'nextEmbedder'::text) ? 'isFilled'::text) THEN jsonb_build_object('column', (definition #> '{nextEmbedder,into}'::text[]), 'dimension', (definition #> '{nextEmbedder,dimension}'::text[])) ELSE '{}'::jsonb END);
 
 --
--- Name: FUNCTION indexed_vectors(definition jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION wanted_vectors(definition jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.indexed_vectors(definition jsonb) IS 'The part of a collection''s definition that a generation must have in order to serve its searches.';
+COMMENT ON FUNCTION pgquorum.wanted_vectors(definition jsonb) IS 'Like indexed_vectors, for the next generation. Before a collection switches to a new model, that is its column.';
 
 --
 -- Name: index_source(pgquorum.collection); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2893,7 +2980,7 @@ COMMENT ON FUNCTION pgquorum.indexed_vectors(definition jsonb) IS 'The part of a
 
 CREATE FUNCTION pgquorum.index_source(c pgquorum.collection) RETURNS text
     LANGUAGE sql STABLE
-    RETURN md5(concat_ws(' '::text, ((c).relation)::oid, EXTRACT(epoch FROM (c).unversioned_at), (c).partitions, pgquorum.indexed_vectors((c).definition), ((c).definition -> 'index'::text), ((c).definition -> 'quantization'::text), (SELECT (a.xmin)::text AS xmin FROM pg_attribute a WHERE ((a.attrelid = ((index_source.c).relation)::oid) AND (a.attname = ((pgquorum.indexed_vectors((index_source.c).definition) ->> 'column'::text))::name)))));
+    RETURN md5(concat_ws(' '::text, ((c).relation)::oid, EXTRACT(epoch FROM (c).unversioned_at), (c).partitions, pgquorum.wanted_vectors((c).definition), ((c).definition -> 'index'::text), ((c).definition -> 'quantization'::text), (SELECT (a.xmin)::text AS xmin FROM pg_attribute a WHERE ((a.attrelid = ((index_source.c).relation)::oid) AND (a.attname = ((pgquorum.wanted_vectors((index_source.c).definition) ->> 'column'::text))::name)))));
 
 --
 -- Name: FUNCTION index_source(c pgquorum.collection); Type: COMMENT; Schema: pgquorum; Owner: -
@@ -2953,7 +3040,7 @@ begin
       and (is_plain.columns_mark is null or pgquorum.columns_mark(r.oid) = is_plain.columns_mark)
       and not exists (
         select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
-          and g.tgname not like 'pgquorum\_%' and g.tgname <> '!pgquorum_guard'
+          and g.tgname not like 'pgquorum\_%' and g.tgname not in ('!pgquorum_guard', '~pgquorum_text')
       )
       and not exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', fires))
       and not exists (select from pg_index i where i.indrelid = r.oid and i.indisunique and not i.indimmediate)
@@ -4996,7 +5083,7 @@ begin
   for statement in
     select format('alter table %s enable %s trigger %I', g.tgrelid::regclass, w.mode, g.tgname)
     from pg_trigger g join pg_proc p on p.oid = g.tgfoid,
-      lateral (select case when g.tgname like 'pgquorum%' then 'always' end) w (mode)
+      lateral (select case when g.tgname ~ '^~?pgquorum' then 'always' end) w (mode)
     where g.tgrelid = any (pgquorum.tree_of(of_table)) and p.pronamespace = 'pgquorum'::regnamespace
       and g.tgenabled <> case when w.mode is null then 'O' else 'A' end
   loop
@@ -6078,6 +6165,30 @@ $$;
 COMMENT ON FUNCTION pgquorum.template_for(key jsonb) IS 'The template for a result of key_of, or null.';
 
 --
+-- Name: text_sources(regclass, text, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.text_sources(of_table regclass, name text, is_json boolean) RETURNS text[]
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return (select array(select s.attname::text from pg_attrdef f
+      join pg_depend d on d.classid = 'pg_attrdef'::regclass and d.objid = f.oid and d.refobjid = of_table
+      join pg_attribute s on s.attrelid = of_table and s.attnum = d.refobjsubid
+      where a.attgenerated <> '' and f.adrelid = of_table and f.adnum = a.attnum and s.attnum <> a.attnum)
+    from pg_attribute a where a.attrelid = of_table and a.attname = text_sources.name::name and a.attnum > 0
+      and (not is_json or pgquorum.base_type(a.atttypid) = 'jsonb'::regtype));
+end
+$$;
+
+--
+-- Name: FUNCTION text_sources(of_table regclass, name text, is_json boolean); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.text_sources(of_table regclass, name text, is_json boolean) IS 'The columns from which a generated column is computed. Empty for another column, and null if the table lacks it.';
+
+--
 -- Name: throttle_event(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -6118,6 +6229,12 @@ CREATE FUNCTION pgquorum.ties_of(of_table oid) RETURNS TABLE(name text, columns 
     select format('generated column %I', a.attname), a.attrelid, array[a.attnum::integer] from pg_attribute a
     where a.attrelid = of_table and a.attgenerated <> '' and not a.attisdropped
       and (a.attnotnull or pgquorum.base_type(a.atttypid) <> a.atttypid)
+    union all
+    select 'the embedder', of_table, array(select a.attnum::integer from pg_attribute a where a.attrelid = of_table
+      and a.attname = any (pgquorum.embedded_columns(c.definition)
+        || coalesce(e.embedder ->> 'column', c.definition #>> '{attached,metadata}')))
+    from pgquorum.collection c, coalesce(c.definition -> 'embedder', c.definition -> 'nextEmbedder') e (embedder)
+    where c.relation = of_table and e.embedder is not null
   )
   -- A generated column stands for those from which it is computed. A check of the whole row has the number 0.
   select t.name, array(select a.attname::text from pg_attribute a
@@ -7405,6 +7522,113 @@ UNION ALL
 --
 
 COMMENT ON VIEW pgquorum.dump_obstacle IS 'Why the owner of the database may not read the tables of this schema, so that its pg_dump fails.';
+
+--
+-- Name: embedding_queue; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.embedding_queue (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    key text NOT NULL COLLATE pg_catalog."C",
+    shard integer NOT NULL,
+    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    due_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    failures integer DEFAULT 0 NOT NULL,
+    error text COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE embedding_queue; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.embedding_queue IS 'The rows of this node that have a text, and still lack its embedding.';
+
+--
+-- Name: COLUMN embedding_queue.due_at; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.embedding_queue.due_at IS 'The text is not sent to the endpoint before this time.';
+
+--
+-- Name: COLUMN embedding_queue.error; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.embedding_queue.error IS 'Why this text got no embedding, if the cause is the text. Only the node that has tried it knows that.';
+
+--
+-- Name: embedding_scan; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.embedding_scan (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    source text NOT NULL COLLATE pg_catalog."C",
+    reached text COLLATE pg_catalog."C",
+    is_done boolean DEFAULT false NOT NULL,
+    problem text COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE embedding_scan; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.embedding_scan IS 'How far this node has searched a table for rows that wait for an embedding. The triggers report all later ones.';
+
+--
+-- Name: COLUMN embedding_scan.source; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.embedding_scan.source IS 'The result of embedding_source when the scan began.';
+
+--
+-- Name: COLUMN embedding_scan.reached; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.embedding_scan.reached IS 'The last key that the scan has passed.';
+
+--
+-- Name: COLUMN embedding_scan.problem; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.embedding_scan.problem IS 'Why the last attempt to embed rows of this node has failed.';
+
+--
+-- Name: embedding_state; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.embedding_state AS
+ SELECT c.name AS collection,
+    ( SELECT count(*) AS count
+           FROM ( SELECT
+                   FROM pgquorum.embedding_queue q
+                  WHERE ((q.collection = c.name) AND (q.error IS NULL))
+                 LIMIT 100000) w) AS waiting,
+    ( SELECT min(q.since) AS min
+           FROM pgquorum.embedding_queue q
+          WHERE ((q.collection = c.name) AND (q.error IS NULL))) AS since,
+    ( SELECT count(*) AS count
+           FROM ( SELECT
+                   FROM pgquorum.embedding_queue q
+                  WHERE ((q.collection = c.name) AND (q.error IS NOT NULL))
+                 LIMIT 100000) f) AS failed,
+    one.key AS failed_key,
+    one.error,
+    COALESCE((s.is_done AND (s.source = pgquorum.embedding_source(c.*))), false) AS is_scanned,
+    s.problem
+   FROM ((pgquorum.collection c
+     LEFT JOIN pgquorum.embedding_scan s ON ((s.collection = c.name)))
+     LEFT JOIN LATERAL ( SELECT q.key,
+            q.error
+           FROM pgquorum.embedding_queue q
+          WHERE ((q.collection = c.name) AND (q.error IS NOT NULL))
+          ORDER BY q.key
+         LIMIT 1) one ON (true))
+  WHERE (c.definition ?| '{embedder,nextEmbedder}'::text[]);
+
+--
+-- Name: VIEW embedding_state; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.embedding_state IS 'For each collection with an embedder: how many rows of this node wait, and how many have failed. At most 100,000.';
 
 --
 -- Name: event; Type: TABLE; Schema: pgquorum; Owner: -
@@ -9765,6 +9989,20 @@ ALTER TABLE ONLY pgquorum.difference
     ADD CONSTRAINT difference_pkey PRIMARY KEY (collection, shard, in_rows);
 
 --
+-- Name: embedding_queue embedding_queue_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.embedding_queue
+    ADD CONSTRAINT embedding_queue_pkey PRIMARY KEY (collection, key);
+
+--
+-- Name: embedding_scan embedding_scan_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.embedding_scan
+    ADD CONSTRAINT embedding_scan_pkey PRIMARY KEY (collection);
+
+--
 -- Name: event_forgotten event_forgotten_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -10305,6 +10543,24 @@ CREATE INDEX dead_letter_listing ON pgquorum.dead_letter USING btree (at DESC, i
 CREATE INDEX dead_letter_oldest ON pgquorum.dead_letter USING btree (collection, origin, "position" NULLS FIRST);
 
 --
+-- Name: embedding_queue_due; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX embedding_queue_due ON pgquorum.embedding_queue USING btree (collection, due_at);
+
+--
+-- Name: embedding_queue_failed; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX embedding_queue_failed ON pgquorum.embedding_queue USING btree (collection, key) WHERE (error IS NOT NULL);
+
+--
+-- Name: embedding_queue_waiting; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX embedding_queue_waiting ON pgquorum.embedding_queue USING btree (collection, since) WHERE (error IS NULL);
+
+--
 -- Name: event_at; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
@@ -10509,6 +10765,13 @@ ALTER TABLE ONLY pgquorum.clash
 
 ALTER TABLE ONLY pgquorum.difference
     ADD CONSTRAINT difference_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
+
+--
+-- Name: embedding_scan embedding_scan_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.embedding_scan
+    ADD CONSTRAINT embedding_scan_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
 
 --
 -- Name: index_check index_check_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

@@ -8,6 +8,8 @@ export const routes = {
   getCollection: { method: 'GET', path: '/v1/collections/{name}', repeatable: true },
   putCollection: { method: 'PUT', path: '/v1/collections/{name}', repeatable: true },
   changeCollection: { method: 'PATCH', path: '/v1/collections/{name}', repeatable: false },
+  reembedCollection: { method: 'POST', path: '/v1/collections/{name}/reembed', repeatable: false },
+  listEmbedders: { method: 'GET', path: '/v1/embedders', repeatable: true },
   dropCollection: { method: 'DELETE', path: '/v1/collections/{name}', repeatable: false },
   attachTable: { method: 'POST', path: '/v1/collections/{name}/attach', repeatable: false },
   detachTable: { method: 'POST', path: '/v1/collections/{name}/detach', repeatable: false },
@@ -26,6 +28,7 @@ export const routes = {
   deleteVector: { method: 'DELETE', path: '/v1/collections/{collection}/vectors/{id}', repeatable: false },
   listVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/list', repeatable: true },
   countVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/count', repeatable: true },
+  countFacets: { method: 'POST', path: '/v1/collections/{collection}/vectors/facets', repeatable: true },
   patchVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/patch', repeatable: false },
   search: { method: 'POST', path: '/v1/collections/{collection}/search', repeatable: true },
   searchBatch: { method: 'POST', path: '/v1/collections/{collection}/search/batch', repeatable: true },
@@ -144,6 +147,17 @@ export class CollectionsCalls extends Calls {
   /** Creates a collection on every node. A node that is down gets it when it is back. */
   put(name: string, body: Api.CollectionRequest, options?: CallOptions): Promise<Api.Collection> {
     return this.transport.json(requestTo(routes.putCollection, { name }, { body }), options);
+  }
+
+  /** Moves a collection to another model. A job embeds all rows into a new column, and then switches to it. */
+  reembed(name: string, body: Api.ReembedRequest, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.reembedCollection, { name }, { body }), options);
+  }
+
+  /** The endpoints that the embedder of a collection can name. */
+  async embedders(options?: CallOptions): Promise<Api.EmbedderEndpointPage['items']> {
+    return (await this.transport.json<Api.EmbedderEndpointPage>(requestTo(routes.listEmbedders), options))
+      .items;
   }
 
   /** Drops a collection with its rows. */

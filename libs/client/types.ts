@@ -53,6 +53,10 @@ export interface CollectionDefinition {
   readonly textSearch?:
     | { readonly field: string; readonly language: string }
     | { readonly column: string; readonly language: string };
+  readonly embedder?: Embedder;
+  readonly nextEmbedder?: NextEmbedder;
+  /** The column of the vectors, after a move to another model. */
+  readonly embeddingColumn?: string;
   readonly tenant?: { readonly field: string } | { readonly column: string };
   readonly attached?: {
     readonly embedding: string | null;
@@ -70,6 +74,31 @@ export type VectorType = 'vector' | 'halfvec' | 'sparsevec' | 'bit';
 export type Consistency = 'one' | 'quorum' | 'all';
 
 export type CrdtType = 'g-counter' | 'pn-counter' | 'lww-register' | 'or-set';
+
+export interface Embedder {
+  readonly endpoint: string;
+  readonly model: string;
+  readonly field?: string;
+  readonly column?: string;
+  readonly passagePrefix?: string;
+  readonly queryPrefix?: string;
+  readonly dimensions?: number;
+}
+
+/** The model to which the collection is moving. */
+export interface NextEmbedder {
+  readonly endpoint: string;
+  readonly model: string;
+  readonly field?: string;
+  readonly column?: string;
+  readonly passagePrefix?: string;
+  readonly queryPrefix?: string;
+  readonly dimensions?: number;
+  /** The column that it fills. */
+  readonly into: string;
+  readonly dimension: number;
+  readonly isFilled?: true;
+}
 
 export interface SizedCollectionPage {
   readonly items: readonly SizedCollection[];
@@ -103,6 +132,8 @@ export interface MeasuredCollection {
   readonly bytes: number;
   /** The index `async` on each node that answers. Absent with other indexes, and for tenants. */
   readonly vectorIndex?: readonly VectorIndexState[];
+  /** What each node that answers has left to embed. Absent without an embedder, and for tenants. */
+  readonly embedding?: readonly EmbeddingState[];
 }
 
 export interface VectorIndexState {
@@ -123,8 +154,25 @@ export interface VectorIndexState {
 
 export type Quantization = 'none' | 'halfvec' | 'binary';
 
+export interface EmbeddingState {
+  readonly node: string;
+  /** The rows that wait for their embedding. At most 100,000 are counted. */
+  readonly waiting: number;
+  /** How long the oldest of them has waited. */
+  readonly waitsMs: number;
+  /** The rows whose text the endpoint refuses. They are tried again now and then. */
+  readonly failed: number;
+  /** One of these rows. */
+  readonly failedKey: string | null;
+  /** Why that row has failed. */
+  readonly error: string | null;
+  /** Why the last attempt to embed rows of this node has failed. */
+  readonly problem: string | null;
+}
+
 export interface CollectionRequest {
-  readonly dimension: number;
+  /** Required, unless there is an embedder. Its model then gives the dimension. */
+  readonly dimension?: number;
   readonly metric?: Metric;
   readonly vectorType?: VectorType;
   readonly shards?: number;
@@ -151,6 +199,7 @@ export interface CollectionRequest {
   readonly rangeFields?: readonly string[];
   readonly textSearch?: TextSearchRequest;
   readonly tenant?: TenantRequest;
+  readonly embedder?: EmbedderRequest;
 }
 
 export interface ConflictRules {
@@ -208,6 +257,24 @@ export interface TenantRequest {
   readonly field: string;
 }
 
+/** Makes the embeddings from a text of each row, and from the text of a search. */
+export interface EmbedderRequest {
+  /** A name in PGQUORUM_EMBEDDERS. Default: the only one. */
+  readonly endpoint?: string;
+  /** Default: the model that the settings name for the endpoint. */
+  readonly model?: string;
+  /** The field of the metadata that has the text. */
+  readonly field?: string;
+  /** Instead of `field`: the column that has the text. */
+  readonly column?: string;
+  /** Is put before the text of a row, as some models need. */
+  readonly passagePrefix?: string;
+  /** Is put before the text of a search. */
+  readonly queryPrefix?: string;
+  /** Asks the endpoint for shortened vectors. */
+  readonly dimensions?: number;
+}
+
 export interface CollectionChange {
   /** A job then adds or removes replicas. A collection that was on all nodes becomes sharded for good. */
   readonly replicationFactor?: number;
@@ -223,6 +290,8 @@ export interface CollectionChange {
   readonly rangeFields?: readonly string[];
   /** Null removes the text search. */
   readonly textSearch?: TextSearchRequest | null;
+  /** Rows without an embedding then get one. Null removes the embedder. Another model needs `reembed`. */
+  readonly embedder?: EmbedderRequest | null;
   /** `leased`: each shard has one node that writes it. */
   readonly writes?: 'any' | 'leased';
   /** Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default: `nearest`. */
@@ -250,6 +319,42 @@ export interface JobProgress {
   readonly secondsLeft?: number;
   /** How fast it went lately, in units per second. */
   readonly perSecond?: number;
+}
+
+export interface ReembedRequest {
+  /** A name in PGQUORUM_EMBEDDERS. Default: the only one. */
+  readonly endpoint?: string;
+  /** Default: the model that the settings name for the endpoint. */
+  readonly model?: string;
+  /** The field of the metadata that has the text. */
+  readonly field?: string;
+  /** Instead of `field`: the column that has the text. */
+  readonly column?: string;
+  /** Is put before the text of a row, as some models need. */
+  readonly passagePrefix?: string;
+  /** Is put before the text of a search. */
+  readonly queryPrefix?: string;
+  /** Asks the endpoint for shortened vectors. */
+  readonly dimensions?: number;
+  /** For an attached table: the new column. Default: the present name with the next number. */
+  readonly into?: string;
+  /** Switches even if rows lose their embedding by that. */
+  readonly allowMissing?: boolean;
+}
+
+export interface StartedJob {
+  readonly job: { readonly id: string; readonly state: JobState; readonly progress: JobProgress };
+}
+
+export interface EmbedderEndpointPage {
+  readonly items: readonly EmbedderEndpoint[];
+  readonly nextCursor?: string;
+}
+
+export interface EmbedderEndpoint {
+  readonly name: string;
+  /** Its default model. */
+  readonly model?: string;
 }
 
 export interface AttachRequest {
@@ -318,10 +423,6 @@ export interface DetachRequest {
   readonly waitMs?: number;
   /** Detaches after that wait even if the nodes differ. Each node keeps the rows that it has. */
   readonly force?: boolean;
-}
-
-export interface StartedJob {
-  readonly job: { readonly id: string; readonly state: JobState; readonly progress: JobProgress };
 }
 
 export interface SchemaRequest {
@@ -431,7 +532,8 @@ export interface WriteQuery {
 
 export interface VectorItem {
   readonly id: string | number;
-  readonly embedding: EmbeddingInput | null;
+  /** Leave it out if the collection has an embedder, which makes it from the text in the metadata. */
+  readonly embedding?: EmbeddingInput | null;
   readonly metadata?: Metadata;
   readonly model?: string;
 }
@@ -549,6 +651,8 @@ export interface ListRequest {
   readonly cursor?: string;
   /** Default: the metadata. */
   readonly include?: readonly ('embedding' | 'metadata' | 'version' | 'crdt')[];
+  /** Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table. */
+  readonly fields?: readonly string[];
   /** The token from the answer to a write. The answer then includes that write. */
   readonly token?: string;
 }
@@ -562,6 +666,8 @@ export interface ListedVector {
   readonly id: string;
   readonly embedding?: Embedding | null;
   readonly metadata?: unknown;
+  /** The columns that `fields` names. */
+  readonly columns?: unknown;
   readonly crdt?: unknown;
   /** With the embedding, if the collection lists models. */
   readonly model?: string | null;
@@ -575,6 +681,35 @@ export interface CountRequest {
 }
 
 export interface VectorCount {
+  readonly count: number;
+}
+
+export interface FacetsRequest {
+  /** Named as in a filter. */
+  readonly fields: readonly string[];
+  readonly filter?: Readonly<Record<string, unknown>> | null;
+  /** The most values of each field. Default: 10. */
+  readonly limit?: number;
+  /** The token from the answer to a write. The answer then includes that write. */
+  readonly token?: string;
+}
+
+export interface Facets {
+  readonly facets: readonly Facet[];
+}
+
+export interface Facet {
+  readonly field: string;
+  /** The most frequent value comes first. */
+  readonly values: readonly FacetValue[];
+  /** Whether the field has further values. */
+  readonly hasMore: boolean;
+  /** False if the shards have so many values that counts may be too low. */
+  readonly exact: boolean;
+}
+
+export interface FacetValue {
+  readonly value: unknown;
   readonly count: number;
 }
 
@@ -602,8 +737,13 @@ export type SearchRequest = {
   /** How many rows a quantized index finds, to be ranked by their whole vectors. At least `k`. */
   readonly candidates?: number;
   readonly include?: readonly ('embedding' | 'metadata' | 'version' | 'crdt')[];
+  /** Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table. */
+  readonly fields?: readonly string[];
   readonly maxDistance?: number;
-  /** Searches the text of `textSearch` for these words. With a vector, the ranks of both searches are combined. */
+  /**
+   * With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With
+   * both, or with a vector, the ranks of both searches are combined.
+   */
   readonly text?: string;
   /** Default: a row needs any word of the text. With `all`, the text may also have quotes, `or` and `-`. */
   readonly textMatch?: 'any' | 'all';
@@ -623,7 +763,10 @@ export type SearchRequest = {
   | {
       readonly embedding?: never;
       readonly id?: never;
-      /** Searches the text of `textSearch` for these words. With a vector, the ranks of both searches are combined. */
+      /**
+       * With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With
+       * both, or with a vector, the ranks of both searches are combined.
+       */
       readonly text: string;
     }
 );
@@ -665,6 +808,8 @@ export interface Match {
   readonly group?: unknown;
   readonly embedding?: Embedding;
   readonly metadata?: unknown;
+  /** The columns that `fields` names. */
+  readonly columns?: unknown;
   readonly crdt?: unknown;
   readonly version?: Version | null;
 }
@@ -680,7 +825,8 @@ export interface FailedSearch {
 /** The rows of an export can be imported unchanged. */
 export interface ImportItem {
   readonly id: string | number;
-  readonly embedding: EmbeddingInput | null;
+  /** Leave it out if the collection has an embedder, which makes it from the text in the metadata. */
+  readonly embedding?: EmbeddingInput | null;
   readonly metadata?: Metadata;
   readonly model?: string;
   /** New values for CRDT fields. Other fields do not change. */
@@ -694,6 +840,8 @@ export interface ImportReport {
   readonly line: number;
   readonly written: number;
   readonly failed: number;
+  /** The texts that were embedded, also for lines that are not finished. */
+  readonly embedded?: number;
   /** Rows per second. */
   readonly rate: number;
   /** Only in the last line, and only if the import has read the whole body. */
@@ -1824,6 +1972,8 @@ export interface Health {
   readonly localTables?: readonly LocalTable[];
   /** The indexes `async` that have waiting rows, a build or a problem. Absent if there is none. */
   readonly vectorIndexes?: readonly BusyVectorIndex[];
+  /** The nodes with rows that wait for their embedding, or have failed. Absent if there is none. */
+  readonly embedding?: readonly BusyEmbedding[];
   /** Absent unless a process knows a higher version than the cluster has. */
   readonly upgrade?: Upgrade;
 }
@@ -1889,6 +2039,8 @@ export interface HealthProblem {
     | 'index_broken'
     | 'index_behind'
     | 'index_failed'
+    | 'embedding_behind'
+    | 'embedding_failed'
     | 'sequence_near_end'
     | 'sequence_unchecked'
     | 'backup_failed'
@@ -1986,6 +2138,23 @@ export interface BusyVectorIndex {
   /** The build waits for older transactions, such as pg_dump. */
   readonly buildWaits: boolean;
   /** Why the last attempt to build or maintain the index has failed. */
+  readonly problem: string | null;
+}
+
+export interface BusyEmbedding {
+  readonly collection: string;
+  readonly node: string;
+  /** The rows that wait for their embedding. At most 100,000 are counted. */
+  readonly waiting: number;
+  /** How long the oldest of them has waited. */
+  readonly waitsMs: number;
+  /** The rows whose text the endpoint refuses. They are tried again now and then. */
+  readonly failed: number;
+  /** One of these rows. */
+  readonly failedKey: string | null;
+  /** Why that row has failed. */
+  readonly error: string | null;
+  /** Why the last attempt to embed rows of this node has failed. */
   readonly problem: string | null;
 }
 

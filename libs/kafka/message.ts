@@ -17,7 +17,10 @@ export function topicsOf(cluster: string, format: ChangeFormat = 'protobuf'): Re
   return new RegExp(`^${name.replaceAll(/[^\w\0]/g, '\\$&').replace('\0', '[^.]+')}$`);
 }
 
-/** A row of a collection that pgquorum has created with dense vectors. Other tables need a type of your own. */
+/**
+ * A row of a collection that pgquorum has created with dense vectors. Other tables need a type of your own, and so does
+ * a collection that has moved to another model, because that gives the column of the vectors a new name.
+ */
 export interface VectorRow {
   readonly id: string;
   readonly embedding: number[] | null;

@@ -131,7 +131,7 @@ test('a change that only some nodes have made is finished by repeating it', asyn
   await changeCollection({
     nodes: gateway.nodes.slice(0, 1).map((node) => ({ ...node, weight: 1 })),
     name: 'half',
-    change: (before) => parseChange(parseWith(changeRequest, body), before),
+    change: (before) => parseChange({ ...parseWith(changeRequest, body), embedder: undefined }, before),
   });
   await alone(false);
   expect(await rulesOn(1, 'half')).not.toEqual(await rulesOn(0, 'half'));

@@ -264,6 +264,7 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
     limit: 1,
     cursor: undefined,
     include: [],
+    fields: null,
     nameOf: String,
     tenant: null,
   };

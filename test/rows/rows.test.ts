@@ -7,7 +7,12 @@ import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { PgquorumClient, type CollectionRequest, type ListRequest } from '../../libs/client/index.ts';
+import {
+  PgquorumClient,
+  type CollectionRequest,
+  type FacetsRequest,
+  type ListRequest,
+} from '../../libs/client/index.ts';
 import { allOf } from '../imports/line-client.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
@@ -64,6 +69,50 @@ beforeAll(async () => {
 afterAll(async () => {
   await gateway?.[Symbol.asyncDispose]();
   await cluster?.[Symbol.asyncDispose]();
+});
+
+describe('answers that fit a page', () => {
+  const books = {
+    a: { title: 'A', tags: ['x', 'y', 'x'], year: 2020, author: { name: 'Ann', born: 1970 } },
+    b: { title: 'B', tags: ['y'], year: 2020, author: { name: 'Bob' } },
+    c: { title: 'C', tags: 'y', year: 2021, author: null },
+  };
+  beforeAll(async () => {
+    await create('books', { replicationFactor: 1 });
+    await put('books', books);
+  });
+
+  test('a search and a list return only the fields that are named', async () => {
+    const fields = ['title', 'author.name', 'missing'];
+    const expected = [
+      { title: 'A', author: { name: 'Ann' } },
+      { title: 'B', author: { name: 'Bob' } },
+      { title: 'C' },
+    ];
+    const { matches } = await client.vectors.search('books', { embedding: [1, 2], fields });
+    expect(matches.map(({ metadata }) => metadata)).toEqual(expected);
+    const { items } = await client.vectors.list('books', { fields });
+    expect(items.map(({ metadata }) => metadata)).toEqual(expected);
+    for (const wrong of ['', 'a..b', '$id', '$columns.title'])
+      expect((await post('books/vectors/list', { fields: [wrong] })).status).toBe(400);
+  });
+
+  test('facets count each row once, whichever nodes hold it, and each value of an array', async () => {
+    const facets = async (name: string, request: FacetsRequest) =>
+      (await client.vectors.facets(name, request)).facets.map(
+        ({ values, hasMore }) =>
+          `${values.map(({ value, count }) => `${JSON.stringify(value)}: ${count}`).join(', ')}${hasMore ? ' …' : ''}`,
+      );
+    expect(await facets('books', { fields: ['tags', 'author.name', 'missing'] })).toEqual([
+      '"y": 3, "x": 1',
+      '"Ann": 1, "Bob": 1',
+      '',
+    ]);
+    expect(await facets('books', { fields: ['year'], limit: 1 })).toEqual(['2020: 2 …']);
+    expect(await facets('parts', { fields: ['odd'], filter: { n: { $lt: 45 } } })).toEqual([
+      'false: 23, true: 22',
+    ]);
+  });
 });
 
 describe('in a collection that is held in parts,', () => {

@@ -150,6 +150,15 @@ const steps: Partial<Record<keyof typeof api, Step>> = {
         outcome(vectors.count(name, { filter })),
       ),
     ),
+  countFacets: ({ vectors }, name) =>
+    Promise.all(
+      [
+        { fields: ['text', 'n'] },
+        { fields: ['n'], filter: { $tenant: 'acm' } },
+        { fields: ['$id'] },
+        { fields: ['$tenant'] },
+      ].map((request) => outcome(vectors.facets(name, request))),
+    ),
   getCollection: async ({ collections }, name) => (await collections.get(name)).rows,
   exportVectors: async ({ vectors }, name) => {
     const rows = await allOf(vectors.export(name));

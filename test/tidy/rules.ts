@@ -21,7 +21,7 @@ const isScript = (path: string): boolean => /\.(tsx?|mjs)$/.test(path);
 const pureFiles = [
   /^libs\/core\/src\/(model|raft\/core|cluster\/topology)\/.*\.ts$/,
   /^libs\/core\/src\/platform\/(errors|config|access|requests)\/(?!project-root|waiting-room)/,
-  /^libs\/core\/src\/collections\/(definition|writers|conflict-rules)\.ts$/,
+  /^libs\/core\/src\/collections\/(definition|embedder|writers|conflict-rules)\.ts$/,
   /^libs\/core\/src\/(postgres\/(identifier|cluster-node)|platform\/(wrapped|backoff)|jobs\/job)\.ts$/,
 ];
 const isPure = (path: string): boolean =>

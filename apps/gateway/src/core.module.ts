@@ -29,6 +29,7 @@ import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares, transactionsAtOnce } from '#core/postgres/connection-shares.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
 import { GatewayMetrics } from './metrics.ts';
+import { Embedders } from '#core/data/embedding/embedders.ts';
 
 export interface AppParts {
   readonly settings: Settings;
@@ -108,6 +109,11 @@ const shared = [
   }),
   provide(ConflictStore, [Nodes], (nodes) => new ConflictStore(nodes)),
   provide(JobBoard, [Nodes, settingsToken], (nodes, settings) => new JobBoard(nodes, settings)),
+  provide(
+    Embedders,
+    [settingsToken, GatewayMetrics],
+    ({ embedders }, { registry }) => new Embedders(embedders, registry),
+  ),
   provide(ReadRates, [], () => new ReadRates()),
 ];
 

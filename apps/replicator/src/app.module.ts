@@ -29,6 +29,7 @@ import { StatusServer } from './status.server.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 import { Supervisor } from './supervisor.ts';
 import { servedOf } from './loops.ts';
+import { Embedders } from '#core/data/embedding/embedders.ts';
 
 @Injectable()
 class Loops implements OnApplicationBootstrap, BeforeApplicationShutdown {
@@ -128,6 +129,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     logger,
     metrics,
     paces,
+    embedders: new Embedders(settings.embedders, metrics.registry),
     nodesChanged,
     sources: new Map(),
     edgesChanged: () => supervisor.edgesChanged(),

@@ -33,6 +33,8 @@ import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/sha
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
 import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';
+import { reembedWork } from '#core/data/embedding/reembed.pg.ts';
+import { reembedJob } from '#core/data/embedding/reembed.ts';
 
 export function shardSettings({ settings, paces, logger }: Replication): ShardJobSettings {
   const { cluster, rebalance, rebalanceAfterMs, resyncKeysPerS: keysPerSecond } = settings;
@@ -78,6 +80,7 @@ export function jobWorks(r: Replication): JobWorks {
     ...indexJob.runBy(indexWork),
     ...moveJob.runBy(moveWork(shards)),
     ...preflightJob.runBy(preflightWork(needs)),
+    ...reembedJob.runBy(reembedWork),
     ...removeReplicaJob.runBy(works.remove),
     ...resizeJob.runBy(resizeWork(works)),
     ...changeFactorJob.runBy(changeFactorWork(shards)),

@@ -7,6 +7,7 @@ import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './tokens.ts';
+import { runEmbedder } from '#core/data/embedding/loop.pg.ts';
 
 export const endGoneLeases =
   ({ nodes, settings: { cluster } }: Replication) =>
@@ -59,6 +60,16 @@ export const writeShards =
         ttlMs: ttlMsOf(settings),
         logger: r.logger.child({ node: node.name }),
       },
+      schedule,
+    );
+  };
+
+export const embedRows =
+  ({ nodes, settings, embedders, logger }: Replication) =>
+  (schedule: Schedule, node: ClusterNode): Promise<void> => {
+    const lease = { cluster: settings.cluster, ttlMs: ttlMsOf(settings) };
+    return runEmbedder(
+      { ...lease, node, nodes, embedders, logger: logger.child({ node: node.name }) },
       schedule,
     );
   };

@@ -21,7 +21,7 @@ import { archiveChanges } from './archive.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { runHousekeeping } from './housekeeping.ts';
 import { checkIndexes, maintainIndexes } from './indexes.ts';
-import { endGoneLeases, serveSqlHolders, writeShards } from './leases.ts';
+import { embedRows, endGoneLeases, serveSqlHolders, writeShards } from './leases.ts';
 import {
   admitNodes,
   checkIdentity,
@@ -299,6 +299,12 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     does: 'compares its share of the shards, repairs differences, and purges old tombstones',
     when: ({ nodes, settings }) => settings.verifyRowsPerS > 0 && nodes.length > 1,
     run: verifyShards,
+  },
+  {
+    name: 'embedder',
+    everyMs: 1000,
+    does: 'finds the rows that wait for an embedding; while it holds the lease, embeds those of all nodes',
+    run: embedRows,
   },
   {
     name: 'indexer',

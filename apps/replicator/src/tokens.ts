@@ -12,6 +12,7 @@ import type { ControlMember } from '#core/cluster/control/member.pg.ts';
 import type { NodeTopology } from '#core/cluster/topology/topology.ts';
 import type { ClusterView } from './cluster-view.ts';
 import type { ReplicationMetrics } from './metrics.ts';
+import type { Embedders } from '#core/data/embedding/embedders.ts';
 
 export const REPLICATION = Symbol('replication');
 
@@ -20,6 +21,7 @@ export interface Replication {
   readonly log: LogKind;
   readonly logger: Logger;
   readonly metrics: ReplicationMetrics;
+  readonly embedders: Embedders;
   /** The bandwidth limits of this process's edges. */
   readonly paces: Paces;
   /** The Raft members that this process runs now. */

@@ -24,6 +24,26 @@ import {
   time,
 } from '../schemas.ts';
 import { httpOnly, wire } from '../wire.ts';
+import { embedderFields } from '#core/collections/embedder.ts';
+
+const embedder = z
+  .object({
+    endpoint: z.string(),
+    model: z.string(),
+    field: z.string().optional(),
+    column: z.string().optional(),
+    passagePrefix: z.string().optional(),
+    queryPrefix: z.string().optional(),
+    dimensions: z.int().optional(),
+  })
+  .meta({ id: 'Embedder' });
+const nextEmbedder = embedder
+  .extend({
+    into: z.string().describe('The column that it fills.'),
+    dimension: z.int(),
+    isFilled: z.literal(true).optional(),
+  })
+  .meta({ id: 'NextEmbedder', description: 'The model to which the collection is moving.' });
 
 export const definition = shows<CollectionDefinition>()(
   z
@@ -65,6 +85,12 @@ export const definition = shows<CollectionDefinition>()(
           z.object({ column: z.string(), language: z.string() }),
         ])
         .optional(),
+      embedder: embedder.optional(),
+      nextEmbedder: nextEmbedder.optional(),
+      embeddingColumn: z
+        .string()
+        .optional()
+        .describe('The column of the vectors, after a move to another model.'),
       tenant: z.union([z.object({ field: z.string() }), z.object({ column: z.string() })]).optional(),
       attached: z
         .object({
@@ -106,6 +132,15 @@ export const indexStateFields = {
   buildWaits: z.boolean().describe('The build waits for older transactions, such as pg_dump.'),
   problem: z.string().nullable().describe('Why the last attempt to build or maintain the index has failed.'),
 };
+export const embeddingStateFields = {
+  node: z.string(),
+  waiting: z.int().describe('The rows that wait for their embedding. At most 100,000 are counted.'),
+  waitsMs: z.int().describe('How long the oldest of them has waited.'),
+  failed: z.int().describe('The rows whose text the endpoint refuses. They are tried again now and then.'),
+  failedKey: z.string().nullable().describe('One of these rows.'),
+  error: z.string().nullable().describe('Why that row has failed.'),
+  problem: z.string().nullable().describe('Why the last attempt to embed rows of this node has failed.'),
+};
 export const measuredCollection = z
   .object({
     ...fields,
@@ -115,6 +150,12 @@ export const measuredCollection = z
       .array(z.object(indexStateFields).meta({ id: 'VectorIndexState' }))
       .optional()
       .describe('The index `async` on each node that answers. Absent with other indexes, and for tenants.'),
+    embedding: z
+      .array(z.object(embeddingStateFields).meta({ id: 'EmbeddingState' }))
+      .optional()
+      .describe(
+        'What each node that answers has left to embed. Absent without an embedder, and for tenants.',
+      ),
   })
   .meta({ id: 'MeasuredCollection' });
 
@@ -174,6 +215,7 @@ const putResult = z.object({
 // In a change, an empty text search removes it. Elsewhere, an empty value counts as left out.
 const unlessEmpty = (sent: object) => (Object.keys(sent).length === 0 ? undefined : sent);
 wire(changeRequest.shape.textSearch, { read: (sent: object) => unlessEmpty(sent) ?? null });
+wire(changeRequest.shape.embedder, { read: (sent: object) => unlessEmpty(sent) ?? null });
 // A message cannot tell an empty list from none.
 wire(changeRequest.shape.rangeFields, {
   as: z.object({ fields: z.array(z.string()) }).meta({ id: 'RangeFields' }),
@@ -194,6 +236,7 @@ wire(conflictRulesSchema.shape.together, {
 const { consistency, writes, coordinator } = changeRequest.shape;
 for (const field of [
   definitionRequest.shape.textSearch,
+  definitionRequest.shape.embedder,
   consistency,
   writes,
   coordinator,
@@ -269,6 +312,47 @@ export const collectionOperations = operations('collections', {
       200: { description: 'The changed collection.', schema: changedCollection },
       202: { description: 'The changed collection. A job builds its indexes.', schema: changedCollection },
     },
+  },
+  reembedCollection: {
+    summary:
+      'Moves a collection to another model. A job embeds all rows into a new column, and then switches to it.',
+    guide: 'guides/new-model.md',
+    http: 'POST /v1/collections/{name}/reembed',
+    rpc: 'Collections/Reembed',
+    client: 'collections.reembed',
+    needs: ['collections:admin'],
+    on: 'name',
+    audit: { action: 'collections.reembed', fields: ['name', 'model'] },
+    params: named,
+    body: z
+      .strictObject({
+        ...embedderFields,
+        into: z
+          .string()
+          .regex(/^[a-z_][a-z0-9_]{0,62}$/, 'must have lower-case letters, digits and underscores')
+          .optional()
+          .describe('For an attached table: the new column. Default: the present name with the next number.'),
+        allowMissing: z.boolean().optional().describe('Switches even if rows lose their embedding by that.'),
+      })
+      .meta({ id: 'ReembedRequest' }),
+    answers: accepted,
+  },
+  listEmbedders: {
+    summary: 'The endpoints that the embedder of a collection can name.',
+    guide: 'guides/embedding.md',
+    http: 'GET /v1/embedders',
+    rpc: 'Collections/ListEmbedders',
+    client: { itemsOf: 'collections.embedders' },
+    needs: 'any key',
+    query: shortPageQuery,
+    answers: answer(
+      'By name.',
+      shortPage(
+        z
+          .object({ name: z.string(), model: z.string().optional().describe('Its default model.') })
+          .meta({ id: 'EmbedderEndpoint' }),
+      ).meta({ id: 'EmbedderEndpointPage' }),
+    ),
   },
   dropCollection: {
     summary: 'Drops a collection with its rows.',

@@ -15,6 +15,10 @@ export const importReport = z
       ),
     written: z.int(),
     failed: z.int(),
+    embedded: z
+      .int()
+      .optional()
+      .describe('The texts that were embedded, also for lines that are not finished.'),
     rate: z.number().describe('Rows per second.'),
     done: z.boolean().describe('Only in the last line, and only if the import has read the whole body.'),
     errors: z

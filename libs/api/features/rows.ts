@@ -10,6 +10,7 @@ import {
   briefJob,
   embedding,
   inCollection,
+  integer,
   metadata,
   page,
   pageQuery,
@@ -19,7 +20,9 @@ import {
 import { wire } from '../wire.ts';
 import {
   changedRows,
+  chosenColumns,
   chosenRows,
+  fields,
   filter,
   included,
   timeoutMs,
@@ -27,6 +30,7 @@ import {
   writeHeaders,
   writeQuery,
 } from './vectors.ts';
+import type { Facet } from '#core/data/rows/facets.ts';
 
 const listedVector = shows<ListedVector>()(
   z
@@ -37,11 +41,25 @@ const listedVector = shows<ListedVector>()(
         write: (text: JsonText<EmbeddingView>) => showEmbedding(text.parse()),
       }),
       metadata: z.unknown().optional(),
+      columns: chosenColumns,
       crdt: z.unknown().optional(),
       model: z.string().nullable().optional().describe('With the embedding, if the collection lists models.'),
       version: version.nullable().optional(),
     })
     .meta({ id: 'ListedVector' }),
+);
+
+const facet = shows<Facet>()(
+  z
+    .object({
+      field: z.string(),
+      values: z
+        .array(z.object({ value: z.unknown(), count: z.int() }).meta({ id: 'FacetValue' }))
+        .describe('The most frequent value comes first.'),
+      hasMore: z.boolean().describe('Whether the field has further values.'),
+      exact: z.boolean().describe('False if the shards have so many values that counts may be too low.'),
+    })
+    .meta({ id: 'Facet' }),
 );
 
 const guide = 'guides/rows-by-filter.md';
@@ -65,6 +83,7 @@ export const rowOperations = operations('vectors', {
         filter,
         ...pageQuery,
         include: included.optional().describe('Default: the metadata.'),
+        fields,
         token: token.optional(),
       })
       .meta({ id: 'ListRequest' }),
@@ -90,6 +109,32 @@ export const rowOperations = operations('vectors', {
     body: z.strictObject({ filter, token: token.optional() }).meta({ id: 'CountRequest' }),
     bodyOptional: true,
     answers: answer('The number.', z.object({ count: z.int() }).meta({ id: 'VectorCount' })),
+  },
+  countFacets: {
+    summary: 'Counts the vectors that pass a filter by the values of their fields.',
+    guide: 'guides/rows-by-filter.md#facets',
+    http: 'POST /v1/collections/{collection}/vectors/facets',
+    rpc: 'Vectors/CountFacets',
+    client: { byHand: 'vectors.facets' },
+    tool: { name: 'count_by_value' },
+    repeatable: true,
+    needs: ['vectors:read'],
+    on: 'collection',
+    tenants: true,
+    params: inCollection,
+    query: z.strictObject({ timeoutMs }),
+    body: z
+      .strictObject({
+        fields: z.array(z.string().min(1).max(200)).min(1).max(10).describe('Named as in a filter.'),
+        filter,
+        limit: integer(1, 1000).optional().describe('The most values of each field. Default: 10.'),
+        token: token.optional(),
+      })
+      .meta({ id: 'FacetsRequest' }),
+    answers: answer(
+      'In the order of the fields.',
+      z.object({ facets: z.array(facet) }).meta({ id: 'Facets' }),
+    ),
   },
   patchVectors: {
     summary: 'Merges new metadata into all vectors that pass a filter.',

@@ -6,7 +6,7 @@ import { breakerStates } from '#core/cluster/nodes/breaker.ts';
 import { operations } from '../operation.ts';
 import { answer, seesCluster, shortPage, shortPageQuery, shows, time } from '../schemas.ts';
 import { httpOnly } from '../wire.ts';
-import { indexStateFields } from './collections.ts';
+import { embeddingStateFields, indexStateFields } from './collections.ts';
 import { localReasons } from '#core/schema/whole/local-tables.ts';
 
 export const node = z
@@ -144,6 +144,12 @@ export const health = shows<Health>()(
         .optional()
         .describe(
           'The indexes `async` that have waiting rows, a build or a problem. Absent if there is none.',
+        ),
+      embedding: z
+        .array(z.object({ collection: z.string(), ...embeddingStateFields }).meta({ id: 'BusyEmbedding' }))
+        .optional()
+        .describe(
+          'The nodes with rows that wait for their embedding, or have failed. Absent if there is none.',
         ),
       upgrade: z
         .object({

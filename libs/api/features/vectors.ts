@@ -27,6 +27,7 @@ import {
   version,
 } from '../schemas.ts';
 import { wire } from '../wire.ts';
+import { fieldsMax } from '#core/data/search/fields.ts';
 
 export const key = z.string().min(1).max(keyBytesMax);
 /** An id in a body. An integer counts as its text. */
@@ -130,6 +131,15 @@ export const storedVector = shows<StoredVector>()(
     .meta({ id: 'StoredVector' }),
 );
 
+export const fields = z
+  .array(z.string())
+  .max(fieldsMax)
+  .optional()
+  .describe(
+    'Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table.',
+  );
+export const chosenColumns = z.unknown().optional().describe('The columns that `fields` names.');
+
 const match = shows<Match>()(
   z
     .object({
@@ -150,6 +160,7 @@ const match = shows<Match>()(
       group: z.unknown().optional().describe('The value of the field of `groupBy`.'),
       embedding: embedding.optional(),
       metadata: z.unknown().optional(),
+      columns: chosenColumns,
       crdt: z.unknown().optional(),
       version: version.nullable().optional(),
     })
@@ -191,7 +202,12 @@ export const failedSearch = z.object({ error: itemProblem }).meta({ id: 'FailedS
 export const vectorItem = z
   .strictObject({
     id: sentId,
-    embedding: embeddingInput.nullable(),
+    embedding: embeddingInput
+      .nullable()
+      .optional()
+      .describe(
+        'Leave it out if the collection has an embedder, which makes it from the text in the metadata.',
+      ),
     metadata: metadata.optional(),
     model: z.string().optional(),
   })
@@ -259,13 +275,15 @@ export const searchRequest = z
       .optional()
       .describe('How many rows a quantized index finds, to be ranked by their whole vectors. At least `k`.'),
     include: included.optional(),
+    fields,
     maxDistance: z.number().optional(),
     text: z
       .string()
       .min(1)
       .optional()
       .describe(
-        'Searches the text of `textSearch` for these words. With a vector, the ranks of both searches are combined.',
+        'With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With ' +
+          'both, or with a vector, the ranks of both searches are combined.',
       ),
     textMatch: z
       .enum(['any', 'all'])
@@ -310,7 +328,12 @@ export const vectorOperations = operations('vectors', {
       comment: 'Inserts or replaces vectors. Atomic per node. Each item has its own result.',
     },
     client: { byHand: 'vectors.upsert' },
-    tool: { name: 'upsert_rows', usage: 'A row with the same id is replaced as a whole.' },
+    tool: {
+      name: 'upsert_rows',
+      usage:
+        'A row with the same id is replaced as a whole. If the definition of the collection has `embedder`, leave ' +
+        'out `embedding`, and put the text into the field of the metadata that it names.',
+    },
     needs: ['vectors:write'],
     on: 'collection',
     tenants: true,
@@ -428,8 +451,9 @@ export const searchOperations = operations('search', {
     tool: {
       name: 'search',
       usage:
-        'Send `text` to search by words, if the definition of the collection has `textSearch`. Send `id` to find ' +
-        'rows like that one. An `embedding` must come from the model that filled the collection.',
+        'Send a question as `text`. It is searched by meaning if the definition of the collection has `embedder`, ' +
+        'and by words if it has `textSearch`. Send `id` to find rows like that one. `fields` keeps the answer ' +
+        'short. An `embedding` must come from the model that filled the collection.',
     },
     repeatable: true,
     needs: ['vectors:read'],

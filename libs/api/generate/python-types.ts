@@ -108,6 +108,7 @@ export class PythonTypes {
     const union = (parts: readonly Schema[]): string =>
       [...new Set(parts.map((one) => this.typeOf(one, wanted, module)))].join(' | ');
     if ($ref !== undefined) return module + (ownTypes[nameOf($ref)] ?? this.#named(nameOf($ref)));
+    if (anyOf?.map((one) => one.type).join() === 'string,integer') return `${module}Id`;
     if (anyOf !== undefined) return union(anyOf);
     if (values !== undefined) return `Literal[${values.map(literal).join(', ')}]`;
     if (schema.const !== undefined) return `Literal[${literal(schema.const)}]`;

@@ -25,11 +25,13 @@ interface Special {
 /** Operations whose method differs from what their declaration gives. */
 const specials: Readonly<Record<string, Special>> = {
   acquireLease: { isPrivate: true },
+  countFacets: { returns: 'facets' },
   countVectors: { returns: 'count' },
   deleteVectors: { isPrivate: true },
   detachTable: { waitsMs: 90_000 },
   getVectors: { returns: 'items' },
   listDecisions: { returns: 'items' },
+  putCollection: { positional: 'dimension' },
   runTransaction: { isPrivate: true },
   search: { positional: 'embedding' },
   searchBatch: { returns: 'results' },
@@ -83,9 +85,14 @@ Answers may have more fields than listed here, and callers without \`topology:re
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, NotRequired, TypeAlias, TypedDict, final
+from uuid import UUID
 
 from ._embeddings import Embedding as Embedding
 from ._embeddings import EmbeddingInput as EmbeddingInput
+
+Id: TypeAlias = str | int | UUID
+"""The id of a row. An integer or a UUID counts as its text. Answers always have the text."""
+
 
 ${declarations.join('\n\n\n')}
 `;
@@ -161,7 +168,10 @@ function argumentsOf(operation: Operation, types: PythonTypes): Argument[] {
       part,
       field,
       name: snakeCase(field),
-      type: types.typeOf(schema, pascalCase(operation.id) + pascalCase(field), 'api.'),
+      type:
+        field === 'id' && operation.http.includes('/vectors/{id}')
+          ? 'api.Id'
+          : types.typeOf(schema, pascalCase(operation.id) + pascalCase(field), 'api.'),
       text: part === 'params' ? undefined : schema.description,
       isRequired: part === 'params' || required.includes(field),
       isNullable: types.isNullable(schema),

@@ -1,4 +1,5 @@
 /** Serves the operations on collections. */
+import { isDeepStrictEqual } from 'node:util';
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { newReplicas } from '#core/cluster/topology/replica-sets.ts';
@@ -21,7 +22,7 @@ import {
   type DefinitionDefaults,
 } from '#core/data/collections/definition-request.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { indexStatesOf, sizesOf } from '#core/data/collections/sizes.pg.ts';
+import { statesOf, sizesOf } from '#core/data/collections/sizes.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
@@ -35,8 +36,13 @@ import { deadlineIn } from '#core/postgres/deadline.ts';
 import { settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
+import { Embedders } from '#core/data/embedding/embedders.ts';
+import { parseEmbedder, type EmbedderRequest } from '#core/collections/embedder.ts';
+import { planReembed, reembedJob } from '#core/data/embedding/reembed.ts';
 
 const openWithinMs = 5000;
+/** A server may have to load the model first. */
+const probeWithinMs = 25_000;
 
 const view = ({ name, definition, createdAt }: CollectionRow) => ({
   name,
@@ -63,6 +69,7 @@ export class CollectionsController {
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(RenewedLeases) private readonly leases: RenewedLeases,
     @Inject(ReplicaRouter) private readonly router: ReplicaRouter,
+    @Inject(Embedders) private readonly embedders: Embedders,
   ) {}
 
   @Serves(api.putCollection)
@@ -71,7 +78,13 @@ export class CollectionsController {
     { principal: by }: Call,
   ): Promise<Result<'putCollection'>> {
     checkCollectionName(name);
-    const definition = parseDefinition(request, await this.#defaults(name));
+    const there = await this.#find(name);
+    const { embedder, dimension } = await this.#tried(request, there?.definition);
+    const { embeddingColumn } = there?.definition ?? {};
+    const definition = {
+      ...parseDefinition({ ...request, embedder, dimension }, this.#defaults(there)),
+      ...(embeddingColumn !== undefined && { embeddingColumn }),
+    };
     const { created } = await this.directory.create(name, {
       definition,
       place: (topology) => newReplicas(topology, { name, definition }, this.settings),
@@ -81,16 +94,35 @@ export class CollectionsController {
     return { created, collection: view(await this.directory.get(name, deadlineIn(defaultTimeoutMs))) };
   }
 
+  #find(name: string): Promise<CollectionRow | null> {
+    return this.directory.get(name, deadlineIn(defaultTimeoutMs)).catch((cause: unknown) => {
+      if (hasCode(cause, 'collection_not_found')) return null;
+      throw cause;
+    });
+  }
+
+  /** The embedder of a request with its defaults. It is tried with one text, unless the collection has it already. */
+  async #tried(
+    {
+      embedder: given,
+      dimension,
+    }: { embedder?: EmbedderRequest | undefined; dimension?: number | undefined },
+    before: CollectionDefinition | undefined,
+  ) {
+    if (given === undefined) return { embedder: undefined, dimension };
+    const embedder = parseEmbedder(given, this.embedders.known, before?.embedder);
+    if (isDeepStrictEqual(embedder, before?.embedder))
+      return { embedder, dimension: dimension ?? before!.dimension };
+    const deadline = deadlineIn(probeWithinMs);
+    return { embedder, dimension: await this.embedders.dimensionOf(embedder, deadline, dimension) };
+  }
+
   /**
    * If the collection exists, it keeps every value that a request leaves out, also after nodes were added. So the
    * request that made the collection can always be repeated.
    */
-  async #defaults(name: string): Promise<DefinitionDefaults> {
+  #defaults(there: CollectionRow | null): DefinitionDefaults {
     const { numShards: shards, conflictResolution: strategy, replicationFactor } = this.settings;
-    const there = await this.directory.get(name, deadlineIn(defaultTimeoutMs)).catch((cause: unknown) => {
-      if (hasCode(cause, 'collection_not_found')) return null;
-      throw cause;
-    });
     if (there === null) return { shards, strategy, replicationFactor };
     const { definition } = there;
     return {
@@ -113,7 +145,17 @@ export class CollectionsController {
     { name, ...change }: Input<'changeCollection'>,
     { principal }: Call,
   ): Promise<Result<'changeCollection'>> {
-    await this.directory.change(name, (before) => parseChange(change, before), {
+    const { definition } = change.embedder
+      ? await this.directory.get(name, deadlineIn(defaultTimeoutMs))
+      : {};
+    const embedder =
+      change.embedder && parseEmbedder(change.embedder, this.embedders.known, definition!.embedder);
+    if (embedder) {
+      // Its errors say more than a wrong dimension.
+      parseChange({ ...change, embedder }, definition!);
+      await this.#tried({ embedder, dimension: definition!.dimension }, definition);
+    }
+    await this.directory.change(name, (before) => parseChange({ ...change, embedder }, before), {
       by: principal,
       order: (definition) => this.#everywhere(name, definition),
       ...((change.readOnly === true || change.replicationFactor !== undefined) && {
@@ -161,8 +203,25 @@ export class CollectionsController {
     }
     const found = await this.directory.measure(name, deadline);
     const measured = { ...view(found), rows: found.rows, bytes: Number(found.bytes) };
-    if (found.definition.index.type !== 'async') return measured;
-    return { ...measured, vectorIndex: await indexStatesOf(this.nodes, found.name) };
+    return { ...measured, ...(await statesOf(this.nodes, found)) };
+  }
+
+  @Serves(api.reembedCollection)
+  async reembed(
+    { name, into, allowMissing = false, ...request }: Input<'reembedCollection'>,
+    { principal: by }: Call,
+  ): Promise<Result<'reembedCollection'>> {
+    const collection = await this.directory.refresh(name, deadlineIn(defaultTimeoutMs));
+    const { embedder: before, nextEmbedder } = collection.definition;
+    const embedder = parseEmbedder(request, this.embedders.known, nextEmbedder ?? before);
+    const dimension = await this.embedders.dimensionOf(embedder, deadlineIn(probeWithinMs));
+    const planned = planReembed(collection, { embedder, dimension, into });
+    return { job: await this.jobs.start(reembedJob.request({ ...planned, allowMissing, by })) };
+  }
+
+  @Serves(api.listEmbedders)
+  listEmbedders(query: Input<'listEmbedders'>): Promise<Result<'listEmbedders'>> {
+    return Promise.resolve(pageOf(this.embedders.known, query, ({ name }) => name));
   }
 
   @Serves(api.listCollections)

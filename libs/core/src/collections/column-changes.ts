@@ -15,6 +15,7 @@ import {
 import type { ConflictRules } from './conflict-rules.ts';
 import type { CollectionTable } from './definition.ts';
 import { keyColumnsSql, sameKeySql } from './key-sql.ts';
+import { writeStep } from '../model/versioning/derived.ts';
 
 /** The columns that a table has on one node. */
 export interface TableShape {
@@ -76,4 +77,4 @@ export const columnsAfterSql = (
   changes: string,
   { counter, hlc, request }: Readonly<Record<'counter' | 'hlc' | 'request', string>>,
 ): string => `pgquorum.columns_after(v.crdt, v.origin, v.counter, v.hlc, ${changes},
-        __me, ${counter}, greatest(${hlc}, v.hlc + 1), ${request} is not null, __unconfirmed)`;
+        __me, ${counter}, greatest(${hlc}, v.hlc + ${writeStep}), ${request} is not null, __unconfirmed)`;

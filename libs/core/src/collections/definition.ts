@@ -5,6 +5,7 @@ import type { Consistency } from '../platform/config/levels.ts';
 import { choice } from '../platform/requests/fields.ts';
 import type { TableName } from '../postgres/identifier.ts';
 import type { ConflictRules } from './conflict-rules.ts';
+import type { Embedder, NextEmbedder, TextSource } from './embedder.ts';
 
 export const vectorTypeSchema = choice(['vector', 'halfvec', 'sparsevec', 'bit']).meta({ id: 'VectorType' });
 export type VectorType = z.infer<typeof vectorTypeSchema>;
@@ -74,6 +75,12 @@ export interface CollectionDefinition {
   /** Fields of the metadata that have an index for ranges (range-index.ts). Sorted, and never empty. */
   readonly rangeFields?: readonly string[];
   readonly textSearch?: TextSearch;
+  /** Makes the embeddings from a text of each row. */
+  readonly embedder?: Embedder;
+  /** Set while the collection moves to another model. */
+  readonly nextEmbedder?: NextEmbedder;
+  /** In a table that pgquorum has created: the column of the vectors after such a move. Undefined: `embedding`. */
+  readonly embeddingColumn?: string;
   /** Set if each row belongs to a tenant (tenants.ts). It never changes. */
   readonly tenant?: TenantDefinition;
   /** Set if the table existed before the collection. */
@@ -97,6 +104,18 @@ export interface KeyColumn {
   readonly collation?: string;
 }
 
+/** A column of vectors, and the model that fills it. */
+export interface EmbeddedColumn extends Pick<CollectionDefinition, 'vectorType' | 'dimension'> {
+  readonly name: string;
+  readonly embedder: Embedder;
+}
+
+export interface Embedded {
+  readonly text: TextSource;
+  /** Two during a move to another model, otherwise one. */
+  readonly columns: readonly EmbeddedColumn[];
+}
+
 /** A collection and its table. */
 export interface CollectionTable {
   readonly collection: string;
@@ -109,8 +128,11 @@ export interface CollectionTable {
   readonly nonHostWrites?: 'accept' | 'refuse' | undefined;
   readonly isLeased?: true | undefined;
   readonly isReadOnly?: true | undefined;
-  /** As in the definition. */
+  /** These are as in the definition. */
   readonly attached?: AttachedColumns | undefined;
+  readonly embeddingColumn?: string | undefined;
+  /** Set if an embedder fills columns of the table. */
+  readonly embedded?: Embedded | undefined;
 }
 
 export const tableNameOf = ({ schema, table }: Pick<CollectionTable, 'schema' | 'table'>): TableName => ({
@@ -119,30 +141,44 @@ export const tableNameOf = ({ schema, table }: Pick<CollectionTable, 'schema' | 
 });
 
 /** The parts of a collection's definition that its table needs. */
-export const definedInTable = ({
-  shards,
-  partitioning,
-  replicationFactor,
-  nonHostWrites,
-  writes,
-  readOnly,
-  attached,
-}: CollectionDefinition): Pick<
-  CollectionTable,
-  'shards' | 'partitioning' | 'nonHostWrites' | 'isLeased' | 'isReadOnly' | 'attached'
-> => ({
-  shards,
-  ...(partitioning === undefined ? {} : { partitioning }),
-  ...(replicationFactor === undefined ? {} : { nonHostWrites: nonHostWrites ?? 'refuse' }),
-  ...(writes === 'leased' ? { isLeased: true } : {}),
-  ...(readOnly === true ? { isReadOnly: true } : {}),
-  ...(attached === undefined ? {} : { attached }),
-});
+export function definedInTable(
+  definition: CollectionDefinition,
+): Omit<CollectionTable, 'collection' | 'schema' | 'table' | 'key'> {
+  const { shards, partitioning, replicationFactor, nonHostWrites, writes, readOnly, attached } = definition;
+  const embedded = embeddedOf(definition);
+  return {
+    shards,
+    ...(partitioning === undefined ? {} : { partitioning }),
+    ...(replicationFactor === undefined ? {} : { nonHostWrites: nonHostWrites ?? 'refuse' }),
+    ...(writes === 'leased' ? { isLeased: true } : {}),
+    ...(readOnly === true ? { isReadOnly: true } : {}),
+    ...(attached === undefined ? {} : { attached }),
+    ...(definition.embeddingColumn !== undefined && { embeddingColumn: definition.embeddingColumn }),
+    ...(embedded !== undefined && { embedded }),
+  };
+}
+
+export function embeddedOf(definition: CollectionDefinition): Embedded | undefined {
+  const { embedder, nextEmbedder: next, vectorType, dimension } = definition;
+  const name = embeddingColumn(definition);
+  const columns = [
+    ...(embedder === undefined || name === null ? [] : [{ name, vectorType, dimension, embedder }]),
+    ...(next === undefined
+      ? []
+      : [{ name: next.into, vectorType, dimension: next.dimension, embedder: next }]),
+  ];
+  if (columns[0] === undefined) return undefined;
+  const { field, column } = columns[0].embedder;
+  return { text: { field, column }, columns };
+}
 
 /** The columns that the API calls embedding and metadata. Null if an attached table has no such column. */
-export const embeddingColumn = ({ attached }: CollectionTable): string | null =>
-  attached === undefined ? 'embedding' : attached.embedding;
-export const metadataColumn = ({ attached }: CollectionTable): string | null =>
+export const embeddingColumn = ({
+  attached,
+  embeddingColumn: own = 'embedding',
+}: Pick<CollectionTable, 'attached' | 'embeddingColumn'>): string | null =>
+  attached === undefined ? own : attached.embedding;
+export const metadataColumn = ({ attached }: Pick<CollectionTable, 'attached'>): string | null =>
   attached === undefined ? 'metadata' : attached.metadata;
 
 /**

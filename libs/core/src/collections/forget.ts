@@ -11,6 +11,7 @@ const progressTables = [
   'dead_letter',
   'horizon',
   'gap',
+  'embedding_queue',
 ];
 
 const deleteSql = (table: string, name: string): string =>

@@ -38,9 +38,15 @@ export const guardFunctionName = (table: Pick<CollectionTable, 'collection'>): s
 export const insertingSetting = ({ collection }: CollectionTable): string =>
   `pgquorum.inserting_${collection}`;
 
+/** It must see the text as the triggers of users have left it, and `~` is the last visible character. */
+export const textTriggerName = '~pgquorum_text';
+
+/** Condition: the trigger `g` has the name of one of ours. */
+export const isOwnTriggerSql = String.raw`(g.tgname like 'pgquorum\_%'
+  or g.tgname in ('${guardName}', '${textTriggerName}'))`;
+
 /** Condition: a user created the trigger `g`. */
-export const isUsersTriggerSql = String.raw`not g.tgisinternal and g.tgname not like 'pgquorum\_%'
-  and g.tgname <> '${guardName}'`;
+export const isUsersTriggerSql = `not g.tgisinternal and not ${isOwnTriggerSql}`;
 
 /**
  * The check is an immutable function of a constant. So Postgres evaluates it when it plans the statement, and later

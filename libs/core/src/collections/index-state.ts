@@ -1,4 +1,4 @@
-/** The state of a node's asynchronous vector indexes (vector-index.ts), as SQL text. Pure. */
+/** The state of a node's asynchronous vector indexes and of its queue for embeddings, as SQL text. Pure. */
 import type { Quantization } from './definition.ts';
 
 /** A row of the view pgquorum.vector_index. The comments on its columns explain them. */
@@ -23,3 +23,18 @@ export const indexStateColumns = `i.quantization, i.waiting::float8, i.waiting_m
 export const generationBytesSql = (collection: string): string =>
   `(select coalesce(sum(pg_total_relation_size(to_regclass(format('pgquorum.index_%s_%s', part, g.number)))), 0)
     from pgquorum.index_generation g, unnest('{graph, tail}'::text[]) part where g.collection = ${collection})`;
+
+/** A row of the view pgquorum.embedding_state. libs/api/features/collections.ts explains the fields. */
+export interface EmbeddingState {
+  readonly waiting: number;
+  readonly waitsMs: number;
+  readonly failed: number;
+  readonly failedKey: string | null;
+  readonly error: string | null;
+  readonly problem: string | null;
+}
+
+/** SQL: the columns of `EmbeddingState`, from the view as `i`. */
+export const embeddingStateColumns = `i.waiting::float8, i.failed::float8, i.failed_key as "failedKey", i.error,
+  round(1000 * greatest(0, date_part('epoch', clock_timestamp() - i.since))) as "waitsMs",
+  case when i.waiting > 0 or not i.is_scanned then i.problem end as problem`;

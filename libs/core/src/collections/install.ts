@@ -5,6 +5,7 @@
 import { publicationName, publicationNames } from '../model/names.ts';
 import {
   definedInTable,
+  embeddingColumn,
   tableNameOf,
   typeSql,
   type CollectionDefinition,
@@ -26,6 +27,7 @@ import {
 import { tenantConstraintSql, tenantFieldOf } from './tenants.ts';
 import { retireGenerationsSql } from './vector-index.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
+import { textFunctionName, textTriggerStatements } from './embedder-sql.ts';
 
 /**
  * SQL: the tables that must be in the publications, for a row `c` of pgquorum.collection. `member` is the oid of the
@@ -60,8 +62,8 @@ export function createTableStatements(table: CollectionTable, definition: Collec
   const type = `${typeSql[definition.vectorType]}(${definition.dimension})`;
   const field = tenantFieldOf(definition);
   return [
-    `create table ${target} (id text collate "C" not null, embedding ${type}, metadata jsonb not null default '{}',
-      constraint ${quoteName(`${table.table}_pkey`)} primary key (id))`,
+    `create table ${target} (id text collate "C" not null, ${embeddingColumn(definition)} ${type},
+      metadata jsonb not null default '{}', constraint ${quoteName(`${table.table}_pkey`)} primary key (id))`,
     ...(field === undefined ? [] : [`alter table ${target} add ${tenantConstraintSql(field)}`]),
     `comment on table ${target} is ${quoteText(tableComment)}`,
   ];
@@ -177,6 +179,7 @@ function watchStatements(
   ownRole: string,
 ): string[] {
   const table = widened(given);
+  const defined = { ...table, ...definedInTable(definition) };
   const version = versionTable(table);
   return [
     `comment on table ${version} is
@@ -186,7 +189,8 @@ function watchStatements(
     // The WAL then has the version that each write replaced, which is its base (changelog/wal/join.ts).
     `alter table ${version} replica identity full`,
     ...versionTriggerStatements(table),
-    ...triggerStatements({ ...table, ...definedInTable(definition) }, definition.conflicts, ownRole),
+    ...triggerStatements(defined, definition.conflicts, ownRole),
+    ...(defined.embedded === undefined ? [] : textTriggerStatements(defined, ownRole)),
     `select pgquorum.place_partition_triggers(${relationSql(table)})`,
     ...(definition.replicationFactor === undefined ? publicationNames : [publicationName]).map(
       (name) => `alter publication ${name} add table ${quoteTable(tableNameOf(table))}, ${version}`,
@@ -242,7 +246,9 @@ export const releaseStatements = (table: CollectionTable): string[] => [
 
 /** `cascade` drops the triggers too, whatever the name of their table is now. */
 export const dropTriggerStatements = (collection: string): string[] =>
-  triggerFunctionNames({ collection }).map((name) => `drop function if exists ${name}() cascade`);
+  [...triggerFunctionNames({ collection }), textFunctionName({ collection })].map(
+    (name) => `drop function if exists ${name}() cascade`,
+  );
 
 const unlistStatements = (table: CollectionTable): string[] => [
   `delete from pgquorum.collection where name = ${quoteText(table.collection)}`,

@@ -7,6 +7,7 @@ import { hasJsonKeySql, inVersions, keyColumnsSql } from './key-sql.ts';
 import { versionTable } from './trigger.ts';
 import { columnsFrom, type Column } from '../postgres/columns.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
+import { writeStep } from '../model/versioning/derived.ts';
 
 /** Column name -> Postgres text form. */
 export type RowTexts = Readonly<Record<string, string | null>>;
@@ -52,7 +53,7 @@ function jsonObject(pairs: readonly string[]): string {
 /** Locks the version of a key. $1 the key's texts. */
 export const lockVersionSql = (table: CollectionTable): string =>
   `select v.rank, v.epoch::text as epoch, v.hlc::text as hlc, v.origin, v.counter::text as counter, v.clock, v.deleted,
-    v.request, v.crdt, v.shard
+    v.request, v.crdt, v.shard, pgquorum.derived_from(v.request, v.counter) as "derivedFrom"
    from ${versionTable(table)} v where ${hasKey(inVersions(table), 'v')} for update`;
 
 const changeable = (table: CollectionTable, columns: readonly TableColumn[]): TableColumn[] =>
@@ -91,7 +92,7 @@ export const advanceDotSql = (table: CollectionTable): string =>
  */
 export const touchTombstoneSql = (table: CollectionTable): string =>
   `update ${versionTable(table)} v
-    set hlc = greatest(pgquorum.now_hlc(), (n.floors ->> ${quoteText(table.collection)})::bigint, v.hlc + 1),
+    set hlc = greatest(pgquorum.now_hlc(), (n.floors ->> ${quoteText(table.collection)})::bigint, v.hlc + ${writeStep}),
     origin = n.number, counter = d.counter,
      clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.counter), seen = null, applied = false,
      request = nullif(current_setting('pgquorum.request', true), '')::uuid

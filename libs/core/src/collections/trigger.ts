@@ -35,6 +35,8 @@ import { quoteName, quoteTable, quoteText, quoteTextInBody } from '../postgres/i
 import { guardStatements, insertingSetting, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
 import { shardOfKeySql } from './partition-sql.ts';
 import { appendStatements, type Generation } from './vector-index.ts';
+import { writeStep } from '../model/versioning/derived.ts';
+import { queueStatements } from './embedder-sql.ts';
 
 export interface TriggerOptions {
   readonly rules: ConflictRules;
@@ -274,7 +276,7 @@ function oneKeyStatement(
         hlc: '__floor',
         request: '__request',
       })}`;
-  return `update ${version} v set ${setEpoch(table)}hlc = greatest(__floor, v.hlc + 1),
+  return `update ${version} v set ${setEpoch(table)}hlc = greatest(__floor, v.hlc + ${writeStep}),
       origin = __me, counter = __drawn,
       clock = v.clock || jsonb_build_object(__me, __drawn), deleted = ${event === 'delete'}, applied = false,
       request = __request${ranked ? ', rank = coalesce(__rank, v.rank)' : ''}${columns}
@@ -391,7 +393,7 @@ function bulkStatements(
   from (select ${keys}${carried}, nextval('pgquorum.dot') as __counter
     from (${distinctKeys} order by ${keys}) distinct_keys) k
   on conflict (${versionKeys(table)}) do update set
-    ${setEpoch(table)}hlc = greatest(excluded.hlc, v.hlc + 1),
+    ${setEpoch(table)}hlc = greatest(excluded.hlc, v.hlc + ${writeStep}),
     origin = __me,
     counter = case
       when excluded.counter > ${seenOwn} then excluded.counter
@@ -604,6 +606,40 @@ ${general}
   end if;`;
 }
 
+/**
+ * The versions of a derived write (model/versioning/derived.ts). They keep their rank and their epoch. Where columns
+ * merge, the embedding counts as a part of the write that changed the text.
+ */
+function derivedStatements(table: CollectionTable, { rules, ownRole }: TriggerOptions): string {
+  const keys = keyColumnsSql(table);
+  const own = ownClock('k.__counter');
+  const state = columnsAfterSql(`'[]'`, { counter: 'k.__counter', hlc: '0', request: 'null' });
+  return `  if current_setting('pgquorum.derives', true) = 'on' and session_user = ${quoteText(ownRole)}
+  and pg_trigger_depth() = 1 then
+    perform pgquorum.advance_dot(max((select (coalesce(v.seen, v.clock) ->> __me::text)::bigint
+      from ${versionTable(table)} v where ${isVersionOfSql(table, 'v', 'k')}))) from new_rows k;
+    update ${versionTable(table)} v set hlc = v.hlc + 1, origin = __me, counter = k.__counter, applied = false,
+      clock = v.clock || ${own}, seen = nullif(v.seen || ${own}, v.clock || ${own}),
+      request = pgquorum.derived_request(v.request, v.origin, v.counter, k.__counter)${
+        mergesColumns(rules) ? `,\n      crdt = ${state}` : ''
+      }
+    from (select ${keys}, nextval('pgquorum.dot') as __counter from (select ${keys} from new_rows order by ${keys}) n) k
+    where ${isVersionOfSql(table, 'v', 'k')};
+  else\n`;
+}
+
+/** What the indexes of a node need to know of a statement, also of one of replication. */
+function indexStatements(
+  table: CollectionTable,
+  event: TriggerEvent,
+  generations: readonly Generation[],
+): string {
+  if (event === 'truncate') return '';
+  const entries = event === 'delete' ? [] : generations.map((one) => appendStatements(table, one, event));
+  const key = { text: keyTextSql(table, 'k.'), shard: shardSql(table, 'k.') };
+  return entries.join('') + (table.embedded === undefined ? '' : queueStatements(table, event, key));
+}
+
 const noteUnconfirmed = ` __unconfirmed := coalesce(pg_sequence_last_value('pgquorum.unconfirmed_dot'), 0);`;
 
 /** Says near the beginning of a function for which columns it was made (renew-triggers.pg.ts). */
@@ -621,10 +657,8 @@ export function triggerFunction(
 ): string {
   const { rules, ownRole, generations = [] } = options;
   const isMerged = event === 'update' && mergesColumns(rules);
-  const entries =
-    event === 'insert' || event === 'update'
-      ? generations.map((one) => appendStatements(table, one, event)).join('')
-      : '';
+  const entries = indexStatements(table, event, generations);
+  const mayDerive = event === 'update' && table.embedded !== undefined;
   const unreadable = event === 'insert' || event === 'update' ? unreadableMetadata(table) : null;
   const oneKey =
     event === 'truncate'
@@ -660,9 +694,10 @@ ${entries}    return null;
 ${refuseRenamed(table)}${refuseChangedKey(table)}
 ${refuseReadOnly(table)}${refusePart(table, event)}${models}${checks}${oneKey}\
 ${requireWriter(table, event)}${identityStatements(table, isMerged ? noteUnconfirmed : '')}
+${mayDerive ? derivedStatements(table, options) : ''}\
   if session_user = ${quoteText(ownRole)} then${readRequest(table, event)}
   end if;
-${versions}
+${versions}${mayDerive ? '\n  end if;' : ''}
 ${refuseElsewhere(table, event)}${rememberRequest(table, event, rules)}${entries}  return null;
 end
 $body$`;

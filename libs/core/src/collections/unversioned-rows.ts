@@ -12,6 +12,7 @@ import type { CollectionTable } from './definition.ts';
 import { hasGivenKeySql, hasJsonKeySql, inVersions, isVersionOfSql, keyColumnsSql } from './key-sql.ts';
 import { keyPartTextsSql, shardSql, versionTable } from './trigger.ts';
 import { versionEpochSql } from './epoch.ts';
+import { writeStep } from '../model/versioning/derived.ts';
 
 export interface StampedTable extends CollectionTable {
   /** The column with the time of a row's last write. */
@@ -209,7 +210,7 @@ export const adoptSql = (table: StampedTable, columns: readonly string[]): strin
      union all
      select ${keyColumnsSql(table, 'd.')},
      case when d.pgquorum_deleted then (d.__version ->> 'rank')::smallint else 0 end, ${epochOf(table)},
-     case when d.pgquorum_deleted then d.pgquorum_hlc + 1 else d.pgquorum_own_hlc end,
+     case when d.pgquorum_deleted then d.pgquorum_hlc + ${writeStep} else d.pgquorum_own_hlc end,
        d.pgquorum_origin, d.pgquorum_counter,
        d.pgquorum_seen || jsonb_build_object(d.pgquorum_origin, d.pgquorum_counter), null, false, false,
        d.pgquorum_shard, null, null

@@ -50,12 +50,11 @@ const givenSql = (vectorType: VectorType): string =>
 
 export function upsertStatement(table: CollectionTable, vectorType: VectorType): NamedStatement {
   if (table.attached !== undefined) return upsertAttached(table, vectorType);
-  const embedding = castSql('u.embedding', vectorType);
+  const [column, embedding] = [embeddingColumn(table)!, castSql('u.embedding', vectorType)];
   return statement(
-    `insert into ${tableOf(table)} (${keyColumnsSql(table)}, embedding, metadata) overriding system value
-      select ${keyPartsSql(table, 'u.id')}, ${embedding}, u.metadata from ${givenSql(vectorType)} ` +
-      `on conflict (${keyColumnsSql(table)}) do update set embedding = excluded.embedding, metadata = ` +
-      'excluded.metadata',
+    `insert into ${tableOf(table)} (${keyColumnsSql(table)}, ${column}, metadata) overriding system value
+      select ${keyPartsSql(table, 'u.id')}, ${embedding}, u.metadata from ${givenSql(vectorType)}
+      on conflict (${keyColumnsSql(table)}) do update set ${column} = excluded.${column}, metadata = excluded.metadata`,
   );
 }
 

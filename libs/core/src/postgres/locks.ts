@@ -45,6 +45,8 @@ export type NodeLockName =
   | 'indexes'
   /** Maintains the asynchronous vector indexes. */
   | 'indexer'
+  /** Keeps the queue of rows that wait for an embedding. */
+  | 'embedder'
 
   /** Writes the node's changes to the archives of backups. */
   | 'archive'

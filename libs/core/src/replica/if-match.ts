@@ -10,8 +10,13 @@ export function parseIfMatch(text: string | null): string | null {
   return bare;
 }
 
-export function checkIfMatch(ifMatch: string | null, current: VersionColumns | null): void {
-  if (ifMatch !== null && (current === null || versionText(current.origin, current.counter) !== ifMatch))
+/** A version that has only added an embedding also counts as the one that it has replaced. */
+export function checkIfMatch(
+  ifMatch: string | null,
+  current: (VersionColumns & { readonly derivedFrom?: string | null }) | null,
+): void {
+  if (ifMatch === null || ifMatch === current?.derivedFrom) return;
+  if (current === null || versionText(current.origin, current.counter) !== ifMatch)
     throw versionMismatch(current);
 }
 

@@ -22,6 +22,8 @@ export interface KeyItem {
 export interface WriteItem extends KeyItem {
   /** In the binary format of its type. Null: no embedding. */
   readonly embedding: Buffer | null;
+  /** Set if the embedder of the collection makes the embedding. A transaction leaves that to the replicators. */
+  readonly text?: string;
   /** JSON text of an object. Null: an existing row keeps its metadata. */
   readonly metadata: string | null;
   readonly model: NamedModel | null;
@@ -40,6 +42,8 @@ export interface PatchItem {
   readonly metadata: string | null;
   /** In the binary format of its type. Undefined: the embedding stays as it is. */
   readonly embedding: Buffer | null | undefined;
+  /** As in a `WriteItem`. */
+  readonly text?: string;
   readonly model: NamedModel | null;
   /** JSON text of the operations, by field. Null: none. */
   readonly operations: string | null;

@@ -121,7 +121,7 @@ const parseVector: ParseLine = async (bytes, shape) => {
   const message = type.toObject(type.decode(bytes)) as ItemMessage;
   try {
     await parseJsonFields(type, message, new ValueBudget());
-    return parseItem(readItem(message), shape);
+    return parseItem(readItem(message), { ...shape, embedsNull: true });
   } catch (cause) {
     if (!isPgquorumError(cause)) throw cause;
     return { ok: false, id: message.id ?? null, error: cause };

@@ -8,7 +8,7 @@ import { blockDigest, type Block, type BodyPart } from '#core/data/imports/block
 import { importBody, type ReadyBlock } from '#core/data/imports/import.ts';
 import type { ParseLine } from '#core/data/imports/line.ts';
 import type { BlockOutcome, ImportProgress } from '#core/data/imports/progress.ts';
-import { readyBlock } from '#core/data/imports/write-block.pg.ts';
+import { readyBlock, type BlockOptions } from '#core/data/imports/write-block.pg.ts';
 import type { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { checkIdempotencyKey, defaultTimeoutMs } from '#core/data/writes/options.ts';
 import type { WriteContext } from '#core/data/writes/request.ts';
@@ -27,6 +27,7 @@ import type { GatewayMetrics } from '../../metrics.ts';
 import type { WriteCall } from '../../serving/caller.ts';
 import { endOf, OpenStreams } from '../../serving/open-streams.ts';
 import { writeContextOf } from '../vectors/write-context.ts';
+import type { Embedders } from '#core/data/embedding/embedders.ts';
 
 /** Each import holds some blocks in memory. */
 const importsMax = 16;
@@ -42,6 +43,8 @@ const endMs = 5000;
 
 /** The progress as the caller sees it. */
 export interface NamedProgress extends Omit<ImportProgress, 'names'> {
+  /** The texts that were embedded, also for lines that are not finished. Absent until there is one. */
+  readonly embedded?: number;
   /** Only set if the length of the body is known. */
   readonly secondsLeft?: number;
   /**
@@ -70,6 +73,7 @@ export class ImportOperations implements OnModuleDestroy {
     readonly writer: Writer;
     readonly router: ReplicaRouter;
     readonly metrics: GatewayMetrics;
+    readonly embedders: Embedders;
   };
   readonly #open = new OpenStreams({ of: 'imports', max: importsMax });
 
@@ -79,6 +83,7 @@ export class ImportOperations implements OnModuleDestroy {
     writer: Writer;
     router: ReplicaRouter;
     metrics: GatewayMetrics;
+    embedders: Embedders;
   }) {
     this.#parts = parts;
   }
@@ -103,17 +108,18 @@ export class ImportOperations implements OnModuleDestroy {
       const keyed = { idempotencyKey, isRetry: from > 0 || isRetry };
       const call = { caller: { ...caller, signal: cut.signal }, options, ...keyed, lease, body: '' };
       await writeContextOf(this.#parts, name, 'upsert', call);
-      let linesRead = 0;
+      let [linesRead, embedded] = [0, 0];
+      const onEmbedded = (): void => void (embedded += 1);
       const reports = importBody({
         from,
         body: (stopped) => partsOf(parts, AbortSignal.any([signal, stopped])),
         prepare: (block) => {
           linesRead = block.before + block.lines.length;
-          return this.#prepare(name, block, { from, call, parse });
+          return this.#prepare(name, block, { from, call, parse, onEmbedded });
         },
       });
       const linesAll = (): number | null => (share === undefined ? null : linesRead / share());
-      return this.#named(name, { reports, linesAll }, signal);
+      return this.#named(name, { reports, linesAll, embedded: () => embedded }, signal);
     });
   }
 
@@ -122,7 +128,9 @@ export class ImportOperations implements OnModuleDestroy {
     {
       reports,
       linesAll,
+      embedded,
     }: {
+      readonly embedded: () => number;
       readonly reports: AsyncGenerator<ImportProgress, void>;
       /** An estimate. Null if the length of the body is not known. */
       readonly linesAll: () => number | null;
@@ -130,7 +138,8 @@ export class ImportOperations implements OnModuleDestroy {
     signal: AbortSignal,
   ): AsyncGenerator<NamedProgress, void> {
     const left = new TimeLeft();
-    for await (const { names, ...report } of reports) {
+    for await (const { names, ...counts } of reports) {
+      const report = { ...counts, ...(embedded() > 0 && { embedded: embedded() }) };
       const total = linesAll();
       const seconds = total === null ? null : left.seconds(report.line, total, monotonicMs());
       if (report.done)
@@ -159,7 +168,7 @@ export class ImportOperations implements OnModuleDestroy {
   async #prepare(
     name: string,
     block: Block,
-    { from, call, parse }: { readonly from: number; readonly call: WriteCall; readonly parse: ParseLine },
+    { call, ...reading }: Pick<BlockOptions, 'from' | 'parse' | 'onEmbedded'> & { readonly call: WriteCall },
   ): Promise<ReadyBlock> {
     const digest = call.idempotencyKey === null ? '' : blockDigest(block);
     const context = (): Promise<WriteContext> =>
@@ -174,9 +183,17 @@ export class ImportOperations implements OnModuleDestroy {
       return { ...rest, keyed: { ...keyed, idempotencyKey, verb: 'import', body: digest } };
     };
     const { collection } = await context();
-    const { writer } = this.#parts;
+    const { writer, embedders } = this.#parts;
     const { tenant } = call.caller;
-    const { ids, write } = await readyBlock({ writer, collection, tenant, block, parse, from, contextOf });
+    const { ids, write } = await readyBlock({
+      ...reading,
+      writer,
+      embedders,
+      collection,
+      tenant,
+      block,
+      contextOf,
+    });
     return { ids, write: async () => this.#count(collection, await write()) };
   }
 

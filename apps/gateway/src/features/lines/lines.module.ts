@@ -9,14 +9,15 @@ import { ExportOperations } from './exports.ts';
 import { LinesGrpcController } from './grpc.controller.ts';
 import { LinesHttpController } from './http.controller.ts';
 import { ImportOperations } from './imports.ts';
+import { Embedders } from '#core/data/embedding/embedders.ts';
 @Module({
   controllers: [LinesHttpController, LinesGrpcController],
   providers: [
     provide(
       ImportOperations,
-      [settingsToken, CollectionDirectory, Writer, ReplicaRouter, GatewayMetrics],
-      (settings, directory, writer, router, metrics) =>
-        new ImportOperations({ settings, directory, writer, router, metrics }),
+      [settingsToken, CollectionDirectory, Writer, ReplicaRouter, GatewayMetrics, Embedders],
+      (settings, directory, writer, router, metrics, embedders) =>
+        new ImportOperations({ settings, directory, writer, router, metrics, embedders }),
     ),
     provide(
       ExportOperations,

@@ -44,7 +44,7 @@ export class VectorsGrpcController {
       await this.vectors.upsert(
         request.collection ?? '',
         { vectors: items },
-        await writeCall(request, context),
+        { ...(await writeCall(request, context)), embedsNull: true },
       ),
     );
   }
@@ -222,6 +222,7 @@ interface SearchMessage {
   readonly probes?: number;
   readonly candidates?: number;
   readonly include?: readonly string[];
+  readonly fields?: readonly string[];
   readonly maxDistance?: number;
   readonly consistency?: string;
   readonly allowPartial?: boolean;
@@ -237,12 +238,13 @@ interface SearchMessage {
 
 /** Converts to the form of HTTP. `path`: place of the message in the request, for errors. */
 function readSearch(message: Omit<SearchMessage, 'collection'>, path = ''): object {
-  const { embedding, filterJson, include = [], ...rest } = message;
+  const { embedding, filterJson, include = [], fields = [], ...rest } = message;
   return given({
     ...rest,
     ...(embedding === undefined || embedding === null ? {} : { embedding: readEmbedding(embedding) }),
     filter: readJson(`${path}filter_json`, filterJson),
     include: include.length === 0 ? undefined : include,
+    fields: fields.length === 0 ? undefined : fields,
   });
 }
 
@@ -256,12 +258,13 @@ const showFound = async ({ matches, explain, ...found }: SearchResult): Promise<
           ...(rowsMatching === null ? {} : { rowsMatching }),
         })),
       }),
-  matches: await mapInTurns(matches, ({ embedding, metadata, version, crdt, group, ...match }) => ({
+  matches: await mapInTurns(matches, ({ embedding, metadata, columns, version, crdt, group, ...match }) => ({
     ...match,
     distance: match.distance ?? NaN,
     ...(group === undefined ? {} : { groupJson: group.text }),
     ...(embedding === undefined ? {} : { embedding: showEmbedding(embedding.parse()) }),
     ...(metadata === undefined ? {} : { metadataJson: writeJson(metadata) }),
+    ...(columns === undefined ? {} : { columnsJson: columns.text }),
     ...(version === undefined ? {} : { version: showVersion(version) }),
     ...(crdt === undefined ? {} : { crdtJson: JSON.stringify(crdt) }),
   })),

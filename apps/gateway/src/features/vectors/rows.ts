@@ -12,6 +12,8 @@ import { limitDefault } from '#core/platform/requests/list-query.ts';
 import { deadlineOf, type Call } from '../../serving/caller.ts';
 import { Serves } from '../../serving/decorators.ts';
 import { VectorOperations } from './vectors.ts';
+import { countFacets } from '#core/data/rows/facets.ts';
+import { parseFields } from '#core/data/search/fields.ts';
 
 @Controller()
 export class RowsController {
@@ -30,6 +32,7 @@ export class RowsController {
       limit,
       cursor,
       include,
+      fields: parseFields(input.fields),
       nameOf,
       tenant: call.tenant,
     };
@@ -40,6 +43,12 @@ export class RowsController {
   @Serves(api.countVectors)
   async count(input: Input<'countVectors'>, call: Call): Promise<Result<'countVectors'>> {
     return { count: await this.scanner.count(await this.#scan(input, call)) };
+  }
+
+  @Serves(api.countFacets)
+  async facets(input: Input<'countFacets'>, call: Call): Promise<Result<'countFacets'>> {
+    const { fields, limit = 10 } = input;
+    return { facets: await countFacets(this.scanner, await this.#scan(input, call), { fields, limit }) };
   }
 
   @Serves(api.patchVectors)

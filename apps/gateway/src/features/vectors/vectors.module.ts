@@ -18,6 +18,7 @@ import { VectorsGrpcController } from './grpc.controller.ts';
 import { VectorsHttpController } from './http.controller.ts';
 import { RowsController } from './rows.ts';
 import { VectorOperations } from './vectors.ts';
+import { Embedders } from '#core/data/embedding/embedders.ts';
 @Module({
   controllers: [VectorsHttpController, VectorsGrpcController, RowsController],
   providers: [
@@ -47,8 +48,18 @@ import { VectorOperations } from './vectors.ts';
     ),
     provide(
       VectorOperations,
-      [settingsToken, CollectionDirectory, Writer, ChangeCalls, Reader, Searcher, GatewayMetrics, ReadRates],
-      (settings, directory, writer, changes, reader, searcher, metrics, reads) =>
+      [
+        settingsToken,
+        CollectionDirectory,
+        Writer,
+        ChangeCalls,
+        Reader,
+        Searcher,
+        GatewayMetrics,
+        ReadRates,
+        Embedders,
+      ],
+      (settings, directory, writer, changes, reader, searcher, metrics, reads, embedders) =>
         new VectorOperations({
           settings,
           directory,
@@ -58,6 +69,7 @@ import { VectorOperations } from './vectors.ts';
           searcher,
           metrics,
           reads,
+          embedders,
         }),
     ),
   ],

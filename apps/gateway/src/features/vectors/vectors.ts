@@ -36,6 +36,8 @@ import type { Deadline } from '#core/postgres/deadline.ts';
 import type { GatewayMetrics } from '../../metrics.ts';
 import { deadlineOf, type PatchCall, type ReadCall, type WriteCall } from '../../serving/caller.ts';
 import { writeContextOf, type ContextParts } from './write-context.ts';
+import type { Embedders } from '#core/data/embedding/embedders.ts';
+import { embedItems, embedSearches } from '#core/data/embedding/requests.ts';
 
 export interface WriteAnswer {
   readonly results: readonly ItemResult[];
@@ -64,6 +66,7 @@ export class VectorOperations {
   readonly #searcher: Searcher;
   readonly #metrics: GatewayMetrics;
   readonly #reads: ReadRates;
+  readonly #embedders: Embedders;
 
   constructor(parts: {
     settings: Settings;
@@ -74,6 +77,7 @@ export class VectorOperations {
     searcher: Searcher;
     metrics: GatewayMetrics;
     reads: ReadRates;
+    embedders: Embedders;
   }) {
     this.#settings = parts.settings;
     this.#directory = parts.directory;
@@ -84,13 +88,20 @@ export class VectorOperations {
     this.#searcher = parts.searcher;
     this.#metrics = parts.metrics;
     this.#reads = parts.reads;
+    this.#embedders = parts.embedders;
   }
 
-  async upsert(name: string, body: unknown, call: WriteCall): Promise<WriteAnswer> {
+  async upsert(
+    name: string,
+    body: unknown,
+    call: WriteCall & { readonly embedsNull?: true },
+  ): Promise<WriteAnswer> {
     const vectors = this.#batch(body, 'vectors');
     const context = await writeContextOf(this.#where, name, 'upsert', { ...call, rows: vectors.length });
-    const parsed = await parseItems(vectors, shapeOf(context.collection, call.caller.tenant));
-    return this.#answer(context, plainWrite(call, parsed, await this.#writer.upsert(context, parsed)));
+    const shape = { ...shapeOf(context.collection, call.caller.tenant), embedsNull: call.embedsNull };
+    const parsed = await parseItems(vectors, shape);
+    const written = await this.#writer.upsert(context, await embedItems(this.#embedding(context), parsed));
+    return this.#answer(context, plainWrite(call, parsed, written));
   }
 
   async patch(name: string, id: string, body: unknown, call: PatchCall): Promise<Written> {
@@ -108,7 +119,12 @@ export class VectorOperations {
     if (isObject(body)) checkPatched(context.collection, body);
     const item = parsePatch(body, context.collection.definition, { id: stored, ifMatch });
     try {
-      const result = plainRow(tenant, await this.#writer.patch(context, item).catch(throwPlain(tenant)));
+      const embedded = (await embedItems(this.#embedding(context), [{ ok: true, item }]))[0]!;
+      if (!embedded.ok) throw embedded.error;
+      const result = plainRow(
+        tenant,
+        await this.#writer.patch(context, embedded.item).catch(throwPlain(tenant)),
+      );
       this.#metrics.countWrite(name, 'ok');
       return { ...result, consistency: result.reached ?? context.level };
     } catch (cause) {
@@ -196,7 +212,9 @@ export class VectorOperations {
   async search(name: string, body: unknown, call: ReadCall): Promise<SearchResult> {
     const { collection, deadline } = await this.#searchContext(name, call);
     const { tenant } = call.caller;
-    const request = storedSearch(collection, parseSearch(body, collection.definition), tenant);
+    const parsed = storedSearch(collection, parseSearch(body, collection.definition), tenant);
+    const request = (await embedSearches(this.#embedding({ collection, deadline }), [parsed]))[0]!;
+    if (isPgquorumError(request)) throw request;
     this.#reads.note(name, null, monotonicMs());
     const found = await this.#searcher.search(collection, request, deadline).catch(throwPlain(tenant));
     return plainOutcome(tenant, found) as SearchResult;
@@ -206,13 +224,18 @@ export class VectorOperations {
   async searchAll(name: string, body: unknown, call: ReadCall): Promise<SearchOutcome[]> {
     const { collection, deadline } = await this.#searchContext(name, call);
     const { tenant } = call.caller;
-    const requests = (await parseSearches(body, collection.definition)).map((request) =>
+    const parsed = (await parseSearches(body, collection.definition)).map((request) =>
       isPgquorumError(request) ? request : attempt(() => storedSearch(collection, request, tenant)),
     );
+    const requests = await embedSearches(this.#embedding({ collection, deadline }), parsed);
     const nowMs = monotonicMs();
     for (const request of requests) if (!isPgquorumError(request)) this.#reads.note(name, null, nowMs);
     const outcomes = await this.#searcher.searchAll(collection, requests, deadline);
     return outcomes.map((outcome) => plainOutcome(tenant, outcome));
+  }
+
+  #embedding({ collection, deadline }: Pick<WriteContext, 'collection' | 'deadline'>) {
+    return { embedders: this.#embedders, collection, deadline };
   }
 
   async #searchContext(

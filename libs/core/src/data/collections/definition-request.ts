@@ -31,6 +31,12 @@ import {
   type Quantization,
   type TextSearch,
 } from '../../collections/definition.ts';
+import {
+  embedderRequest,
+  givesSameVectors,
+  type Embedder,
+  type NextEmbedder,
+} from '../../collections/embedder.ts';
 
 const shardsMax = 4096;
 /** Each shard has a lease. With more of them, a change of writers keeps the replicators busy for many seconds. */
@@ -106,7 +112,9 @@ const coordinatorRequest = choice(['nearest', 'primary']).describe(
 );
 
 export const definitionRequest = z.strictObject({
-  dimension: integer(1, Math.max(...Object.values(dimensionMax))),
+  dimension: integer(1, Math.max(...Object.values(dimensionMax)))
+    .optional()
+    .describe('Required, unless there is an embedder. Its model then gives the dimension.'),
   metric: metricSchema.optional(),
   vectorType: vectorTypeSchema.default('vector'),
   shards: integer(1, shardsMax).optional(),
@@ -130,6 +138,7 @@ export const definitionRequest = z.strictObject({
   rangeFields: rangeFieldsRequest.optional().describe('Fields of the metadata that get an index for ranges.'),
   textSearch: textSearchRequest.optional(),
   tenant: tenantRequest.optional(),
+  embedder: embedderRequest.optional(),
 });
 
 export interface DefinitionDefaults {
@@ -139,10 +148,16 @@ export interface DefinitionDefaults {
   readonly replicationFactor?: number | undefined;
 }
 
+/** A request whose embedder has its defaults, and was tried. */
+type WithEmbedder<Request, Checked> = Omit<Request, 'embedder'> & { readonly embedder?: Checked | undefined };
+
 export function parseDefinition(
-  value: z.output<typeof definitionRequest>,
+  value: WithEmbedder<z.output<typeof definitionRequest>, Embedder>,
   defaults: DefinitionDefaults,
 ): CollectionDefinition {
+  if (value.dimension === undefined) throw invalid('dimension: is missing; name it, or an embedder');
+  if (value.embedder?.column !== undefined)
+    throw invalid('embedder.column: a new table has its text in the metadata; name a field');
   const partitioning = rangeOf(value);
   const index = parseIndex(value.index ?? { type: 'async' });
   const metadataIndex = value.metadataIndex ?? (index.type === 'async' || index.type === 'hnsw');
@@ -163,6 +178,7 @@ export function parseDefinition(
     ...rangesOf(value.rangeFields),
     ...(value.textSearch === undefined ? {} : { textSearch: parseTextSearch(value.textSearch) }),
     ...(value.tenant === undefined ? {} : { tenant: value.tenant }),
+    ...(value.embedder && { embedder: value.embedder }),
   };
   if (value.textSearch?.column !== undefined)
     throw invalid(
@@ -171,6 +187,7 @@ export function parseDefinition(
   checkLeasable(definition);
   checkMergeable(definition);
   checkType(definition);
+  checkEmbeddable(definition);
   return withQuantization(definition, value.quantization);
 }
 
@@ -253,6 +270,12 @@ export const changeRequest = z.strictObject({
   metadataIndex: z.boolean().optional().describe('An index on the metadata, for filters.'),
   rangeFields: rangeFieldsRequest.optional().describe('Replaces the fields that have an index for ranges.'),
   textSearch: textSearchRequest.nullable().optional().describe('Null removes the text search.'),
+  embedder: embedderRequest
+    .nullable()
+    .optional()
+    .describe(
+      'Rows without an embedding then get one. Null removes the embedder. Another model needs `reembed`.',
+    ),
   writes: writesRequest.optional(),
   coordinator: coordinatorRequest.optional(),
   readOnly: z
@@ -264,7 +287,10 @@ export const changeRequest = z.strictObject({
 type ChangeRequest = z.output<typeof changeRequest>;
 
 /** Returns the definition after a change. Refuses changes of fields that are fixed. */
-export function parseChange(change: ChangeRequest, before: CollectionDefinition): CollectionDefinition {
+export function parseChange(
+  change: WithEmbedder<ChangeRequest, Embedder | null>,
+  before: CollectionDefinition,
+): CollectionDefinition {
   if (before.attached !== undefined) checkAttachedIndexes(change, before);
   const {
     metadataIndex: hadIndex,
@@ -273,6 +299,7 @@ export function parseChange(change: ChangeRequest, before: CollectionDefinition)
     coordinator,
     readOnly,
     nonHostWrites: _,
+    embedder: __,
     ...kept
   } = before;
   const textSearch =
@@ -293,6 +320,7 @@ export function parseChange(change: ChangeRequest, before: CollectionDefinition)
     writes: change.writes ?? before.writes,
     conflicts: changedRules(before.conflicts, change.conflicts ?? {}),
     ...heldAfter(change, before),
+    ...embedderAfter(change.embedder, before),
   };
   if (before.attached !== undefined) checkAttachedRules(after.conflicts);
   if (after.replicationFactor !== undefined && after.conflicts.strategy === 'crdt')
@@ -303,9 +331,54 @@ export function parseChange(change: ChangeRequest, before: CollectionDefinition)
   checkLeasable(after);
   checkMergeable(after);
   checkType(after);
+  checkEmbeddable(after);
   // The quantization of pgvector's index was often not asked for, and would keep the nodes from choosing.
   const isKept = (after.index.type === 'async') === (before.index.type === 'async');
   return withQuantization(after, change.quantization ?? (isKept ? before.quantization : undefined));
+}
+
+function embedderAfter(
+  wanted: Embedder | null | undefined,
+  { embedder: before, nextEmbedder }: CollectionDefinition,
+): Pick<CollectionDefinition, 'embedder'> {
+  if (wanted !== undefined && nextEmbedder !== undefined)
+    throw invalid(
+      `embedder: the collection is moving to ${nextEmbedder.model}; wait for that job, or cancel it`,
+    );
+  if (wanted && before && !givesSameVectors(wanted, before))
+    throw invalid(
+      'embedder: the stored vectors would not fit it. For another model, use pgquorum collections reembed. For ' +
+        'another text, first remove the embedder, and set the embeddings to null',
+    );
+  const embedder = wanted === undefined ? before : wanted;
+  return embedder == null ? {} : { embedder };
+}
+
+function checkEmbeddable(definition: CollectionDefinition): void {
+  const { embedder, nextEmbedder, vectorType, dimension, conflicts } = definition;
+  if ((embedder ?? nextEmbedder) === undefined) return;
+  if (dimension === 0) throw notSupported('embedder', 'the table has no vector column of a fixed dimension');
+  if (vectorType !== 'vector' && vectorType !== 'halfvec')
+    throw notSupported('embedder', `a model gives dense vectors, and not ${vectorType}`);
+  if ((conflicts.models?.length ?? 0) > 1)
+    throw notSupported('embedder', 'all rows must be of its model, but conflicts.models lists several');
+}
+
+/** The definition once the collection has switched to this model. Throws if its vectors do not fit. */
+export function switchedTo(next: NextEmbedder, before: CollectionDefinition): CollectionDefinition {
+  const { into, dimension, isFilled: _, ...embedder } = next;
+  const { nextEmbedder: __, attached, conflicts, ...kept } = before;
+  const after = {
+    ...kept,
+    dimension,
+    embedder,
+    // Programs that make their own vectors learn of the switch, because the old name is refused.
+    conflicts: { ...conflicts, ...(conflicts.models && { models: [embedder.model] }) },
+    ...(attached === undefined ? { embeddingColumn: into } : { attached: { ...attached, embedding: into } }),
+  };
+  checkEmbeddable({ ...before, nextEmbedder: next });
+  checkType(after);
+  return withQuantization(after, before.quantization);
 }
 
 /** pgquorum builds no index on an attached table, but can keep one beside it. */

@@ -10,7 +10,7 @@ import {
   type AttachPreview,
 } from '../../schema/attach/attach.pg.ts';
 import type { AttachRequest, DetachRequest } from '../../schema/attach/attach-request.ts';
-import type { CollectionDefinition } from '../../collections/definition.ts';
+import { type CollectionDefinition, embeddingColumn } from '../../collections/definition.ts';
 import {
   listCollections,
   measureCollection,
@@ -128,12 +128,15 @@ export class CollectionDirectory {
     return within(deadline, reading);
   }
 
-  async #reread({ name, map }: CollectionRow): Promise<CollectionRow> {
+  async #reread({ name, map, table }: CollectionRow): Promise<CollectionRow> {
     const deadline = deadlineIn(rereadWithinMs);
     // The change spreads from node to node. After a short pause more of them know it.
     await sleep(jittered(staleMapPauseMs));
     if (map === undefined) await this.#nodes.probeNow(deadline);
     const found = await this.refresh(name, deadline);
+    // The request has vectors of the model before.
+    if (embeddingColumn(found.table) !== embeddingColumn(table))
+      throw new PgquorumError('stale_shard_map', `collection ${name} has just switched to another model`);
     const names = new Set(found.map?.flatMap(({ replicas, next }) => [...replicas, ...(next ?? [])]));
     // The map names a node that this process does not know yet: it has just joined.
     if ([...names].some((one) => this.#nodes.byName(one) === undefined)) await this.#nodes.probeNow(deadline);

@@ -10,7 +10,8 @@ import {
   generationBytesSql,
   indexStateColumns,
   type IndexState,
-  type NodeIndexState,
+  embeddingStateColumns,
+  type EmbeddingState,
 } from '../../collections/index-state.ts';
 import { deadlineIn, type Deadline } from '../../postgres/deadline.ts';
 import { quoteName } from '../../postgres/identifier.ts';
@@ -64,15 +65,26 @@ async function sizesOn(client: pg.ClientBase): Promise<Map<string, Size>> {
 /** A node that takes longer is left out, so that it does not hold up the answer. */
 const indexStateWithinMs = 2000;
 
-/** The state of a collection's asynchronous index on each node that answers. */
-export async function indexStatesOf(nodes: Nodes, collection: string): Promise<NodeIndexState[]> {
+/** The state of a collection's asynchronous index and of its embedder, on each node that answers. */
+export async function statesOf(nodes: Nodes, { name, definition, table }: CollectionRow) {
+  const [vectorIndex, embedding] = await Promise.all([
+    definition.index.type === 'async'
+      ? onEach<IndexState>(nodes, `select ${indexStateColumns} from pgquorum.vector_index i`, name)
+      : undefined,
+    table.embedded &&
+      onEach<EmbeddingState>(nodes, `select ${embeddingStateColumns} from pgquorum.embedding_state i`, name),
+  ]);
+  return { ...(vectorIndex && { vectorIndex }), ...(embedding && { embedding }) };
+}
+
+async function onEach<State extends object>(nodes: Nodes, select: string, collection: string) {
   const deadline = deadlineIn(indexStateWithinMs);
-  const sql = `select ${indexStateColumns} from pgquorum.vector_index i where i.collection = $1`;
+  const sql = `${select} where i.collection = $1`;
   const asked = await Promise.allSettled(
     nodes.all
       .filter(({ isUp }) => isUp)
       .map(async (node) => {
-        const { rows } = await node.run(deadline, (client) => client.query<IndexState>(sql, [collection]));
+        const { rows } = await node.run(deadline, (client) => client.query<State>(sql, [collection]));
         return rows.map((row) => ({ node: node.name, ...row }));
       }),
   );

@@ -2,7 +2,7 @@
  * Writes a block of an import, in the same way as other writes. Temporary errors are retried for as long as the block
  * has time. Errors of single lines are recorded. Any other error ends the import.
  */
-import type { PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { Turn } from '../../platform/event-loop/turns.ts';
 import { retry } from '../../platform/loops.ts';
 import { patiently } from '../../postgres/session.pg.ts';
@@ -17,6 +17,10 @@ import type { Block } from './blocks.ts';
 import type { ReadyBlock } from './import.ts';
 import { tooLong, type ParseLine } from './line.ts';
 import type { BlockOutcome, FailedLine } from './progress.ts';
+import { embeddingColumn } from '../../collections/definition.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
+import type { Embedders } from '../embedding/embedders.ts';
+import { embedItems } from '../embedding/requests.ts';
 
 export interface BlockOptions {
   readonly writer: Writer;
@@ -31,6 +35,9 @@ export interface BlockOptions {
    * key.
    */
   readonly contextOf: (round: number) => Promise<WriteContext>;
+  readonly embedders: Embedders;
+  /** Called for each text that has its embedding, or has failed. */
+  readonly onEmbedded: () => void;
 }
 
 interface Numbered {
@@ -38,6 +45,9 @@ interface Numbered {
   readonly line: number;
   readonly item: ParsedItem<WriteItem> & { readonly ok: true };
 }
+
+/** A model on a processor may need this long for the blocks that wait for it. */
+const embeddedWithinMs = 1_800_000;
 
 export async function readyBlock(options: BlockOptions): Promise<ReadyBlock> {
   const { block, collection, from, parse } = options;
@@ -65,22 +75,58 @@ export async function readyBlock(options: BlockOptions): Promise<ReadyBlock> {
 }
 
 async function writeRounds(
-  { writer, collection, tenant, block, contextOf }: BlockOptions,
+  options: BlockOptions,
   rounds: readonly (readonly Numbered[] | undefined)[],
   wrong: readonly FailedLine[],
 ): Promise<BlockOutcome> {
+  const { writer, collection, tenant, block, contextOf } = options;
   const refused: FailedLine[] = [];
   let written = 0;
   let names: Token | null = { collection: collection.name, writes: [], positions: [] };
   const onNamed = (token: Token | null): void => void (names = joinTokens(names, token));
-  for (const [round, items] of rounds.entries()) {
-    if (items === undefined) continue;
-    const failures = await writeItems({ writer, tenant, contextNow: () => contextOf(round), onNamed }, items);
+  for (const [round, lines] of rounds.entries()) {
+    if (lines === undefined) continue;
+    const { items, unembedded, column } = await embedLines(options, round, lines);
+    const contextNow = async (): Promise<WriteContext> => {
+      const context = await contextOf(round);
+      if (column === null || column === embeddingColumn(context.collection.table)) return context;
+      throw new PgquorumError(
+        'stale_shard_map',
+        `collection ${collection.name} has just switched to another model`,
+      );
+    };
+    const failures =
+      items.length === 0 ? [] : await writeItems({ writer, tenant, contextNow, onNamed }, items);
+    refused.push(...unembedded);
     refused.push(...failures);
     written += items.length - failures.length;
   }
   const failures = [...wrong, ...refused].toSorted((a, b) => a.line - b.line);
   return { before: block.before, lines: block.lines.length, written, failures, names };
+}
+
+/** `column` is that of the model which has embedded them. Null if the lines have no texts. */
+async function embedLines(
+  { embedders, tenant, contextOf, onEmbedded: onResult }: BlockOptions,
+  round: number,
+  lines: readonly Numbered[],
+): Promise<{ items: readonly Numbered[]; unembedded: FailedLine[]; column: string | null }> {
+  const [items, unembedded]: [Numbered[], FailedLine[]] = [[], []];
+  if (lines.every(({ item }) => item.item.text === undefined))
+    return { items: lines, unembedded, column: null };
+  const { collection, deadline: ofBlock } = await contextOf(round);
+  const deadline = deadlineIn(embeddedWithinMs, ofBlock.signal);
+  const results = await embedItems(
+    { embedders, collection, deadline, onResult },
+    lines.map(({ item }) => item),
+  );
+  for (const [at, item] of results.entries()) {
+    const { line } = lines[at]!;
+    if (item.ok) items.push({ line, item });
+    else if (item.error.code !== 'text_refused') throw item.error;
+    else unembedded.push(plainResult(tenant, { line, id: item.id, error: item.error }));
+  }
+  return { items, unembedded, column: embeddingColumn(collection.table) };
 }
 
 interface ItemsOptions {

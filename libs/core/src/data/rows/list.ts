@@ -11,6 +11,7 @@ import { jsonOfEmbedding, type EmbeddingView } from '../writes/embedding.ts';
 import { modelOfRank } from '../../replica/models.ts';
 import type { PageRow } from './page.pg.ts';
 import type { RowScanner, Scan } from './scanner.pg.ts';
+import { chosenColumnsSql } from '../search/fields.ts';
 
 const listBytesMax = 16 * 1024 * 1024;
 
@@ -18,6 +19,7 @@ export interface ListedVector {
   readonly id: string;
   readonly embedding?: JsonText<EmbeddingView> | null;
   readonly metadata?: JsonText | null;
+  readonly columns?: JsonText;
   readonly crdt?: unknown;
   readonly model?: string | null;
   readonly version?: VersionView | null;
@@ -27,6 +29,7 @@ export interface ListRequest extends Omit<Scan, 'shards' | 'level'> {
   readonly limit: number;
   readonly cursor: string | undefined;
   readonly include: readonly Include[];
+  readonly fields: readonly string[] | null;
   readonly nameOf: NameOfNode;
   /** The tenant of the filter. */
   readonly tenant: string | null;
@@ -42,7 +45,9 @@ export async function listRows(
     embedding: include.includes('embedding') ? 'numbers' : null,
     metadata: include.includes('metadata'),
     crdt: include.includes('crdt'),
+    fields: request.fields,
   } as const;
+  chosenColumnsSql(collection, request.fields, () => '$1');
   const rows: PageRow[] = [];
   let after = request.cursor === undefined ? null : parseCursor(request.cursor, request);
   let bytes = 0;
@@ -52,8 +57,8 @@ export async function listRows(
     rows.push(...page.rows);
     // A cursor shows its key, so that is checked like the id of a row.
     if (page.next !== null) plainId(request.tenant, page.next);
-    for (const { embedding, metadata } of page.rows)
-      bytes += (embedding?.length ?? 0) + (metadata?.length ?? 0);
+    for (const row of page.rows)
+      bytes += (row.embedding?.length ?? 0) + (row.metadata?.length ?? 0) + (row.columns?.length ?? 0);
     after = rows.length > limit ? rows[limit - 1]!.id : page.next;
   } while (
     after !== null &&
@@ -66,7 +71,7 @@ export async function listRows(
 }
 
 function listed(row: PageRow, { collection, include, nameOf, tenant }: ListRequest): ListedVector {
-  const { id, embedding, metadata, crdt } = row;
+  const { id, embedding, metadata, columns, crdt } = row;
   const { models } = collection.definition.conflicts;
   return {
     id: plainId(tenant, id),
@@ -75,6 +80,7 @@ function listed(row: PageRow, { collection, include, nameOf, tenant }: ListReque
       ...(models !== undefined && { model: modelOfRank(row.rank, models) }),
     }),
     ...(include.includes('metadata') && { metadata: metadata === null ? null : new JsonText(metadata) }),
+    ...(columns != null && { columns: new JsonText(columns) }),
     ...(crdt !== undefined && { crdt }),
     ...(include.includes('version') && { version: row.hlc === null ? null : versionView(row, nameOf) }),
   };

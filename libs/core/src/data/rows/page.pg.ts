@@ -13,13 +13,16 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
-import { isServedByIndex, rowFilterSql, type FilterIndexes } from '../search/filter-sql.ts';
+import { isServedByIndex, rowFilterSql, type FilterIndexes, groupsSql } from '../search/filter-sql.ts';
 import type { Bind, Filter } from '../search/filter.ts';
 import { sampleStatement, tableStatement } from '../search/statement.ts';
 import type { Sample } from '../search/plan.ts';
 import { splitTenant } from '../search/tenant-filter.ts';
+import { chosenColumnsSql, chosenMetadataSql } from '../search/fields.ts';
 
 const pageBytes = 2 * 1024 * 1024;
+/** Longer values are texts, and no categories. They are not counted. */
+const valueLengthMax = 1000;
 /** The number of keys that one page passes over at most. */
 export const windowKeys = 20_000;
 
@@ -36,6 +39,8 @@ export interface Columns {
   readonly embedding: 'numbers' | 'base64' | null;
   readonly metadata: boolean;
   readonly crdt: boolean;
+  /** See search/fields.ts. */
+  readonly fields?: readonly string[] | null;
 }
 
 export interface PageWanted extends Selection {
@@ -54,6 +59,7 @@ export interface PageRow extends VersionColumns {
   readonly embedding: string | Buffer | null;
   /** JSON text. */
   readonly metadata: string | null;
+  readonly columns?: string | null;
   readonly rank: number;
   readonly crdt?: unknown;
 }
@@ -153,7 +159,9 @@ function pageSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
   const pageKey = (at: number): string => `p.key${at}`;
   const vector = columns.embedding === null ? null : embeddingColumn(table);
   const metadata = columns.metadata ? metadataColumn(table) : null;
-  const bytes = `${sizeSql(vector)} + ${sizeSql(metadata)}`;
+  const { fields: chosen = null } = columns;
+  const others = chosenColumnsSql(collection, chosen, bind);
+  const bytes = `${sizeSql(vector)} + ${sizeSql(metadata)}${others === null ? '' : ` + pg_column_size(${others})`}`;
   const isDense = definition.vectorType === 'vector' || definition.vectorType === 'halfvec';
   const shown =
     vector !== null && columns.embedding === 'base64' && isDense
@@ -164,13 +172,15 @@ function pageSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
     fields === undefined
       ? ''
       : `, pgquorum.crdt_values(r.crdt, ${quoteText(JSON.stringify(fields))}) as crdt`;
-  return `select ${idSql({ ...table, key }, 'r')} as id, r.passes, ${shown} as embedding, r.metadata::text as metadata,
+  return `select ${idSql({ ...table, key }, 'r')} as id, r.passes, ${shown} as embedding, r.columns::text as columns,
+      ${metadata === null ? 'null' : chosenMetadataSql('r.metadata', chosen, bind)}::text as metadata,
       r.rank, r.hlc::text as hlc, r.origin, r.counter::text as counter, r.clock${crdt},
       r.place = r.found and r.found < ${limit} and not r.ends_window as "isEnd"
     from (
       select p.*, v.rank, v.hlc, v.origin, v.counter, v.clock, v.crdt,
         ${vector === null ? 'null::text' : `t.${quoteName(vector)}`} as embedding,
         ${metadata === null ? 'null::text' : `t.${quoteName(metadata)}`} as metadata,
+        ${others ?? 'null::text'} as columns,
         sum(${bytes}) over before - (${bytes}) as bytes_before, row_number() over before as place,
         count(*) over () as found
       from (${keysSql(collection, wanted, bind)}) p
@@ -222,6 +232,31 @@ export async function countRows(
       where ${selectedSql(collection, selection, bind)}`,
   );
   return row!.count;
+}
+
+export interface ValueCount {
+  /** JSON text. */
+  readonly value: string;
+  readonly count: number;
+}
+
+/** The most frequent values of a field, and how many rows have each. A row counts for each value of an array. */
+export function countValues(
+  client: Querying,
+  collection: CollectionRow,
+  { field, limit, ...selection }: Selection & { readonly field: string; readonly limit: number },
+): Promise<ValueCount[]> {
+  return queryWith<ValueCount>(
+    client,
+    ['enable_seqscan', true],
+    (bind) => `select case jsonb_typeof(e.value) when 'number' then trim_scale(e.value::numeric)::text
+          else e.value::text end collate "C" as value, count(*)::float8 as count
+      from ${rowsOf(collection)} t, lateral (select distinct a.value
+        from jsonb_array_elements(${groupsSql(collection, field, bind, 'fields')}) a) e
+      where ${selectedSql(collection, selection, bind)}
+        and jsonb_typeof(e.value) in ('string', 'number', 'boolean') and length(e.value::text) <= ${valueLengthMax}
+      group by 1 order by 2 desc, 1 limit ${limit}`,
+  );
 }
 
 /** Sorts ids as the table sorts its keys. Only Postgres knows the order of all types and collations. */

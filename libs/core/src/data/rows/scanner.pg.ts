@@ -28,15 +28,19 @@ import type { Routed } from '../routing/router.ts';
 import { notYetVisible, type Token } from '../../replica/token.ts';
 import {
   countRows,
+  countValues,
   indexesFor,
   readPage,
   sortIds,
   type Page,
   type PageWanted,
   type Selection,
+  type ValueCount,
 } from './page.pg.ts';
 
 const tokenPollMs = 20;
+/** A node that has only some of the shards returns so many values, because a rare one may be frequent elsewhere. */
+export const valuesMax = 10_000;
 
 export interface Scan extends Pick<Selection, 'filter'> {
   readonly collection: CollectionRow;
@@ -69,6 +73,19 @@ export class RowScanner {
   async count(scan: Omit<Scan, 'level'>): Promise<number> {
     const answers = await this.#ask(scan, countRows);
     return answers.reduce((sum, { found }) => sum + found, 0);
+  }
+
+  /** The counts of each node that answers, for the shards that it answers for. */
+  async countValues(scan: Omit<Scan, 'level'>, field: string, limit: number): Promise<ValueCount[][]> {
+    const all = scan.shards?.length ?? scan.collection.table.shards;
+    const answers = await this.#ask(scan, (client, collection, selection) =>
+      countValues(client, collection, {
+        ...selection,
+        field,
+        limit: selection.shards.length === all ? limit : valuesMax,
+      }),
+    );
+    return answers.map(({ found }) => found);
   }
 
   /** The page may have fewer rows than the limit, or none, although more follow. */

@@ -109,10 +109,10 @@ export function foundByIndexSql(
 }
 
 /** The values that a filter sees in a field, as a JSON array. Throws if rows cannot be grouped by the field. */
-export function groupsSql(collection: Filtered, field: string, bind: Bind): string {
+export function groupsSql(collection: Filtered, field: string, bind: Bind, path = 'groupBy.field'): string {
   const [first] = partsOf(parseFilter({ [field]: { $exists: true } }));
-  if (first?.kind !== 'exists' || first.names[0] === '$id') throw invalid('groupBy.field: must name a field');
-  const comparison = { ...first, path: 'groupBy.field' };
+  if (first?.kind !== 'exists' || first.names[0] === '$id') throw invalid(`${path}: must name a field`);
+  const comparison = { ...first, path };
   const { names } = comparison;
   const { document, at } = isMetadata(comparison, collection)
     ? valuesOf(metadataSql(collection), names, bind)

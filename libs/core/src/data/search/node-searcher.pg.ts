@@ -54,6 +54,7 @@ export interface Row extends Partial<VersionColumns> {
   /** How well the row matches the text. Only in a search by text. */
   readonly relevance?: number;
   readonly embedding?: string;
+  readonly columns?: string | null;
   readonly metadata?: string | null;
   readonly crdt?: unknown;
 }

@@ -82,9 +82,10 @@ function grouped(
 function withinLimit(matches: Match[]): Match[] {
   const ids = new Set<string>();
   let repeated = 0;
-  for (const { id, metadata, embedding, crdt = null } of matches) {
+  for (const { id, metadata, embedding, columns, crdt = null } of matches) {
     if (ids.has(id))
-      repeated += (metadata?.text.length ?? 0) + (embedding?.text.length ?? 0) + JSON.stringify(crdt).length;
+      for (const text of [metadata?.text, embedding?.text, columns?.text, JSON.stringify(crdt)])
+        repeated += text?.length ?? 0;
     ids.add(id);
     if (repeated > repeatedMegabytesMax * 2 ** 20)
       throw invalid(

@@ -76,6 +76,7 @@ export function parseIndex(text: string): NodeIndex {
 /**
  * SQL: describes the node's index. A generation that has no graph yet is only better than no index. A search that
  * expects a generation does not look at the indexes of the table, because even an unused subquery takes time.
+ * At a switch to another model, the node and the gateway may differ in the column for a moment.
  */
 export function indexOfNodeSql(
   table: CollectionTable,
@@ -84,7 +85,8 @@ export function indexOfNodeSql(
 ): string {
   const ofTable = typeof expected === 'string' ? quantizationOfTableSql(table, definition) : 'null';
   return `(select case g.state when 'ready' then d.text else coalesce(${ofTable}, d.text, 'none') end
-    from (select) one left join pgquorum.serving_generation(${quoteText(table.collection)}) g on true,
+    from (select) one left join pgquorum.serving_generation(${quoteText(table.collection)}) g
+        on g.vectors ->> 'column' = ${quoteText(embeddingColumn(table) ?? '')},
       lateral (select g.quantization || ' ' || g.number || ' ' || g.candidates as text) d)`;
 }
 
@@ -130,8 +132,8 @@ const expectedOf = ({ index, quantization }: CollectionDefinition): Quantization
   index.type === 'async' ? 'none' : (quantization ?? 'none');
 
 /** A generation for other vectors would not even take the search's parameters. */
-const ownerOf = ({ epoch, definition: { vectorType, dimension } }: Named): string =>
-  `${epoch} ${vectorType} ${dimension}`;
+const ownerOf = ({ epoch, definition }: Named): string =>
+  `${epoch} ${definition.vectorType} ${definition.dimension} ${embeddingColumn(definition)}`;
 
 /** The index that each node had at the last search. */
 export class NodeIndexes {

@@ -22,6 +22,7 @@ import { modelRequired, namedModel } from '../../replica/models.ts';
 import { parseToken } from '../writes/options.ts';
 import { checkKey } from '../writes/item.ts';
 import type { Token } from '../../replica/token.ts';
+import { parseFields } from './fields.ts';
 
 export const kMax = 10_000;
 export const candidatesMax = 100_000;
@@ -43,6 +44,8 @@ export interface SearchRequest {
     | { readonly kind: 'embedding'; readonly embedding: Buffer }
     | { readonly kind: 'id'; readonly id: string }
     | { readonly kind: 'none' };
+  /** The embedding of this text must become `near` before the search runs. */
+  readonly meaning: string | null;
   /** With `groupBy`, `k` and `offset` count groups. Only page.ts knows of offsets and groups. */
   readonly k: number;
   readonly offset: number;
@@ -57,6 +60,8 @@ export interface SearchRequest {
   /** How many rows a quantized index finds, to be ranked by their whole vectors. */
   readonly candidates: number | null;
   readonly include: readonly Include[];
+  /** Null: the whole metadata, and no columns. */
+  readonly fields: readonly string[] | null;
   readonly maxDistance: number | null;
   /** Words to look for in the text of the collection. */
   readonly text: string | null;
@@ -87,6 +92,7 @@ export const searchFields = [
   'probes',
   'candidates',
   'include',
+  'fields',
   'maxDistance',
   'text',
   'textMatch',
@@ -129,6 +135,7 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
         ? null
         : integerIn('candidates', body['candidates'], { min: 1, max: candidatesMax }),
     include: parseInclude(body['include'], definition),
+    fields: parseFields(body['fields']),
     maxDistance: maxDistance ?? null,
     ...parseWords(body, definition, near),
     explain: explain ?? false,
@@ -174,17 +181,28 @@ function parseWords(
   body: Body,
   definition: CollectionDefinition,
   near: SearchRequest['near'],
-): Pick<SearchRequest, 'text' | 'textMatch' | 'textWeight' | 'by'> {
-  const text = parseText(body['text'], definition);
-  const by = text === null ? 'distance' : near.kind === 'none' ? 'text' : 'both';
+): Pick<SearchRequest, 'text' | 'meaning' | 'textMatch' | 'textWeight' | 'by'> {
+  const { textSearch, embedder } = definition;
   const { textMatch = 'any', textWeight: given = 0.5 } = body;
   const textWeight = isRawNumber(given) ? rawNumber(given) : given;
-  if (body['textMatch'] !== undefined && text === null) throw invalid('textMatch: needs text');
-  if (body['textWeight'] !== undefined && by !== 'both')
+  const sent = parseText(body['text']);
+  const isEmbedded = near.kind === 'none' && embedder !== undefined;
+  const meaning = isEmbedded && textWeight !== 1 ? sent : null;
+  const text = meaning !== null && (textSearch === undefined || textWeight === 0) ? null : sent;
+  if (text !== null && textSearch === undefined)
+    throw notSupported(
+      'text',
+      `the definition of the collection has no textSearch${embedder ? '' : ' and no embedder'}`,
+    );
+  const by = text === null ? 'distance' : near.kind === 'none' && meaning === null ? 'text' : 'both';
+  if (body['textMatch'] !== undefined && text === null)
+    throw invalid(`textMatch: needs ${sent === null ? 'text' : 'a search by words'}`);
+  if (body['textWeight'] !== undefined && by !== 'both' && !isEmbedded)
     throw invalid('textWeight: needs text, and embedding or id');
   if (typeof textWeight !== 'number' || !(textWeight >= 0 && textWeight <= 1))
     throw invalid('textWeight: must be a number from 0 (only the vector counts) to 1 (only the text counts)');
-  return { text, textMatch: oneOf('textMatch', textMatch, ['any', 'all']), textWeight, by };
+  if (body['maxDistance'] !== undefined && by === 'text') throw invalid('maxDistance: needs embedding or id');
+  return { text, meaning, textMatch: oneOf('textMatch', textMatch, ['any', 'all']), textWeight, by };
 }
 
 /** Vectors of two models cannot be compared. A stored vector needs no model while the collection has only one. */
@@ -207,13 +225,11 @@ function filterOfModel(filter: unknown, model: string | null, { conflicts }: Col
 
 const textLengthMax = 10_000;
 
-function parseText(value: unknown, { textSearch }: CollectionDefinition): string | null {
+function parseText(value: unknown): string | null {
   if (value === undefined) return null;
   if (typeof value !== 'string' || value.trim() === '' || value.length > textLengthMax)
     throw invalid(`text: must be a string of at most ${textLengthMax} characters`);
   if (value.includes('\0')) throw invalid('text: contains a character that Postgres cannot store');
-  if (textSearch === undefined)
-    throw notSupported('text', 'the definition of the collection has no textSearch');
   return value;
 }
 
@@ -221,10 +237,8 @@ function parseNear(
   body: Readonly<Record<string, unknown>>,
   definition: CollectionDefinition,
 ): SearchRequest['near'] {
-  if (body['embedding'] === undefined && body['id'] === undefined && body['text'] !== undefined) {
-    if (body['maxDistance'] !== undefined) throw invalid('maxDistance: needs embedding or id');
+  if (body['embedding'] === undefined && body['id'] === undefined && body['text'] !== undefined)
     return { kind: 'none' };
-  }
   if ((body['embedding'] === undefined) === (body['id'] === undefined))
     throw invalid('the body must have either embedding or id, or only text');
   if (definition.dimension === 0)

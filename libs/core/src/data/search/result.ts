@@ -16,6 +16,8 @@ export interface Match {
   readonly group?: JsonText;
   readonly embedding?: JsonText<EmbeddingView>;
   readonly metadata?: JsonText | null;
+  /** The columns that `fields` names. */
+  readonly columns?: JsonText;
   readonly crdt?: unknown;
   readonly version?: VersionView | null;
 }

@@ -34,6 +34,7 @@ import { fuse, sidesOf } from './fusion.ts';
 import { pageOf } from './page.ts';
 import { byDistance, type Match, type SearchOutcome, type SearchResult } from './result.ts';
 import { checkFilter, type Search } from './statement.ts';
+import { chosenColumnsSql } from './fields.ts';
 
 const tokenPollMs = 20;
 
@@ -151,6 +152,7 @@ export class Searcher {
             if (request.token !== null) checkTokenOf(request.token, collection.name);
             if (request.filter !== null) checkFilter(collection, request);
             if (request.groupBy !== null) groupsSql(collection, request.groupBy.field, () => '$1');
+            chosenColumnsSql(collection, request.fields, () => '$1');
             return request;
           }),
     );
@@ -349,6 +351,7 @@ export class Searcher {
       ...(row.metadata === undefined
         ? {}
         : { metadata: row.metadata === null ? null : new JsonText(row.metadata) }),
+      ...(row.columns == null ? {} : { columns: new JsonText(row.columns) }),
       ...(row.crdt === undefined ? {} : { crdt: row.crdt }),
       ...(hlc != null && origin != null && counter != null && clock != null
         ? { version: versionView({ hlc, origin, counter, clock }, (number) => this.#nodes.nameOf(number)) }

@@ -34,6 +34,7 @@ import {
 import { isRow, rankedSql } from './words.ts';
 import { splitTenant } from './tenant-filter.ts';
 import { smallTenantSettings, smallTenantSql, tenantIndexSql } from './tenant-sql.ts';
+import { chosenColumnsSql, chosenMetadataSql } from './fields.ts';
 
 /** pgvector's default of 40 misses one in ten of the nearest rows in large tables. */
 export const efSearchLeast = 128;
@@ -318,7 +319,7 @@ function distancesSql(
 /** The columns of the answer. `n` is the alias of the nearest rows, `v` that of their versions. */
 function shownColumns(
   collection: Collection,
-  { include, groupBy }: SearchRequest,
+  { include, groupBy, fields }: SearchRequest,
   { id, way, bind }: { readonly id: string; readonly way: SearchPlan; readonly bind: Bind },
 ): string[] {
   const { table, definition } = collection;
@@ -328,8 +329,13 @@ function shownColumns(
       where ${isRow(table, 'n')}) as "group"`);
   if (way.kind === 'text') columns.push('n.relevance');
   if (include.includes('embedding')) columns.push('n.embedding::text as embedding');
-  if (include.includes('metadata'))
-    columns.push(`${metadataColumn(table) === null ? 'null' : 'n.metadata::text'} as metadata`);
+  if (include.includes('metadata')) {
+    const metadata = metadataColumn(table) === null ? 'null' : chosenMetadataSql('n.metadata', fields, bind);
+    columns.push(`${metadata}::text as metadata`);
+  }
+  const chosen = chosenColumnsSql(collection, fields, bind);
+  if (chosen !== null)
+    columns.push(`(select ${chosen}::text from ${tableSql(table)} t where ${isRow(table, 'n')}) as columns`);
   if (include.includes('version'))
     columns.push('v.hlc::text as hlc', 'v.origin', 'v.counter::text as counter', 'v.clock');
   if (include.includes('crdt'))

@@ -74,6 +74,7 @@ export function shapeOf(collection: Collection, tenant: string | null): ItemShap
     partitioning,
     models: conflicts.models,
     crdt: conflicts.crdt,
+    embedder: collection.definition.embedder,
     storedIdOf: storedIds(collection, tenant),
     tenantField: tenantFieldOf(collection.definition),
     withoutMetadata: attached?.metadata === null,

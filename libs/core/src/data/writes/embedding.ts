@@ -261,3 +261,9 @@ export function encodeBits(bits: string): Buffer {
     buffer[4 + at / 8] = Number.parseInt(bits.slice(at, at + 8).padEnd(8, '0'), 2);
   return buffer;
 }
+
+/** The text form of a dense embedding, from its binary format. Nine digits keep a number of single precision. */
+export function textOfBytes(bytes: Buffer): string {
+  const at = (_: unknown, place: number): string => bytes.readFloatBE(headBytes + 4 * place).toPrecision(9);
+  return `[${Array.from({ length: bytes.readUInt16BE(0) }, at).join()}]`;
+}

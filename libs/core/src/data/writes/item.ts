@@ -13,6 +13,7 @@ import { isRawNumber } from '../../platform/requests/lossless-json.ts';
 import { modelOfEmbedding, namedModel, type Models } from '../../replica/models.ts';
 import { metadataBytesMax, type WriteItem } from '../../replica/writes.ts';
 import { embeddingBytes, VectorArena, type EmbeddingShape } from './embedding.ts';
+import type { TextSource } from '../../collections/embedder.ts';
 
 export const keyBytesMax = 512;
 export const metadataLevelsMax = 64;
@@ -35,6 +36,9 @@ export interface ItemShape extends EmbeddingShape, Partitioned {
   readonly keepsMetadata?: boolean;
   readonly models: Models;
   readonly crdt?: CrdtFields | undefined;
+  readonly embedder?: TextSource | undefined;
+  /** For gRPC, which cannot tell a missing embedding from null: an item with a text is embedded in both cases. */
+  readonly embedsNull?: boolean | undefined;
 }
 
 /** An integer counts as its text. Everything else is returned as it is. */
@@ -161,12 +165,8 @@ function itemOf(
   room?: VectorArena,
 ): WriteItem {
   const id = checkNew(value['id'], repeated, shape.storedIdOf);
-  const { embedding } = value;
-  if (embedding === undefined)
-    throw new PgquorumError(
-      'invalid_vector',
-      'embedding: is missing; for a vector without an embedding, send null',
-    );
+  const { embedding = null } = value;
+  const text = textOfItem(value, shape);
   if (shape.withoutMetadata === true && value['metadata'] !== undefined)
     throw new PgquorumError('invalid_metadata', 'metadata: the table has no metadata column');
   // Before the embedding: a writer with another model should hear that, and not that its dimension is wrong.
@@ -180,7 +180,38 @@ function itemOf(
         ? null
         : metadataText(withTenantField(value['metadata'], shape.tenantField, id)),
     model,
+    ...(text !== null && { text }),
   };
+}
+
+/** The text to embed. Null if the item has an embedding, or if its text is empty. */
+function textOfItem(
+  { embedding, metadata }: Readonly<Record<string, unknown>>,
+  { embedder, embedsNull }: ItemShape,
+): string | null {
+  if (embedding !== undefined)
+    return (embedding === null && embedsNull && textIn(metadata, embedder)) || null;
+  const text = textIn(metadata, embedder);
+  if (text !== undefined) return text;
+  const lacking =
+    embedder === undefined
+      ? 'for a vector without an embedding, send null'
+      : embedder.field === undefined
+        ? `the text is in the column ${embedder.column}, so write it by SQL`
+        : `send it, or a text in metadata.${embedder.field}`;
+  throw new PgquorumError('invalid_vector', `embedding: is missing; ${lacking}`);
+}
+
+/** The text that the embedder finds in this metadata. Null if it is empty, and undefined if the field is missing. */
+export function textIn(metadata: unknown, embedder: TextSource | undefined): string | null | undefined {
+  let value = embedder?.field === undefined ? undefined : metadata;
+  for (const name of embedder?.field?.split('.') ?? [])
+    value = isObject(value) && Object.hasOwn(value, name) ? value[name] : undefined;
+  if (value == null) return value;
+  if (typeof value === 'object' && !isRawNumber(value))
+    throw new PgquorumError('invalid_metadata', `metadata.${embedder!.field}: must be a text`);
+  const text = typeof value === 'string' ? value : JSON.stringify(value);
+  return /[^ \t-\r]/.test(text) ? text : null;
 }
 
 /** Returns the JSON text of metadata. */

@@ -8,7 +8,7 @@ import { checkFields, invalid, isObject } from '../../platform/requests/fields.t
 import { modelOfEmbedding, namedModel } from '../../replica/models.ts';
 import type { PatchItem } from '../../replica/writes.ts';
 import { embeddingBytes } from './embedding.ts';
-import { checkEmbeddingFields, metadataText } from './item.ts';
+import { checkEmbeddingFields, metadataText, textIn } from './item.ts';
 
 const fields = ['metadata', 'embedding', 'model', 'crdt'];
 
@@ -31,8 +31,10 @@ export function parsePatch(
   );
   if (model !== null && embedding === undefined)
     throw invalid('model: needs embedding, because the stored embedding keeps its model');
+  const text = embedding === undefined ? textIn(metadata, definition.embedder) : null;
   return {
     ...target,
+    ...(text != null && { text }),
     shard: shardOf(target.id, definition),
     metadata: metadata === undefined ? null : metadataText(metadata),
     embedding: embedding === undefined ? undefined : parsedEmbedding(embedding, definition),

@@ -18,6 +18,7 @@ import { findUnavailable } from './unavailable.ts';
 import { writerFindings } from './writer-problems.ts';
 import { localTablesOf } from '../../schema/whole/local-tables.ts';
 import { joinVersions, upgradeOf } from '../../cluster/versions/versions.ts';
+import { embeddingFindings, embeddingOf } from './embedding-problems.ts';
 
 /** Problems that may cause others come first. */
 export function findProblems(evidence: Evidence): Finding[] {
@@ -32,6 +33,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...constraintFindings(evidence),
     ...dataFindings(evidence),
     ...indexFindings(evidence),
+    ...embeddingFindings(evidence),
     ...schemaNodeFindings(evidence),
     ...schemaFindings(evidence.schemas ?? []),
     ...writerFindings(evidence, ofControl),
@@ -104,6 +106,7 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
     nodes.map(({ name, details }) => ({ name, local: details?.local ?? [] })),
   );
   const vectorIndexes = vectorIndexesOf(evidence);
+  const embedding = embeddingOf(evidence);
   const upgrade = upgradeOf(joinVersions(nodes.flatMap(({ details }) => details?.versions ?? [])));
   const isUnavailable = problems.some(({ code }) => code === 'no_writable_node');
   return {
@@ -117,6 +120,7 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
     ...(transactionsInDoubt && { transactionsInDoubt }),
     ...(localTables.length > 0 && { localTables }),
     ...(vectorIndexes.length > 0 && { vectorIndexes }),
+    ...(embedding.length > 0 && { embedding }),
     ...(upgrade && { upgrade }),
   };
 }

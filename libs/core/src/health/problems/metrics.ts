@@ -17,7 +17,16 @@ const indexGauges = (registry: Registry): Record<'waiting' | 'build', Gauge<'nod
   }),
 });
 
+const embeddingGauge = (registry: Registry): Gauge<'node' | 'collection' | 'state'> =>
+  new Gauge({
+    name: 'pgquorum_unembedded_rows',
+    help: 'Rows that have a text and no embedding, by state: waiting or failed. No value if there is none.',
+    labelNames: ['node', 'collection', 'state'],
+    registers: [registry],
+  });
+
 export class HealthMetrics {
+  readonly #unembedded: ReturnType<typeof embeddingGauge>;
   readonly #health: Gauge<'status'>;
   readonly #problems: Gauge<'code'>;
   readonly #unavailable: Gauge<'requests'>;
@@ -62,6 +71,7 @@ export class HealthMetrics {
       registers,
     });
     this.#indexes = indexGauges(registry);
+    this.#unembedded = embeddingGauge(registry);
     this.#archiveLag = new Gauge({
       name: 'pgquorum_archive_lag_seconds',
       help: 'The age of the newest moment that can be restored. No value while no archive runs.',
@@ -104,7 +114,11 @@ export class HealthMetrics {
       this.#lostWrites.set({ collection, tolerated: String(tolerated) }, perMinute);
   }
 
-  #showIndexes({ vectorIndexes = [] }: Health): void {
+  #showIndexes({ vectorIndexes = [], embedding = [] }: Health): void {
+    this.#unembedded.reset();
+    for (const { node, collection, ...counts } of embedding)
+      for (const state of ['waiting', 'failed'] as const)
+        this.#unembedded.set({ node, collection, state }, counts[state]);
     this.#indexes.waiting.reset();
     this.#indexes.build.reset();
     for (const { node, collection, waiting, buildProgress } of vectorIndexes) {

@@ -1,6 +1,6 @@
 /** The answer of health: each problem says what is wrong, since when, why, and the next step. Pure. */
 import { offered, type Action, type Advice } from '../../platform/errors/actions.ts';
-import type { NodeIndexState } from '../../collections/index-state.ts';
+import { type NodeIndexState, type EmbeddingState } from '../../collections/index-state.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { InDoubtSummary } from '../status/in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
@@ -52,6 +52,8 @@ export const problemCodes = [
   'index_broken',
   'index_behind',
   'index_failed',
+  'embedding_behind',
+  'embedding_failed',
   'sequence_near_end',
   'sequence_unchecked',
   'backup_failed',
@@ -161,6 +163,9 @@ export interface Health {
   readonly localTables?: readonly LocalTable[] | undefined;
   /** The asynchronous indexes that have waiting rows, a build or a problem. Absent if there is none. */
   readonly vectorIndexes?: readonly (NodeIndexState & { readonly collection: string })[] | undefined;
+  /** The nodes with rows that wait for their embedding, or have failed. Absent if there is none. */
+  readonly embedding?:
+    readonly (EmbeddingState & { readonly node: string; readonly collection: string })[] | undefined;
   /** Absent unless a process knows a higher version than the cluster has. That is no problem. */
   readonly upgrade?: Upgrade | undefined;
 }

@@ -8,6 +8,7 @@ import { columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';
 import { comparableSql } from '../../postgres/comparable.ts';
 import { schemaNumberSql } from '../../replication/apply/schema/run.pg.ts';
 import type { NodeSchema } from './schema-problems.ts';
+import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 
 const notOfExtension = (catalog: string, oid: string): string =>
   `not exists (select from pg_depend d where d.classid = '${catalog}'::regclass and d.objid = ${oid}
@@ -40,7 +41,7 @@ const objectsSql = `with replicated as (
     from relation r join pg_index i on i.indrelid = r.oid and i.indisvalid
     union all select format('trigger %I on %s', g.tgname, r.name),
       concat(pg_get_triggerdef(g.oid, true), g.tgenabled)
-    from relation r join pg_trigger g on g.tgrelid = r.oid and not g.tgisinternal and g.tgname not like 'pgquorum%'
+    from relation r join pg_trigger g on g.tgrelid = r.oid and ${isUsersTriggerSql}
     union all select format('policy %I on %s', p.polname, r.name), concat_ws(' ', p.polcmd, p.polpermissive,
       p.polroles::regrole[], pg_get_expr(p.polqual, r.oid, true), pg_get_expr(p.polwithcheck, r.oid, true))
     from relation r join pg_policy p on p.polrelid = r.oid

@@ -14,7 +14,7 @@ import { schemaChangesSetting } from '../../cluster/topology/schema-changes.ts';
 import { lastFailureSql } from '../../cluster/transactions/events.pg.ts';
 import { brokenIndexesSql } from '../../collections/broken-index.ts';
 import { changedTablesSql } from '../../collections/changed-table.ts';
-import { indexStateColumns } from '../../collections/index-state.ts';
+import { indexStateColumns, embeddingStateColumns } from '../../collections/index-state.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
@@ -221,6 +221,9 @@ const vectorIndexesSql = `select i.collection, ${indexStateColumns} from pgquoru
   where i.problem is not null or i.build_progress is not null
     or i.waiting >= case when i.quantization is null then ${indexedRowsMin} else 1 end order by i.collection`;
 
+const embeddingSql = `select i.collection, ${embeddingStateColumns} from pgquorum.embedding_state i
+  where i.waiting > 0 or i.failed > 0 or not i.is_scanned and i.problem is not null order by i.collection`;
+
 const detailsSql = `select pg_is_in_recovery() as "isStandby",
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
   ${absentStandbysSql} as "absentStandbys",
@@ -234,7 +237,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${changedTablesSql} as "changedTables", ${childTablesSql} as children, ${localTablesSql} as local,
   ${rowsSql(largeObjectsSql)} as "largeObjects", ${rowsSql(vectorIndexesSql)} as "vectorIndexes",
   ${rowsSql(leasedSql)} as leased, ${schemasSql} as schemas, ${rowsSql(lostWritesSql)} as "lostWrites",
-  ${rowsSql(unfitRulesSql)} as "unfitRules",
+  ${rowsSql(unfitRulesSql)} as "unfitRules", ${rowsSql(embeddingSql)} as embedding,
   ${rowsSql(`select sequence, problem, ${sinceSql('since')} from pgquorum.sequence_problem order by 1`)} as sequences,
   exists (select from pgquorum.collection c where c.definition #> '{attached,withSchema}' = 'true'
     union all select from pgquorum.topology_part p where p.kind = 'settings' and p.name = '${schemaChangesSetting}')

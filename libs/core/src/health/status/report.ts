@@ -9,7 +9,7 @@ import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import type { NodeState } from '../../cluster/nodes/probe.pg.ts';
 import type { BrokenIndex } from '../../collections/broken-index.ts';
 import type { ChangedTable } from '../../collections/changed-table.ts';
-import type { IndexState } from '../../collections/index-state.ts';
+import { type IndexState, type EmbeddingState } from '../../collections/index-state.ts';
 import type { ChildTable } from '../../collections/unversioned-writes.ts';
 import type { BackupRuns, BackupSchedule } from '../../cluster/topology/backup-schedule.ts';
 import type { SchemaChanges } from '../../cluster/topology/schema-changes.ts';
@@ -186,6 +186,8 @@ export interface NodeDetails {
   readonly lostWrites?: readonly LostWritesFacts[];
   /** The asynchronous vector indexes that have waiting rows, a build or a problem. */
   readonly vectorIndexes?: readonly (IndexState & { readonly collection: string })[];
+  /** The collections with rows that wait for their embedding, or have failed. */
+  readonly embedding?: readonly (EmbeddingState & { readonly collection: string })[];
   readonly schemas?: {
     readonly setting: SchemaChanges | null;
     /** The last schema change that has run here. */

@@ -1,7 +1,7 @@
 /** The checks of a node before pgquorum is uninstalled. Each throws `uninstall_refused` with a remedy. */
 import type pg from 'pg';
 import { generationTablePattern } from '../../collections/vector-index.ts';
-import { guardName } from '../../collections/guard-trigger.ts';
+import { isOwnTriggerSql } from '../../collections/guard-trigger.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { loadMigrations } from '../../postgres/migrate.pg.ts';
 import { describeChange, type ChangedTable } from '../../collections/changed-table.ts';
@@ -67,7 +67,7 @@ const dependentsSql = String.raw`with own as (
   where (pg_identify_object_as_address(d.classid, d.objid, d.objsubid)).object_names[1] !~ '^pgquorum(\.|$)'
     and d.classid <> 'pg_publication_rel'::regclass
     and not exists (select from pg_trigger g where d.classid = 'pg_trigger'::regclass and g.oid = d.objid
-      and (g.tgname like 'pgquorum\_%' or g.tgname = '${guardName}'))
+      and ${isOwnTriggerSql})
   union
   select pg_describe_object('pg_class'::regclass, r.oid, 0) from pg_class r
   where r.relnamespace = 'pgquorum'::regnamespace and r.relkind in ('r', 'p', 'm') and r.relname <> all($1)

@@ -6,7 +6,7 @@
 import { hlcFromMs } from '../clocks/hlc.ts';
 import type { CrdtFields } from '../crdt/field.ts';
 import type { Operations } from '../crdt/operation.ts';
-import { operateLocally, writeLocally } from './local-write.ts';
+import { deriveLocally, operateLocally, writeLocally } from './local-write.ts';
 import {
   absentState,
   deltaState,
@@ -40,6 +40,8 @@ export type HistoryStep =
       readonly nowMs: number;
       readonly operations: Operations;
     }
+  /** A derived write, where a row is. */
+  | { readonly kind: 'derive'; readonly node: number }
   /** `to` merges the next change of `from` that it has not had yet. */
   | { readonly kind: 'deliver'; readonly from: number; readonly to: number }
   /** `to` merges the whole state of `from`. */
@@ -112,6 +114,8 @@ class Player {
     switch (step.kind) {
       case 'operate':
         return this.#operate(step);
+      case 'derive':
+        return this.#derive(step.node % this.#world.length);
       case 'write':
         return this.#write(step);
       case 'deliver':
@@ -132,6 +136,17 @@ class Player {
     for (const { version } of versionsOf(incoming)) remember(node.requests, version);
     node.state = mergeStates(node.state, incoming, node.requests);
     this.#states.push(node.state);
+  }
+
+  /** The row keeps the name of the write that made it. */
+  #derive(at: number): void {
+    const node = this.#world[at]!;
+    const row = node.state.winner?.row ?? '';
+    const state = deriveLocally(node.state, { node: (at + 1) as NodeNumber, drawn: ++this.#drawn, row });
+    if (state === null) return;
+    node.state = state;
+    this.#states.push(state);
+    this.#logs[at]!.push(state);
   }
 
   #operate(step: HistoryStep & { kind: 'operate' }): void {

@@ -8,7 +8,7 @@
  * on every node that receives it.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { join, type Clock } from '../clocks/clock.ts';
+import { covers, join, type Clock } from '../clocks/clock.ts';
 import { applyOperations } from '../crdt/apply-operations.ts';
 import type { CrdtFields } from '../crdt/field.ts';
 import type { Operations } from '../crdt/operation.ts';
@@ -18,6 +18,7 @@ import type { KeyState } from './merge.ts';
 import type { PurgeHorizon } from './purge.ts';
 import type { Epoch, Version } from './version.ts';
 import type { Dot, HlcValue, NodeNumber } from '../clocks/dot.ts';
+import { derivedAfter, hlcAfter } from './derived.ts';
 
 export interface LocalWrite<R> {
   readonly node: NodeNumber;
@@ -64,7 +65,7 @@ export function writeLocally<R>(state: KeyState<R>, write: LocalWrite<R>): Local
     // Inherited and never lowered, because the version order compares rank and epoch first.
     rank: Math.max(write.rank ?? 0, old?.rank ?? 0),
     epoch: old?.epoch ?? noEpoch,
-    hlc: nextHlc(floor, old?.hlc ?? null),
+    hlc: old !== null && hlcAfter(old.hlc) > floor ? hlcAfter(old.hlc) : floor,
     dot: { origin: write.node, counter },
     clock,
     deleted: write.deleted,
@@ -97,6 +98,20 @@ function crdtAfter<R>(old: Version | null, { deleted, lives }: LocalWrite<R>, do
   if (lives === undefined || (old === null && deleted)) return old?.crdt ?? null;
   if (old === null) return newLife(dot);
   return old.deleted && !deleted && lives === 'new' ? newLife(dot) : old.crdt;
+}
+
+/** A derived write (derived.ts). Returns null if there is no row, or if this node must leave it to another one. */
+export function deriveLocally<R>(
+  state: KeyState<R>,
+  { node, drawn, row }: Pick<LocalWrite<R>, 'node' | 'drawn' | 'row'>,
+): KeyState<R> | null {
+  const before = state.winner?.version;
+  if (before === undefined || before.deleted) return null;
+  if (state.losers.some(({ version: { dot } }) => dot.origin === node && !covers(before.clock, dot)))
+    return null;
+  const counter = Math.max(drawn, (state.seen[node] ?? 0) + 1);
+  const version = derivedAfter(before, { origin: node, counter });
+  return { winner: { version, row }, seen: { ...state.seen, [node]: counter }, losers: state.losers };
 }
 
 export interface LocalOperation {

@@ -23,6 +23,7 @@ import {
 import { compareVersions, type Epoch, type Version } from './version.ts';
 import { dotText, sameDot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
 import { histories } from '#testing/histories.ts';
+import { hlcMs } from '../clocks/hlc.ts';
 
 const nodes = 4;
 const node = fc.nat({ max: nodes - 1 });
@@ -69,6 +70,7 @@ const stepsOf = (requests: fc.Arbitrary<number | null>, ...more: fc.Arbitrary<Hi
 const plainSteps = stepsOf(fc.constant(null));
 const requestSteps = stepsOf(fc.option(fc.nat({ max: 2 }), { nil: null }));
 const operationSteps = stepsOf(fc.constant(null), operationStep);
+const derivedStep: fc.Arbitrary<HistoryStep> = fc.record({ kind: fc.constant('derive' as const), node });
 const pick = fc.nat({ max: 1_000_000 });
 const runs = { numRuns: histories(400) };
 
@@ -249,6 +251,43 @@ describe.each([
         );
         expect(shown(forgetful).winner).toEqual(shown(fold(history.writes, history.requests)).winner);
         expect(shown(forgetful).seen).toEqual(shown(fold(history.writes, history.requests)).seen);
+      }),
+      runs,
+    );
+  });
+});
+
+describe('derived writes', () => {
+  const steps = stepsOf(fc.constant(null), derivedStep);
+  const endOf = (states: readonly KeyState<Row>[]): KeyState<Row> =>
+    states.reduce((state, next) => mergeStates(state, next), absentState);
+  const rowsOf = (state: KeyState<Row>): Row[] => [...new Set(versionsOf(state).map(({ row }) => row))];
+
+  test('leave the winner and the open conflicts that the writes of users have among themselves', () => {
+    fc.assert(
+      fc.property(steps, (list) => {
+        const { published, writes } = play(nodes, list);
+        const isOpen = (one: Stamped<Row>): boolean =>
+          writes.every((other) => other === one || !covers(other.version.clock, one.version.dot));
+        const open = writes.filter(isOpen).toSorted((a, b) => compareVersions(b.version, a.version));
+        const end = endOf(published);
+        expect(rowsOf(end).toSorted()).toEqual(open.map(({ row }) => row).toSorted());
+        // Among writes of the same millisecond, none is the later one.
+        const winner = open.find(({ row }) => row === end.winner?.row);
+        expect(winner && hlcMs(winner.version.hlc)).toBe(open[0] && hlcMs(open[0].version.hlc));
+      }),
+      runs,
+    );
+  });
+
+  test('end in one state in every order', () => {
+    fc.assert(
+      fc.property(steps, fc.infiniteStream(pick), (list, order) => {
+        const { published } = play(nodes, list);
+        const shuffled = [...published, ...published]
+          .map((state) => ({ state, at: order.next().value! }))
+          .sort((x, y) => x.at - y.at);
+        expectSame(endOf(shuffled.map(({ state }) => state)), endOf(published));
       }),
       runs,
     );

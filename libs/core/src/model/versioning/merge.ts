@@ -4,8 +4,10 @@
  * A state has a winner, a clock of everything that was seen, and the open losers: concurrent writes that lost, and that
  * no later version has seen. It is a dotted version vector set: if `seen` covers a dot that no version of the state
  * has, this side knows that the version is gone. So a version survives a merge if the other side has it too, or has not
- * seen it. Nothing else removes a version. This makes merging commutative, associative and idempotent
- * (merge.property.test.ts), so every order and repetition of delivery leads to the same state.
+ * seen it. Only a repeated request and a derived write (derived.ts) are dropped otherwise.
+ *
+ * This makes merging commutative, associative and idempotent (merge.property.test.ts), so every order and repetition
+ * of delivery leads to the same state.
  *
  * The state of the CRDT fields is `version.crdt` of the winner. It is merged by its own rules (crdt/state.ts),
  * whichever row wins. `seen` is its causal context.
@@ -25,6 +27,7 @@ import { dotOf, livesOf, mergeCrdt, type CrdtState } from '../crdt/state.ts';
 import { compareVersions, type Version } from './version.ts';
 import { dotText, sameDot, type Dot, type HlcValue } from '../clocks/dot.ts';
 import { ownColumns, storedColumns, withColumns, hasFields, withoutColumns } from '../columns/state.ts';
+import { isDerived, sourceOf } from './derived.ts';
 
 export interface Stamped<R> {
   readonly version: Version;
@@ -103,7 +106,9 @@ export function mergeStates<R>(
       winner: winner.version.crdt === crdt ? winner : { ...winner, version: { ...winner.version, crdt } },
       seen,
       losers: [
-        ...losers.filter((one) => !repeated(one.version, ours, theirs, requests)),
+        ...losers.filter(
+          ({ version }) => !repeated(version, ours, theirs, requests) && !isOutdated(version, open),
+        ),
         ...undoneOperations(a, b, { writes: [...ours, ...theirs], requests, winner: winner.version, crdt }),
       ],
     };
@@ -113,6 +118,15 @@ export function mergeStates<R>(
     'invariant_broken',
     'each side has overwritten the versions of the other side, so no version of the key is left: ' +
       `${[...ours, ...theirs].map((one) => dotText(one.version.dot)).join(', ')}`,
+  );
+}
+
+/** Whether this is a derived write whose source a greater write has seen. */
+function isOutdated<R>(version: Version, open: readonly Stamped<R>[]): boolean {
+  const source = sourceOf(version);
+  return (
+    source !== null &&
+    open.some((one) => covers(one.version.clock, source) && compareVersions(one.version, version) > 0)
   );
 }
 
@@ -191,18 +205,25 @@ function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>):
  * its request.
  */
 function needsNoRecord<R>(operation: Version, merged: Merged<R>): boolean {
-  if (merged.writes.some(({ version }) => covers(version.clock, operation.dot))) return true;
-  for (const tries of merged.requests.values())
-    if (tries.some(({ clock }) => clock !== undefined && covers(clock, operation.dot))) return true;
+  if (merged.writes.some(({ version }) => hasSeen(version, operation.dot))) return true;
+  for (const [request, tries] of merged.requests)
+    if (
+      tries.some(({ dot, clock }) => clock !== undefined && hasSeen({ request, dot, clock }, operation.dot))
+    )
+      return true;
   const life = livesOf(merged.crdt)[lifeOf(operation)!];
   return (
     !merged.winner.deleted && (life?.ops?.[operation.dot.origin as number] ?? 0) >= operation.dot.counter
   );
 }
 
+/** Nobody has decided anything by a derived write, so what it covers does not count. */
+const hasSeen = (write: Pick<Version, 'request' | 'dot' | 'clock'>, dot: Dot): boolean =>
+  covers(write.clock, dot) && !isDerived(write);
+
 /** Whether a write in this state has seen the dot. */
 export const isSeenByWrite = <R>(state: KeyState<R>, dot: Dot): boolean =>
-  versionsOf(state).some((one) => isWrite(one) && covers(one.version.clock, dot));
+  versionsOf(state).some((one) => isWrite(one) && hasSeen(one.version, dot));
 
 export const versionsOf = <R>(state: KeyState<R>): readonly Stamped<R>[] =>
   state.winner === null ? state.losers : [state.winner, ...state.losers];

@@ -565,6 +565,28 @@ const nodeList = z
     }
   });
 
+const embedderEndpoint = z.strictObject({
+  name: text(/^[a-z][a-z0-9_-]{0,62}$/),
+  url: z
+    .string()
+    .refine(
+      (url) => /^https?:\/\/[^/@]+(\/|$)/.test(url) && URL.canParse(url),
+      'must be http(s)://host/path',
+    ),
+  key: z
+    .string()
+    .regex(/^[!-~]+$/, 'must have only visible ASCII characters')
+    .optional(),
+  model: text().optional(),
+  batchSize: integer(1, 2048).default(32),
+  concurrency: integer(1, 256).default(4),
+});
+export type EmbedderEndpoint = z.infer<typeof embedderEndpoint>;
+
+const embedderList = z
+  .array(embedderEndpoint)
+  .refine((all) => new Set(all.map(({ name }) => name)).size === all.length, 'a name is listed twice');
+
 const isDiscoveryUrl = (url: string): boolean =>
   /^postgres\+(srv|dns):\/\//.test(url) && URL.canParse(url) && new URL(url).hostname !== '';
 
@@ -780,6 +802,14 @@ export const settingsTable = {
       'archive ends, the node frees the WAL, and a new backup begins.',
     { unit: 'bytes' },
   ),
+  embedders: setting(
+    'PGQUORUM_EMBEDDERS',
+    embedderList,
+    undefined,
+    'The endpoints that embed texts, as JSON: [{"name","url","key","model","batchSize","concurrency"}]. Gateways ' +
+      'and replicators need the same names (docs/guides/embedding.md).',
+    { secret: true },
+  ),
   resolversDir: setting(
     'PGQUORUM_RESOLVERS_DIR',
     text(),
@@ -898,6 +928,7 @@ type UnsetKey =
   | 'rateLimitPerS'
   | 'rateLimitBurst'
   | 'replicatorNodes'
+  | 'embedders'
   | 'resolversDir';
 
 /** Names with this prefix belong to the tests, not to the product, and are ignored. */
@@ -939,7 +970,7 @@ export function loadSettings(
 
 function readValue(key: string, entry: Setting<z.ZodType>, raw: unknown, mistakes: string[]): unknown {
   let value = raw;
-  if (key === 'nodes' && typeof raw === 'string') {
+  if ((key === 'nodes' || key === 'embedders') && typeof raw === 'string') {
     try {
       value = JSON.parse(raw);
     } catch {

@@ -308,6 +308,27 @@ export const errorCodes = {
     'Name a function that exists on every node (sql:schema.function), or a module in the folder of ' +
       'resolvers (module:file).',
   ),
+  embedder_misfit: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The embedder does not fit the settings, its endpoint or the collection',
+    'Check the address and the key in PGQUORUM_EMBEDDERS, and the name and the dimension of the model.',
+  ),
+  embedder_unavailable: entry(
+    503,
+    'UNAVAILABLE',
+    true,
+    'The endpoint that embeds texts does not answer in time',
+    'Try again. A row that is written with `"embedding": null` gets its embedding when the endpoint is back.',
+  ),
+  text_refused: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The endpoint refuses to embed this text',
+    'The text is probably longer than the model allows. Split it into several rows.',
+  ),
   models_not_extended: entry(
     409,
     'FAILED_PRECONDITION',

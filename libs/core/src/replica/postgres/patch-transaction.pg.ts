@@ -281,7 +281,8 @@ const verdictStatement = (table: CollectionTable): NamedStatement =>
          when exists (select from jsonb_each_text($2::jsonb) n
            where n.value::bigint > coalesce((coalesce(v.seen, v.clock) ->> n.key)::bigint, 0)) then 'behind'
          when current_setting('pgquorum.patch_bytes') = '' then 'missing'
-         when $3::text <> coalesce(v.origin || '.' || v.counter, '') then 'mismatch'
+         when $3::text <> coalesce(v.origin || '.' || v.counter, '')
+           and $3 is distinct from pgquorum.derived_from(v.request, v.counter) then 'mismatch'
          when v.rank > $4::int then 'outdated'
          else 'allowed' end, true) as verdict
      from (select) one left join ${versionTable(table)} v on ${isPatchedSql(inVersions(table), 'v')}`,
@@ -361,6 +362,8 @@ function unchangedBy(
   const dot = dotOf(version);
   if (!patchesRow(item)) return { kind: 'row', dot };
   const column = embeddingColumn(table);
+  // A new text removes the embedding.
+  if (table.embedded !== undefined) return undefined;
   if (!isPlain || item.embedding !== undefined || column === null || base === undefined) return undefined;
   return sameDot(dotOf(base), dot) ? undefined : { kind: 'column', dot, base: dotOf(base), column };
 }

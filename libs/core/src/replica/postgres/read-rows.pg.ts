@@ -29,11 +29,13 @@ const eitherId = (table: CollectionTable): string =>
   `case when ${isThere(table, 't')} then ${idSql(table, 't')} else ${idSql(inVersions(table), 'v')} end`;
 
 /** A JSON array of the open records of a key, oldest loser first. */
-const siblingsSql = (collection: string, key: string): string =>
-  `coalesce((select jsonb_agg(jsonb_build_object('id', c.id, 'deleted', c.loser_deleted, 'row', c.loser_row, 'hlc',
-    c.loser_hlc::text, 'origin', c.loser_origin, 'counter', c.loser_counter::text, 'clock', c.loser_clock)
+const siblingsSql = (table: CollectionTable, key: string): string =>
+  `coalesce((select jsonb_agg(jsonb_build_object('id', c.id, 'deleted', c.loser_deleted, 'row', c.loser_row
+      || jsonb_build_object('embedding', c.loser_row -> ${quoteText(embeddingColumn(table) ?? '')}),
+    'hlc', c.loser_hlc::text, 'origin', c.loser_origin, 'counter', c.loser_counter::text, 'clock', c.loser_clock)
      order by c.loser_hlc, c.loser_origin, c.loser_counter)
-   from pgquorum.conflict c where c.collection = ${collection} and c.key = ${key} and c.state = 'open'), '[]')`;
+   from pgquorum.conflict c
+   where c.collection = ${quoteText(table.collection)} and c.key = ${key} and c.state = 'open'), '[]')`;
 
 /** The statements of a collection. The gateway reads the collection again each second, and then gets a new object. */
 const statements = new WeakMap<CollectionRow, Map<string, NamedStatement>>();
@@ -61,15 +63,14 @@ function makeStatement(
     conflicts.crdt === undefined
       ? ''
       : `, pgquorum.crdt_values(v.crdt, ${quoteText(JSON.stringify(conflicts.crdt))}) as crdt`;
-  const siblings = wanted.siblings
-    ? `, ${siblingsSql(quoteText(table.collection), eitherId(table))} as siblings`
-    : '';
+  const siblings = wanted.siblings ? `, ${siblingsSql(table, eitherId(table))} as siblings` : '';
   const seen = wanted.seen === true ? ', coalesce(v.seen, v.clock) as seen' : '';
+  const derived = table.embedded ? `, pgquorum.derived_from(v.request, v.counter) as "derivedFrom"` : '';
   return statement(
     `select ${eitherId(table)} as id, ${isThere(table, 't')} as present,
       ${columnTextSql('t', embeddingColumn(table))} as embedding,
       ${columnTextSql('t', metadataColumn(table))} as metadata, v.hlc::text as hlc, v.origin,
-      v.counter::text as counter, v.clock, v.rank${crdt}${siblings}${seen}
+      v.counter::text as counter, v.clock, v.rank${crdt}${siblings}${seen}${derived}
      from (select * from ${quoteTable({ schema: table.schema, name: table.table })} r where ${isChosen(table, 'r')}) t
      full join (select * from ${versionTable(table)} r where ${isChosen(inVersions(table), 'r')}) v
      on ${isVersionOfSql(table, 'v', 't')}`,

@@ -51,6 +51,8 @@ export function attachedDefinition(
     conflicts: request.conflicts,
     index: serving?.index ?? { type: 'none' },
     ...(serving?.quantization === undefined ? {} : { quantization: serving.quantization }),
+    ...(isKnown && known.embedder && { embedder: known.embedder }),
+    ...(isKnown && known.nextEmbedder && { nextEmbedder: known.nextEmbedder }),
     ...(request.tenant === undefined
       ? {}
       : { tenant: { column: tenantColumn(table, request.tenant.column) } }),

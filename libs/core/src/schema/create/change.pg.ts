@@ -60,6 +60,7 @@ import { runAll } from '../tables/own-tables.pg.ts';
 import { cannotWrite, readUnwritable } from '../../postgres/unwritable.pg.ts';
 import { answerTimeoutMs, spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { checkMerged } from '../tables/merged-columns.pg.ts';
+import { checkEmbedder } from '../tables/embedder.pg.ts';
 
 export interface CollectionRequest {
   readonly nodes: readonly NodeAddress[];
@@ -121,6 +122,7 @@ export function changeCollection(options: ChangeOptions): Promise<void> {
         await refuseLeasedPartitions(client, options.name);
       await options.check?.(client, definition);
       await checkMerged(client, tableNameOf(change.live.table), definition.conflicts);
+      await checkEmbedder(client, change.live.table, definition);
     });
     const getsMap = before.replicationFactor === undefined && definition.replicationFactor !== undefined;
     const replicas = getsMap && { replicas: options.order?.(definition) ?? [] };

@@ -47,6 +47,7 @@ import { sessionRole } from '../../postgres/rights.pg.ts';
 import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { wordsOfTable } from '../../collections/indexes.ts';
+import { followEmbedder } from '../tables/embedder.pg.ts';
 
 export interface Reconciled {
   readonly epoch: number;
@@ -205,7 +206,7 @@ async function redefine(
   { definition, map }: LiveCollection,
   { node, state: { hasItsTable: isOurs, role } }: { readonly node: string; readonly state: CollectionState },
 ): Promise<void> {
-  const table = { ...here.table, ...definedInTable(definition) };
+  const table = { ...here.table, embedded: undefined, ...definedInTable(definition) };
   const refusesMore =
     (definition.readOnly === true && here.definition.readOnly !== true) ||
     table.nonHostWrites !== here.table.nonHostWrites;
@@ -223,6 +224,7 @@ async function redefine(
       map.map((entry) => putEntry(client, entry, roleAfter(node, { role: 'replica', epoch: 0 }, entry))),
     );
   }
+  if (isOurs) await followEmbedder(client, { before: here.table, after: table, role });
   await settled([
     checkTextSearch(client, here.table, definition),
     client.query('update pgquorum.collection set definition = $2 where name = $1', [

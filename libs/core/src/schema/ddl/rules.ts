@@ -4,7 +4,12 @@
  */
 import type { Column } from '../../postgres/columns.pg.ts';
 import { whenMissing } from '../../replication/apply/target/target-table.ts';
-import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
+import {
+  type CollectionDefinition,
+  type CollectionTable,
+  embeddingColumn,
+  metadataColumn,
+} from '../../collections/definition.ts';
 import { isWidening } from '../../collections/key-types.ts';
 import { namesLargeObjects } from '../../collections/type-name.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -65,8 +70,11 @@ function fixedColumns({
   readonly table: CollectionTable;
   readonly definition: CollectionDefinition;
 }): Map<string, string> {
-  const { embedding, metadata } = definition.attached ?? { embedding: 'embedding', metadata: 'metadata' };
+  const [embedding, metadata] = [embeddingColumn(definition), metadataColumn(definition)];
+  const { embedder, nextEmbedder: next } = definition;
+  const embedded = [embedder?.column, next?.column, next?.into].filter((name) => name !== undefined);
   return new Map([
+    ...embedded.map((name) => [name, 'used by the embedder'] as const),
     ...(definition.attached?.updatedAt ? [[definition.attached.updatedAt, 'the time of rows'] as const] : []),
     ...(metadata === null ? [] : [[metadata, "the collection's metadata"] as const]),
     ...(embedding === null ? [] : [[embedding, "the collection's embedding"] as const]),

@@ -49,6 +49,7 @@ export interface State extends Generation, Code, Progress {
   readonly appended: number;
   readonly needsCount: boolean;
   readonly buildWaits: boolean;
+  readonly hasGraph: boolean;
   /** How often the graph was read, by the statistics. */
   readonly searches: number;
 }
@@ -59,6 +60,8 @@ export interface Indexed {
   readonly definition: CollectionDefinition;
   readonly keyLength: number;
   readonly vectors: Generation['vectors'];
+  /** Those of the next generation. They differ only before a switch to another model. */
+  readonly wanted: Generation['vectors'];
   /** False if the owner of the table has changed the column. */
   readonly hasVectors: boolean;
   readonly source: string;
@@ -78,6 +81,9 @@ const indexedSql = `pgquorum.collection c cross join lateral pgquorum.table_acti
 /** Rows and entries are counted again when a twentieth of the rows was written. */
 const needsCountSql = `abs(a.writes - s.writes) > s.rows / 20 + 50`;
 
+const hasGraphSql = `exists (select from pg_index i
+  where i.indexrelid = to_regclass('pgquorum.index_graph_' || s.number || '_code') and i.indisvalid)`;
+
 /** A question for WorkChecks. */
 export const hasIndexWorkSql = `(exists (
     select from pgquorum.index_generation g where g.collection is null or g.state <> 'ready')
@@ -87,6 +93,7 @@ export const hasIndexWorkSql = `(exists (
 
 const listSql = `select c.name, c.definition, cardinality(c.key_columns) as "keyLength",
     pgquorum.indexed_vectors(c.definition) as vectors, pgquorum.index_source(c) as source, a.writes::float8,
+    pgquorum.wanted_vectors(c.definition) as wanted,
     pgquorum.has_vectors(c.relation, pgquorum.indexed_vectors(c.definition)) as "hasVectors",
     a.rows::float8 as "estimatedRows", c.index_problem as problem, ${isWantedSql} as "isWanted",
     not ${isWantedSql} and (c.definition ? 'attached' or c.definition #>> '{index,type}' = 'none' or exists (
@@ -99,6 +106,7 @@ const listSql = `select c.name, c.definition, cardinality(c.key_columns) as "key
       'filledTo', s.filled_to, 'measuredRows', s.measured_rows, 'rows', s.rows, 'entries', s.entries,
       'watermark', s.watermark, 'linked', s.linked, 'waitingMax', s.waiting_max, 'appended', s.appended,
       'needsCount', ${needsCountSql}, 'buildWaits', coalesce(s.phase like 'waiting%', false),
+      'hasGraph', ${hasGraphSql},
       'searches', pg_stat_get_numscans(to_regclass('pgquorum.index_graph_' || s.number || '_code')))), '[]')
       from pgquorum.index_state s where s.collection = c.name) as generations
   from ${indexedSql} and not exists (select from pgquorum.changed_table t where t.collection = c.name)
@@ -133,7 +141,7 @@ const locally = <T>(client: pg.Client, work: () => Promise<T>): Promise<T> =>
 /** Until it is filled, the generation has no room in its tail. Its graph has no index yet, so writers pay little. */
 export async function beginGeneration(
   client: pg.Client,
-  { name, vectors, source, writes }: Indexed,
+  { name, wanted: vectors, source, writes }: Indexed,
 ): Promise<boolean> {
   const collection = await readCollection(client, name);
   // A migration may hold the lock for long, and the measurement would be in vain each time.
@@ -396,4 +404,15 @@ export async function readIndexProgress(client: pg.Client, name: string): Promis
   );
   if (rows[0] === undefined) return { isBuilt: true, share: 1, problem: null };
   return { ...rows[0], isBuilt: rows[0].isBuilt ?? !(await checkLarge(client, name)) };
+}
+
+/** Before a switch to another model: whether searches will find an index for its column, if they need one. */
+export async function hasNextGraph(client: pg.Client, name: string): Promise<boolean> {
+  const { rows } = await client.query(
+    `select from pgquorum.collection c where c.name = $1 and ${isWantedSql} and not exists (
+       select from pgquorum.index_state s
+       where s.collection = c.name and s.source = pgquorum.index_source(c) and ${hasGraphSql})`,
+    [name],
+  );
+  return rows.length === 0 || !(await checkLarge(client, name));
 }

@@ -156,14 +156,14 @@ class Indexer implements AsyncDisposable {
   }
 
   async #turn(indexed: Indexed): Promise<boolean> {
-    const { name, generations, isWanted, isReplaced, hasVectors, vectors, problem } = indexed;
+    const { name, generations, isWanted, isReplaced, hasVectors, vectors, wanted, problem } = indexed;
     const obsolete = generations.filter(
       (one) =>
         isReplaced ||
         !hasVectors ||
         one.state === 'abandoned' ||
         (!isWanted && one.state !== 'ready') ||
-        JSON.stringify(one.vectors) !== JSON.stringify(vectors),
+        !isFor(one, one.state === 'ready' ? vectors : wanted),
     );
     if (obsolete.length > 0)
       return (
@@ -283,6 +283,11 @@ class Indexer implements AsyncDisposable {
   async #finishBuild(indexed: Indexed, generation: State): Promise<boolean> {
     const { name, generations } = indexed;
     const { number, quantization, rows } = generation;
+    if (generation.hasGraph && !isFor(generation, indexed.vectors)) {
+      // It serves after the switch to its model. Until then, other collections may build.
+      if (this.#build?.number === number && this.#build.outcome !== undefined) this.#build = null;
+      return false;
+    }
     this.#build ??= this.#startBuild(indexed, generation);
     const { outcome } = this.#build;
     if (this.#build.number !== number || outcome === undefined) return false;
@@ -295,6 +300,7 @@ class Indexer implements AsyncDisposable {
       );
       return false;
     }
+    if (!isFor(generation, indexed.vectors)) return true;
     const older = generations.filter((one) => one !== generation);
     if (!(await retireGenerations(this.#client, name, older, generation))) return false;
     this.#build = null;
@@ -406,6 +412,9 @@ class Indexer implements AsyncDisposable {
     await this.#build?.ended;
   }
 }
+
+const isFor = ({ vectors }: State, wanted: State['vectors']): boolean =>
+  JSON.stringify(vectors) === JSON.stringify(wanted);
 
 /** The server may be locked, full or read-only. A later round tries again. */
 function unlessRefused(cause: unknown): void {

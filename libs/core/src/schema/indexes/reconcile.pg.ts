@@ -6,7 +6,7 @@
  * `index` and `ddl`, the indexer, and the repair of HNSW indexes.
  */
 import type pg from 'pg';
-import { tableNameOf } from '../../collections/definition.ts';
+import { tableNameOf, embeddingColumn } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every } from '../../platform/loops.ts';
 import { pause } from '../../platform/runtime.ts';
@@ -86,7 +86,7 @@ export async function reconcileIndexes(
 export async function countVectors(client: pg.ClientBase, { table, definition }: Defined): Promise<number> {
   if (definition.attached !== undefined || definition.index.type !== 'ivfflat') return 0;
   const { rows } = await client.query<{ count: string }>(
-    `select count(embedding) from ${quoteTable(tableNameOf(table))}`,
+    `select count(${embeddingColumn(definition)}) from ${quoteTable(tableNameOf(table))}`,
   );
   return Number(rows[0]!.count);
 }

@@ -8,6 +8,7 @@ import {
   tableNameOf,
   type CollectionDefinition,
   type CollectionTable,
+  embeddingColumn,
 } from '../../collections/definition.ts';
 import {
   indexName,
@@ -118,7 +119,8 @@ function methodOf(definition: CollectionDefinition, part: SinglePart, vectors: n
     return metadataIndex === true ? 'gin (metadata jsonb_path_ops) with (fastupdate = off)' : null;
   if (part === 'text')
     return textSearch === undefined ? null : `gin ((${wordsSql(textSearch, { metadata: 'metadata' })}))`;
-  const column = `${quantizedSql('embedding', dimension, quantization)} public.${opclassOf(definition, quantization)}`;
+  const indexed = quantizedSql(embeddingColumn(definition)!, dimension, quantization);
+  const column = `${indexed} public.${opclassOf(definition, quantization)}`;
   switch (index.type) {
     case 'none':
     case 'async':

@@ -23,6 +23,7 @@ import { quoteTable } from '../../../postgres/identifier.ts';
 import { TargetCatalog } from './target.pg.ts';
 import type { TargetTable } from './target-table.ts';
 import type { UnversionedRows } from './outcomes.ts';
+import { writeStep } from '../../../model/versioning/derived.ts';
 
 export async function stampRows(node: NodeAddress, rows: UnversionedRows, logger: Logger): Promise<void> {
   await withConnection(node, { application: 'pgquorum stamp' }, async (client) => {
@@ -80,7 +81,7 @@ async function stampPresence(
     const stamped = await client.query<{ key: string }>(
       `with drawn as (select v.*, nextval('pgquorum.dot') as __drawn from ${versionTable(table)} v
       join ${from} on ${match} where v.deleted = exists (${row}))
-     update ${versionTable(table)} v set hlc = v.hlc + 1, origin = n.number, counter = d.__drawn,
+     update ${versionTable(table)} v set hlc = v.hlc + ${writeStep}, origin = n.number, counter = d.__drawn,
      clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.__drawn), seen = null, deleted = not d.deleted,
        applied = false, request = null
      from drawn d, pgquorum.identity n

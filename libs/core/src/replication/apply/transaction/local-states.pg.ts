@@ -43,7 +43,7 @@ type TableState = [
   losers: readonly ConflictJson[] | null,
   horizons: readonly HorizonRow[] | null,
   epoch: string,
-  merging: [rules: ConflictRules, ties: string[][]] | null,
+  merging: [rules: ConflictRules, ties: string[][], derived: string[]] | null,
 ];
 
 export class LocalStates {
@@ -268,7 +268,9 @@ const mergingOf = (
   { columns, key, updatedAt }: TargetTable,
   rules: ConflictRules,
   ties: string[][],
+  derived: string[],
 ): Merging => ({
+  derived,
   rules: mergeRulesOf(rules, { ties, updatedAt })!,
   columns: columns.flatMap(({ name, generated }) =>
     generated || key.some((one) => one.name === name) ? [] : name,

@@ -29,6 +29,7 @@ import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import { compareVersions, type Version } from '../../../model/versioning/version.ts';
 import { sqlState } from '../../../postgres/sqlstate.ts';
 import { planKey, type KeyPlan, type ReceivedState, type RowSource } from './plan.ts';
+import { hlcAfter, isDerived } from '../../../model/versioning/derived.ts';
 
 export interface Merging {
   readonly rules: MergeRules;
@@ -36,6 +37,8 @@ export interface Merging {
   readonly columns: readonly string[];
   /** For the columns of the type numeric: how many digits fit before the point. */
   readonly digits: ReadonlyMap<string, number>;
+  /** The columns that derived writes fill. The state of the columns does not tell whether they have done so. */
+  readonly derived?: readonly string[];
   /** Only a call closes a conflict. */
   readonly keepsSiblings: boolean;
 }
@@ -59,7 +62,9 @@ export function planMerge(
 ): { readonly plan: KeyPlan; readonly merge?: PendingMerge } {
   const bare = received.map((one) => ({ ...one, losers: [] }));
   const found = planKey({ ...state, losers: [] }, bare, requests, horizon);
-  const byUsers = received.flatMap(({ winner }) => (isMerge(winner!.version) ? [] : winner!.version));
+  const byUsers = received
+    .map(({ winner }) => winner!.version)
+    .filter((one) => !isMerge(one) && !isDerived(one));
   const open = merging.keepsSiblings ? [] : state.losers.map(({ version }) => version);
   // A loser that a later write of the batch has seen is part of that write, or its node has the record.
   const losers = found.newLosers
@@ -149,7 +154,7 @@ export function withMerge(
 ): { readonly plan: KeyPlan; readonly write: WriteChange; readonly row: RowDelta | null } {
   const greatest = merge.versions[0]!.version;
   // Not the present time: a delete or an insert that came after all parts must still win.
-  const next = (greatest.hlc + 1n) as HlcValue;
+  const next = hlcAfter(greatest.hlc);
   const state = { ...merge.state, of: dotText(dot), merged: dotText(dot) };
   const version: Version = {
     ...greatest,

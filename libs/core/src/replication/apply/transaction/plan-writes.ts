@@ -97,7 +97,7 @@ function followBases(
       live &&
       delta &&
       (step === 'fetch' || step === 'wait') &&
-      hasLeftOut(winner!, version, delta)
+      hasLeftOut(winner!, version, delta, merging)
     )
       [step, row] = ['keep', delta];
     if (step !== 'skip') {
@@ -111,10 +111,16 @@ function followBases(
 }
 
 /** Whether the local row has the values that a delta has left out, because the same writes have set them. */
-function hasLeftOut(local: Version, incoming: Version, { table, values }: RowDelta): boolean {
+function hasLeftOut(
+  local: Version,
+  incoming: Version,
+  { table, values }: RowDelta,
+  { derived = [] }: Merging,
+): boolean {
   const [ours, theirs] = [columnsOf(local), columnsOf(incoming)];
   return table.columns.every(
-    ({ name }, at) => values[at] !== undefined || stampIn(ours, name) === stampIn(theirs, name),
+    ({ name }, at) =>
+      values[at] !== undefined || (stampIn(ours, name) === stampIn(theirs, name) && !derived.includes(name)),
   );
 }
 

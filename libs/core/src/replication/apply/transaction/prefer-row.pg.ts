@@ -18,6 +18,7 @@ import {
 import { keyTextSql, versionTable } from '../../../collections/trigger.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
 import { transactionWith } from '../../../postgres/transaction.pg.ts';
+import { writeStep } from '../../../model/versioning/derived.ts';
 
 export interface PreferredKey {
   readonly key: KeyTexts;
@@ -77,8 +78,8 @@ export async function versionRows(
     `with drawn as (select v.*, nextval('pgquorum.dot') as __drawn from ${changed} v join ${from} on ${match}
       where u.dot is null or v.origin || '.' || v.counter = u.dot)
      update ${changed} v set hlc =
-     greatest(pgquorum.now_hlc(), v.hlc + 1, (n.floors ->> $${table.key.length + 2})::bigint), origin = n.number,
-     counter = d.__drawn,
+     greatest(pgquorum.now_hlc(), v.hlc + ${writeStep}, (n.floors ->> $${table.key.length + 2})::bigint),
+     origin = n.number, counter = d.__drawn,
        clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.__drawn), seen = null,
        deleted = not exists (select from ${rows} t where ${isVersionOfSql(table, 'v', 't')}),
        applied = false, request = null

@@ -121,7 +121,8 @@ const tableStateSql = (replicaRole: boolean) =>
         (select json_agg(h) from (select h.shard, h.clock, h.hlc::text as hlc from pgquorum.horizon h
         where h.collection = $1 and h.shard = any($3::int[])) h),
       ${epochSql('$1')}::text,
-      (select jsonb_build_array(c.definition -> 'conflicts', pgquorum.planned_ties(${relationSql(table)}))
+      (select jsonb_build_array(c.definition -> 'conflicts', pgquorum.planned_ties(${relationSql(table)}),
+          pgquorum.embedded_columns(c.definition))
         from pgquorum.collection c where c.name = $1 and ${mergesSql('c.definition')})
       from pg_class r where r.oid = ${relationSql(table)}`,
   );

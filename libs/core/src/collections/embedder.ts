@@ -1,0 +1,106 @@
+/** The embedder of a collection: which text of a row goes to which model (docs/guides/embedding.md). Pure. */
+import { z } from 'zod';
+import { PgquorumError } from '../platform/errors/error.ts';
+import { invalid } from '../platform/requests/fields.ts';
+
+/** Exactly one is set. */
+export interface TextSource {
+  readonly field?: string | undefined;
+  readonly column?: string | undefined;
+}
+
+/** `embedderRequest` says what each field is. */
+export interface Embedder extends TextSource {
+  readonly endpoint: string;
+  readonly model: string;
+  readonly passagePrefix?: string | undefined;
+  readonly queryPrefix?: string | undefined;
+  readonly dimensions?: number | undefined;
+}
+
+/** It has the same text as the present embedder, if there is one. */
+export interface NextEmbedder extends Embedder {
+  /** The column that it fills. */
+  readonly into: string;
+  readonly dimension: number;
+  /** Set when the column is filled. Each node then builds the asynchronous index for it. */
+  readonly isFilled?: true | undefined;
+}
+
+const storable = (max: number) =>
+  z
+    .string()
+    .max(max)
+    .refine(
+      (text) => text.isWellFormed() && !text.includes('\0'),
+      'has a character that Postgres cannot store',
+    );
+
+export const embedderFields = {
+  endpoint: storable(63).optional().describe('A name in PGQUORUM_EMBEDDERS. Default: the only one.'),
+  model: storable(200).optional().describe('Default: the model that the settings name for the endpoint.'),
+  field: storable(200)
+    .regex(/^[^.]+(\.[^.]+)*$/, 'must be a field of the metadata')
+    .optional()
+    .describe('The field of the metadata that has the text.'),
+  column: storable(63).min(1).optional().describe('Instead of `field`: the column that has the text.'),
+  passagePrefix: storable(1000).optional().describe('Is put before the text of a row, as some models need.'),
+  queryPrefix: storable(1000).optional().describe('Is put before the text of a search.'),
+  dimensions: z.int().min(1).max(16_000).optional().describe('Asks the endpoint for shortened vectors.'),
+};
+
+export const embedderRequest = z.strictObject(embedderFields).meta({
+  id: 'EmbedderRequest',
+  description: 'Makes the embeddings from a text of each row, and from the text of a search.',
+});
+export type EmbedderRequest = z.output<typeof embedderRequest>;
+
+/** What callers may know of an endpoint. */
+export interface KnownEndpoint {
+  readonly name: string;
+  readonly model?: string | undefined;
+}
+
+/** Fills in the defaults. What the request leaves out of `before` stays, unless it belongs to another model. */
+export function parseEmbedder(
+  request: EmbedderRequest,
+  endpoints: readonly KnownEndpoint[],
+  before?: Embedder,
+): Embedder {
+  const name =
+    request.endpoint ?? before?.endpoint ?? (endpoints.length === 1 ? endpoints[0]!.name : undefined);
+  const endpoint = endpoints.find((one) => one.name === name);
+  if (endpoint === undefined) throw unknownEndpoint(name, endpoints);
+  const model =
+    request.model ?? (before?.endpoint === name ? before!.model : endpoint.model) ?? before?.model;
+  if (!model) throw invalid(`embedder.model: is missing, and the settings name no model for ${name}`);
+  const { field, column } = (request.field ?? request.column) === undefined ? (before ?? request) : request;
+  if ((field === undefined) === (column === undefined))
+    throw invalid('embedder: must have either field or column');
+  const { passagePrefix, queryPrefix, dimensions } = { ...(before?.model === model && before), ...request };
+  const all = { endpoint: endpoint.name, model, field, column, passagePrefix, queryPrefix, dimensions };
+  return Object.fromEntries(Object.entries(all).filter(([, value]) => Boolean(value))) as unknown as Embedder;
+}
+
+export function unknownEndpoint(
+  name: string | undefined,
+  endpoints: readonly KnownEndpoint[],
+): PgquorumError {
+  const known = endpoints.map((one) => one.name).join(', ');
+  const what = name === undefined ? 'name an endpoint' : `there is no endpoint ${JSON.stringify(name)}`;
+  const trial = name === 'local' || known === '' ? '; for a trial, start pgquorum with --local-model' : '';
+  return new PgquorumError(
+    'embedder_misfit',
+    `embedder: ${what}; PGQUORUM_EMBEDDERS has ${known || 'none'}${trial}`,
+  );
+}
+
+export const hasSameText = (a: TextSource, b: TextSource): boolean =>
+  a.field === b.field && a.column === b.column;
+
+/** Whether both give a row the same embedding. The endpoint may differ: a model can move to another server. */
+export const givesSameVectors = (a: Embedder, b: Embedder): boolean =>
+  hasSameText(a, b) &&
+  a.model === b.model &&
+  a.passagePrefix === b.passagePrefix &&
+  a.dimensions === b.dimensions;

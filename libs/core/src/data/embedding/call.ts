@@ -1,0 +1,102 @@
+/** One call of an endpoint that speaks the embeddings API of OpenAI. */
+import { z } from 'zod';
+import type { Embedder } from '../../collections/embedder.ts';
+import type { EmbedderEndpoint } from '../../platform/config/settings.ts';
+import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
+
+/**
+ * - `busy`: too many requests. `down`: no answer, or that of a proxy.
+ * - `refused`: one of the texts, or all. `broken`: an internal error, which a text may have caused too.
+ * - `misfit`: a wrong address, key or model.
+ */
+export type Failure = 'busy' | 'down' | 'refused' | 'broken' | 'misfit';
+
+export type CallOutcome =
+  | { readonly kind: 'ok'; readonly vectors: readonly Float32Array[]; readonly tokens: number }
+  | { readonly kind: Failure; readonly why: string; readonly retryAfterMs?: number };
+
+const callWithinMs = 120_000;
+const messageLengthMax = 300;
+
+const answerSchema = z.object({
+  data: z.array(z.object({ index: z.number().optional(), embedding: z.custom<string | number[]>() })),
+  usage: z.object({ total_tokens: z.number().optional() }).nullish(),
+});
+
+/** Never rejects. No outcome shows the address or the key. */
+export async function callEndpoint(
+  { url, key }: EmbedderEndpoint,
+  { model, dimensions }: Pick<Embedder, 'model' | 'dimensions'>,
+  input: readonly string[],
+  signal: AbortSignal,
+): Promise<CallOutcome> {
+  const address = new URL(url);
+  address.pathname = address.pathname.replace(/(\/embeddings)?\/?$/, '/embeddings');
+  try {
+    const response = await fetch(address, {
+      method: 'POST',
+      headers: {
+        'content-type': 'application/json',
+        ...(key !== undefined && { authorization: `Bearer ${key}` }),
+      },
+      body: JSON.stringify({ model, input, dimensions, encoding_format: 'base64' }),
+      redirect: 'manual',
+      signal: AbortSignal.any([signal, timeoutSignal(callWithinMs)]),
+    });
+    const text = await response.text();
+    return response.ok ? vectorsOf(text, input.length) : failureOf(response, text);
+  } catch (error) {
+    const { name, cause } = error as Error;
+    return {
+      kind: 'down',
+      why: `does not answer (${(cause as { code?: string } | undefined)?.code ?? name})`,
+    };
+  }
+}
+
+function parsed(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
+}
+
+function vectorsOf(text: string, count: number): CallOutcome {
+  const answer = answerSchema.safeParse(parsed(text)).data;
+  const vectors = (answer?.data ?? [])
+    .toSorted((a, b) => (a.index ?? 0) - (b.index ?? 0))
+    .map(({ embedding }) => floatsOf(embedding));
+  return vectors.length === count && vectors.every(({ length }) => length > 0)
+    ? { kind: 'ok', vectors, tokens: answer?.usage?.total_tokens ?? 0 }
+    : { kind: 'misfit', why: 'does not answer with one embedding for each text' };
+}
+
+/** Some servers send numbers although they were asked for base64. */
+function floatsOf(embedding: unknown): Float32Array {
+  if (typeof embedding !== 'string') return Float32Array.from(Array.isArray(embedding) ? embedding : []);
+  const bytes = Uint8Array.from(Buffer.from(embedding, 'base64'));
+  return bytes.length % 4 === 0 ? new Float32Array(bytes.buffer) : new Float32Array();
+}
+
+function failureOf({ status, headers }: Response, text: string): CallOutcome {
+  // The message may quote the key.
+  if (status === 401 || status === 403) return { kind: 'misfit', why: `refuses the key (${status})` };
+  const body = parsed(text) as { error?: { message?: unknown }; message?: unknown } | null;
+  const message = [body?.error?.message, body?.error, body?.message].find((one) => typeof one === 'string');
+  const shown = message
+    ?.slice(0, messageLengthMax)
+    .toWellFormed()
+    .replaceAll(/\p{Cc}+/gu, ' ');
+  const why = `answers ${status}${shown === undefined ? '' : `: ${shown}`}`;
+  const retryAfterMs = retryAfterMsOf(headers.get('retry-after'));
+  if (status === 429) return { kind: 'busy', why, retryAfterMs };
+  if (status === 408 || status > 500) return { kind: 'down', why, retryAfterMs };
+  return { kind: status === 500 ? 'broken' : [400, 413, 422].includes(status) ? 'refused' : 'misfit', why };
+}
+
+/** The header has seconds or a time. */
+function retryAfterMsOf(header: string | null): number {
+  const ms = /^[\d.]+$/.test(header ?? '') ? 1000 * Number(header) : Date.parse(header ?? '') - wallClockMs();
+  return ms > 0 ? ms : 0;
+}

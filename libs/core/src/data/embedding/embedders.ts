@@ -1,0 +1,111 @@
+/** The endpoints of a process. It gives texts their prefix, checks the vectors that come back, and counts the calls. */
+import type { EmbeddedColumn } from '../../collections/definition.ts';
+import { unknownEndpoint, type Embedder, type KnownEndpoint } from '../../collections/embedder.ts';
+import type { EmbedderEndpoint } from '../../platform/config/settings.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { Counter, Histogram, type Registry } from '../../platform/observability/metrics.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { embeddingBytes } from '../writes/embedding.ts';
+import { Endpoint, type Embedding, type OnCall, type Wish } from './endpoint.ts';
+
+export interface Texts extends Omit<Wish, 'embedder'> {
+  readonly kind: 'passage' | 'query';
+  readonly texts: readonly string[];
+}
+
+export class Embedders {
+  /** Without addresses and keys. */
+  readonly known: readonly KnownEndpoint[];
+  readonly #endpoints: ReadonlyMap<string, Endpoint>;
+  readonly #settings: readonly EmbedderEndpoint[];
+
+  constructor(settings: readonly EmbedderEndpoint[] = [], registry: Registry) {
+    const count = countersOf(registry);
+    this.known = settings.map(({ name, model }) => ({ name, model }));
+    this.#endpoints = new Map(settings.map((one) => [one.name, new Endpoint(one, count(one.name))]));
+    this.#settings = settings;
+  }
+
+  /** The size of a call, and how many may run at once. */
+  limitsOf({ endpoint }: Embedder): Pick<EmbedderEndpoint, 'batchSize' | 'concurrency'> {
+    return this.#settings.find(({ name }) => name === endpoint) ?? { batchSize: 1, concurrency: 1 };
+  }
+
+  /** Returns each embedding in the binary format of the column, or why there is none. */
+  async embed(column: EmbeddedColumn, texts: Texts): Promise<(Buffer | PgquorumError)[]> {
+    const { embedder, dimension } = column;
+    return (await this.#embed(embedder, texts)).map((one) => {
+      if (isPgquorumError(one)) return one;
+      if (one.length !== dimension) return otherDimension(embedder, one.length, dimension);
+      try {
+        return embeddingBytes(one, column);
+      } catch (cause) {
+        if (!isPgquorumError(cause)) throw cause;
+        return new PgquorumError(
+          'text_refused',
+          `the model's vector does not fit the column: ${cause.detail}`,
+        );
+      }
+    });
+  }
+
+  /** Tries the embedder with one text. Throws if it does not work, or if its vectors have another dimension. */
+  async dimensionOf(embedder: Embedder, deadline: Deadline, wanted?: number): Promise<number> {
+    const [found] = await this.#embed(embedder, { kind: 'passage', texts: ['pgquorum'], deadline });
+    if (isPgquorumError(found))
+      throw found.code === 'text_refused' ? new PgquorumError('embedder_misfit', found.detail) : found;
+    if (found!.length !== (wanted ?? found!.length)) throw otherDimension(embedder, found!.length, wanted!);
+    return found!.length;
+  }
+
+  async #embed(embedder: Embedder, { kind, texts, ...wish }: Texts): Promise<Embedding[]> {
+    const endpoint = this.#endpoints.get(embedder.endpoint);
+    if (endpoint === undefined) {
+      const error = unknownEndpoint(embedder.endpoint, this.known);
+      return texts.map(() => error);
+    }
+    const prefix = (kind === 'query' ? embedder.queryPrefix : embedder.passagePrefix) ?? '';
+    const distinct = [...new Set(texts)];
+    const found = await endpoint.embed(
+      distinct.map((text) => prefix + text),
+      { ...wish, embedder },
+    );
+    const byText = new Map(distinct.map((text, at) => [text, found[at]!]));
+    return texts.map((text) => byText.get(text)!);
+  }
+}
+
+const otherDimension = ({ model }: Embedder, found: number, wanted: number): PgquorumError =>
+  new PgquorumError(
+    'embedder_misfit',
+    `the model ${model} gives ${found} dimensions, but the collection has ${wanted}`,
+  );
+
+function countersOf(registry: Registry): (endpoint: string) => OnCall {
+  const registers = [registry];
+  const calls = new Histogram({
+    name: 'pgquorum_embedder_call_seconds',
+    help: 'Calls of an endpoint that embeds texts, by outcome: ok, busy, down, broken, refused or misfit.',
+    labelNames: ['endpoint', 'outcome'],
+    buckets: [0.01, 0.03, 0.1, 0.3, 1, 3, 10, 30],
+    registers,
+  });
+  const texts = new Counter({
+    name: 'pgquorum_embedder_texts_total',
+    help: 'Texts that an endpoint has embedded.',
+    labelNames: ['endpoint'],
+    registers,
+  });
+  const tokens = new Counter({
+    name: 'pgquorum_embedder_tokens_total',
+    help: 'The tokens of these texts, if the endpoint reports them.',
+    labelNames: ['endpoint'],
+    registers,
+  });
+  return (endpoint) => (outcome, count, tookMs) => {
+    calls.observe({ endpoint, outcome: outcome.kind }, tookMs / 1000);
+    if (outcome.kind !== 'ok') return;
+    texts.inc({ endpoint }, count);
+    tokens.inc({ endpoint }, Math.max(0, outcome.tokens));
+  };
+}

@@ -1,0 +1,194 @@
+/**
+ * Sends the texts of a process to one endpoint. It makes a limited number of calls at once. Texts wait for a free one,
+ * and then go together, whichever requests they come from. The earliest deadline goes first, so a search does not wait
+ * behind an import.
+ *
+ * After 429 all calls pause, for as long as the endpoint asks. A call that is refused is divided until the text that
+ * causes it is alone, so one text never fails the others.
+ */
+import type { Embedder } from '../../collections/embedder.ts';
+import { backoffMs } from '../../platform/backoff.ts';
+import type { EmbedderEndpoint } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { clearTimer, jittered, monotonicMs, setTimer, type Timer } from '../../platform/runtime.ts';
+import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
+import { callEndpoint, type CallOutcome, type Failure } from './call.ts';
+
+export type Embedding = Float32Array | PgquorumError;
+
+export interface Wish {
+  readonly embedder: Pick<Embedder, 'model' | 'dimensions'>;
+  readonly deadline: Deadline;
+  /** Called for each text that has its result. */
+  readonly onResult?: (() => void) | undefined;
+}
+
+export type OnCall = (outcome: CallOutcome, texts: number, tookMs: number) => void;
+
+interface Waiting extends Wish {
+  readonly text: string;
+  /** Settles the text. Later calls do nothing. */
+  readonly settle: (result: Embedding) => void;
+  isSettled: boolean;
+  failures: number;
+  /** The most texts of a call with this one. */
+  batchMax: number;
+  /** Called when it is settled during a call. */
+  onSettled?: () => void;
+}
+
+/** OpenAI takes 300,000 tokens in a call, and some scripts need a token for each character. */
+const callCharactersMax = 200_000;
+const pauses = { firstMs: 200, maxMs: 2000 };
+const retryAfterMsMax = 60_000;
+/** A text fails after so many calls without an answer. It waits for a busy endpoint until its deadline. */
+const failuresMax = 3;
+
+const codes = {
+  busy: 'embedder_unavailable',
+  down: 'embedder_unavailable',
+  broken: 'embedder_unavailable',
+  refused: 'text_refused',
+  misfit: 'embedder_misfit',
+} as const;
+
+/** Whether the error came from an internal error of the endpoint, which this text may have caused. */
+export const mayBeOfText = ({ cause }: PgquorumError): boolean => cause === 'broken';
+
+export class Endpoint {
+  readonly #settings: EmbedderEndpoint;
+  readonly #onCall: OnCall;
+  /** In the order of their deadlines. */
+  #waiting: Waiting[] = [];
+  #running = 0;
+  #pause: Timer | undefined;
+  /** Why the last calls have failed, and how many. */
+  #trouble: { readonly why: string; readonly count: number } | null = null;
+
+  constructor(settings: EmbedderEndpoint, onCall: OnCall) {
+    this.#settings = settings;
+    this.#onCall = onCall;
+  }
+
+  /** Returns a result for each text, at the deadline at the latest. */
+  async embed(texts: readonly string[], wish: Wish): Promise<Embedding[]> {
+    const added: Waiting[] = [];
+    const results = texts.map((text) => {
+      const { promise, resolve } = Promise.withResolvers<Embedding>();
+      const settle = (result: Embedding): void => {
+        if (one.isSettled) return;
+        one.isSettled = true;
+        resolve(result);
+        one.onSettled?.();
+        wish.onResult?.();
+      };
+      const one: Waiting = {
+        ...wish,
+        text,
+        settle,
+        isSettled: false,
+        failures: 0,
+        batchMax: this.#settings.batchSize,
+      };
+      added.push(one);
+      return promise;
+    });
+    const giveUp = (): void => {
+      const error = this.#error(
+        'down',
+        this.#trouble?.why ?? `needs more than ${wish.deadline.timeoutMs} ms`,
+      );
+      for (const one of added) one.settle(error);
+      this.#waiting = this.#waiting.filter(({ isSettled }) => !isSettled);
+    };
+    const { signal } = wish.deadline;
+    using _ = setTimer(giveUp, remainingMs(wish.deadline));
+    signal?.addEventListener('abort', giveUp);
+    if (signal?.aborted === true) giveUp();
+    else this.#enqueue(added);
+    this.#begin();
+    return await Promise.all(results).finally(() => signal?.removeEventListener('abort', giveUp));
+  }
+
+  #enqueue(texts: readonly Waiting[]): void {
+    this.#waiting = [...texts.filter(({ isSettled }) => !isSettled), ...this.#waiting].toSorted(
+      (a, b) => a.deadline.atMs - b.deadline.atMs,
+    );
+  }
+
+  #begin(): void {
+    while (
+      this.#pause === undefined &&
+      this.#running < this.#settings.concurrency &&
+      this.#waiting.length > 0
+    ) {
+      this.#running += 1;
+      void this.#call(this.#take()).finally(() => {
+        this.#running -= 1;
+        this.#begin();
+      });
+    }
+  }
+
+  #take(): Waiting[] {
+    const [{ embedder, batchMax }] = this.#waiting as [Waiting];
+    const taken = new Set<Waiting>();
+    let characters = 0;
+    for (const one of this.#waiting) {
+      const isAlike =
+        one.embedder.model === embedder.model && one.embedder.dimensions === embedder.dimensions;
+      if (!isAlike || one.batchMax !== batchMax) continue;
+      characters += one.text.length;
+      if (taken.size === batchMax || (taken.size > 0 && characters > callCharactersMax)) break;
+      taken.add(one);
+    }
+    this.#waiting = this.#waiting.filter((one) => !taken.has(one));
+    return [...taken];
+  }
+
+  async #call(batch: readonly Waiting[]): Promise<void> {
+    const unwanted = new AbortController();
+    let open = batch.length;
+    for (const one of batch) one.onSettled = () => void (--open === 0 && unwanted.abort());
+    const beganMs = monotonicMs();
+    const texts = batch.map(({ text }) => text);
+    const outcome = await callEndpoint(this.#settings, batch[0]!.embedder, texts, unwanted.signal);
+    this.#onCall(outcome, batch.length, monotonicMs() - beganMs);
+    if (unwanted.signal.aborted) return;
+    if (outcome.kind !== 'ok') return this.#failed(batch, outcome);
+    this.#trouble = null;
+    batch.forEach((one, at) => one.settle(outcome.vectors[at]!));
+  }
+
+  #failed(batch: readonly Waiting[], { kind, why, retryAfterMs = 0 }: CallOutcome & { kind: Failure }): void {
+    const mayPass = kind === 'down' || kind === 'broken';
+    if (mayPass) for (const one of batch) one.failures += 1;
+    const isRepeated = ({ failures }: Waiting): boolean =>
+      kind === 'busy' || (mayPass && failures < failuresMax);
+    if (batch.some(isRepeated)) this.#pauseAfter(why, retryAfterMs);
+    const isDivided = (kind === 'refused' || kind === 'broken') && batch.length > 1;
+    for (const one of batch.filter((one) => !isRepeated(one)))
+      if (isDivided) one.batchMax = Math.ceil(batch.length / 2);
+      else one.settle(this.#error(kind, why));
+    this.#enqueue(batch);
+  }
+
+  #pauseAfter(why: string, retryAfterMs: number): void {
+    // Calls that ran at the same time count as one.
+    if (this.#pause !== undefined && retryAfterMs === 0) return;
+    const count = this.#trouble?.count ?? 0;
+    this.#trouble = { why, count: count + 1 };
+    clearTimer(this.#pause);
+    const resume = (): void => {
+      this.#pause = undefined;
+      if (this.#waiting.length === 0) this.#trouble = null;
+      this.#begin();
+    };
+    const ms = Math.min(retryAfterMs, retryAfterMsMax) || jittered(backoffMs(pauses, count));
+    this.#pause = setTimer(resume, ms).unref();
+  }
+
+  #error(kind: Failure, why: string): PgquorumError {
+    return new PgquorumError(codes[kind], `the endpoint ${this.#settings.name} ${why}`, { cause: kind });
+  }
+}

@@ -1,0 +1,287 @@
+/**
+ * The work of the one replicator that holds the lease: it embeds the rows that wait, for the whole cluster.
+ *
+ * It serves each shard on one node, its own if that holds the shard. The other replicas get the embedding by
+ * replication, which also ends their entries. Nothing depends on there being only one holder. A second one would only
+ * pay for texts again.
+ */
+import type pg from 'pg';
+import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
+import type { EmbeddedColumn } from '../../collections/definition.ts';
+import { shardsFrom } from '../../model/placement/partitioning.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { monotonicMs, pause } from '../../platform/runtime.ts';
+import { isDatabaseError, isLockConflict, isStatementError } from '../../postgres/classify.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { deadlineIn } from '../../postgres/deadline.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { failedOn } from '../../schema/ddl/nodes.pg.ts';
+import type { Embedders } from './embedders.ts';
+import {
+  dueSql,
+  postpone,
+  prepareSession,
+  queueConnection,
+  readDue,
+  setProblem,
+  textBytesMax,
+  writeEmbeddings,
+  type Embedded,
+  type WaitingRow,
+} from './queue.pg.ts';
+import { mayBeOfText } from './endpoint.ts';
+
+export interface HolderOptions {
+  readonly node: ClusterNode;
+  readonly nodes: readonly ClusterNode[];
+  readonly embedders: Embedders;
+  readonly logger: Logger;
+}
+
+const pollMs = 200;
+/** After this time without work, the holder gives up the lease and its connections. */
+const idleMs = 60_000;
+/** The pause after a failure of the endpoint or of a node. */
+const restMs = 3000;
+/** A row that was not written is tried again after this time. */
+const againMs = 500;
+const embeddedWithinMs = 300_000;
+const roundRowsMax = 2000;
+/** Embeddings are kept for rows that could not be written at once, or whose write has lost. */
+const keptBytesMax = 32 * 1024 * 1024;
+
+/** The shards of a collection that one node serves, and the other nodes that can write them. */
+interface Share {
+  readonly collection: CollectionRow;
+  readonly node: string;
+  readonly shards: readonly number[];
+  readonly others: readonly string[];
+}
+
+/** What has become of a row in a round. */
+interface Outcome {
+  readonly row: WaitingRow;
+  readonly error?: PgquorumError;
+  readonly isWritten?: boolean;
+}
+
+export class Holder implements AsyncDisposable {
+  readonly #options: HolderOptions;
+  readonly #sessions: Sessions<ClusterNode>;
+  readonly #prepared = new WeakMap<pg.Client, Promise<void>>();
+  readonly #restsUntilMs = new Map<string, number>();
+  /** Each share has work of its own, so that a slow endpoint holds up no other collection. These never reject. */
+  readonly #working = new Map<string, Promise<void>>();
+  /** By model and text, the oldest first. */
+  readonly #kept = new Map<string, Buffer>();
+  #keptBytes = 0;
+  readonly #ended = new AbortController();
+
+  constructor(options: HolderOptions) {
+    this.#options = options;
+    this.#sessions = new Sessions(options.nodes, { ...queueConnection, patience: 'brief' });
+  }
+
+  /** Returns when the signal aborts, or when there was no work for a while. */
+  async run(schedule: Schedule): Promise<void> {
+    const signal = AbortSignal.any([schedule.signal, this.#ended.signal]);
+    let busyAtMs = monotonicMs();
+    let known = { atMs: -Infinity, shares: [] as Share[] };
+    await every({ ...schedule, everyMs: pollMs, signal }, async () => {
+      if (monotonicMs() > known.atMs + 5 * pollMs)
+        known = { atMs: monotonicMs(), shares: await this.#shares() };
+      for (const share of await this.#withWork(known.shares)) {
+        const name = `${share.collection.name} ${share.node}`;
+        if (!this.#working.has(name))
+          this.#working.set(
+            name,
+            this.#work(share, signal).finally(() => this.#working.delete(name)),
+          );
+      }
+      if (this.#working.size > 0) busyAtMs = monotonicMs();
+      else if (monotonicMs() > busyAtMs + idleMs) this.#ended.abort();
+    });
+  }
+
+  async #on(node: string): Promise<pg.Client> {
+    const client = await this.#sessions.on(node);
+    if (!this.#prepared.has(client)) this.#prepared.set(client, prepareSession(client));
+    await this.#prepared.get(client);
+    return client;
+  }
+
+  async #shares(): Promise<Share[]> {
+    const { node: own, nodes } = this.#options;
+    const rank = (name: string): number =>
+      monotonicMs() < (this.#restsUntilMs.get(name) ?? 0) ? 2 : Number(name !== own.name);
+    const collections = await listCollections(await this.#on(own.name));
+    return collections.flatMap((collection) => {
+      const { table, map, writers } = collection;
+      if (table.embedded === undefined) return [];
+      const orderOf = (shard: number): readonly string[] =>
+        writers === undefined
+          ? (map?.[shard]?.replicas ?? nodes.map(({ name }) => name)).toSorted((a, b) => rank(a) - rank(b))
+          : [writers.byShard[shard]?.node ?? []].flat();
+      return [...Map.groupBy(shardsFrom(table, 0), (shard) => orderOf(shard)[0])].flatMap(
+        ([node, shards]) => {
+          const others = [...new Set(shards.flatMap((shard) => orderOf(shard).slice(1)))];
+          return node === undefined ? [] : { collection, node, shards, others };
+        },
+      );
+    });
+  }
+
+  async #withWork(shares: readonly Share[]): Promise<Share[]> {
+    const found = [...Map.groupBy(shares, ({ node }) => node)].map(async ([node, own]) => {
+      if (monotonicMs() < (this.#restsUntilMs.get(node) ?? 0)) return [];
+      try {
+        const { rows } = await (await this.#on(node)).query<{ due: string[] }>(`select ${dueSql} as due`);
+        return own.filter(({ collection }) => rows[0]!.due.includes(collection.name));
+      } catch (cause) {
+        if (node === this.#options.node.name) throw cause;
+        await this.#lose(node, cause);
+        return [];
+      }
+    });
+    return (await settled(found)).flat();
+  }
+
+  async #lose(node: string, cause: unknown): Promise<void> {
+    if (!isDatabaseError(cause) && !isPgquorumError(cause)) throw cause;
+    this.#restsUntilMs.set(node, monotonicMs() + 10 * restMs);
+    await this.#sessions.close(node);
+  }
+
+  /** One round. The next one gets the collection as it is then. */
+  async #work(share: Share, signal: AbortSignal): Promise<void> {
+    const { collection, node } = share;
+    try {
+      const client = await this.#on(node);
+      const problem = await this.#round(client, share, signal).catch((cause: unknown) => {
+        if (isLockConflict(cause)) return undefined;
+        if (!isStatementError(cause)) throw cause;
+        return failedOn(node, cause);
+      });
+      if (problem === undefined || signal.aborted) return;
+      await setProblem(client, collection.name, problem);
+      if (problem !== null) await pause(restMs, signal);
+    } catch (cause) {
+      if (signal.aborted || isLockConflict(cause)) return;
+      // If the node is lost, the next poll notices that.
+      this.#options.logger.warn(
+        { err: cause, collection: collection.name, on: node },
+        'rows could not be embedded',
+      );
+      await pause(restMs, signal);
+    }
+  }
+
+  /** Returns why no row got its embedding, null if all is well, and undefined if the round has shown nothing. */
+  async #round(client: pg.Client, share: Share, signal: AbortSignal): Promise<string | null | undefined> {
+    const { table } = share.collection;
+    const { columns } = table.embedded!;
+    const { batchSize, concurrency } = this.#options.embedders.limitsOf(columns.at(-1)!.embedder);
+    const limit = Math.min(roundRowsMax, 8 * batchSize * concurrency);
+    const rows = await readDue(client, table, { shards: share.shards, limit });
+    // Each batch is written when it is back. So a crash loses only the calls that are running.
+    const parts = columns.flatMap((column) => {
+      const lacking = rows.filter(({ lacks }) => lacks.includes(column.name));
+      return [...Map.groupBy(lacking, (_, at) => Math.floor(at / batchSize)).values()].map((batch) =>
+        this.#fill(share, column, batch, signal),
+      );
+    });
+    const outcomes = (await settled(parts)).flat();
+    if (signal.aborted) return undefined;
+    const works = outcomes.some(({ isWritten }) => isWritten === true);
+    // An internal error of the endpoint counts against the text only if the endpoint works for others.
+    const isOfText = ({ error, row }: Outcome): boolean =>
+      error !== undefined &&
+      (error.code === 'text_refused' || (mayBeOfText(error) && (works || row.hasFailed)));
+    const unwritten = new Map<string, WaitingRow & { error?: string }>();
+    for (const row of rows) if (row.lacks.length === 0) unwritten.set(row.key, row);
+    for (const one of outcomes.filter(({ isWritten }) => isWritten !== true))
+      if (isOfText(one)) unwritten.set(one.row.key, { ...one.row, error: one.error!.detail });
+      else if (!unwritten.has(one.row.key)) unwritten.set(one.row.key, one.row);
+    await postpone(client, table, [...unwritten.values()], againMs);
+    const trouble = outcomes.find((one) => one.error !== undefined && !isOfText(one));
+    return trouble?.error!.detail ?? (outcomes.length > 0 ? null : undefined);
+  }
+
+  async #fill(share: Share, column: EmbeddedColumn, rows: readonly WaitingRow[], signal: AbortSignal) {
+    const { table } = share.collection;
+    const results = await this.#embed(column, rows, signal);
+    let left = rows.flatMap((row, at): Embedded[] => {
+      const embedding = results[at]!;
+      return isPgquorumError(embedding) ? [] : [{ ...row, embedding }];
+    });
+    const done = new Set<string>();
+    for (const node of [share.node, ...share.others]) {
+      if (left.length === 0) break;
+      const write = async () => writeEmbeddings(await this.#on(node), table, column, left);
+      const { written, blocked } = await (node === share.node ? write() : this.#elsewhere(node, write, left));
+      for (const key of written) done.add(key);
+      left = left.filter(({ key }) => blocked.includes(key));
+    }
+    return rows.map((row, at): Outcome => {
+      const result = results[at]!;
+      if (isPgquorumError(result)) return { row, error: result };
+      return left.some(({ key }) => key === row.key)
+        ? { row, error: inConflict }
+        : { row, isWritten: done.has(row.key) };
+    });
+  }
+
+  /** A node that cannot write leaves the rows to the next one. */
+  async #elsewhere(node: string, write: () => ReturnType<typeof writeEmbeddings>, rows: readonly Embedded[]) {
+    const none = { written: [], blocked: rows.map(({ key }) => key) };
+    if (monotonicMs() < (this.#restsUntilMs.get(node) ?? 0)) return none;
+    return write().catch(async (cause: unknown) => {
+      if (!isStatementError(cause)) await this.#lose(node, cause);
+      return none;
+    });
+  }
+
+  async #embed(column: EmbeddedColumn, rows: readonly WaitingRow[], signal: AbortSignal) {
+    const { model, passagePrefix, dimensions } = column.embedder;
+    const nameOf = ({ digest }: WaitingRow): string =>
+      JSON.stringify([model, passagePrefix, dimensions, digest]);
+    const known = rows.map((row) => (row.text === null ? tooLong : this.#kept.get(nameOf(row))));
+    const texts = rows.filter((_, at) => known[at] === undefined).map(({ text }) => text!);
+    const deadline = deadlineIn(embeddedWithinMs, signal);
+    const fresh = (
+      await this.#options.embedders.embed(column, { kind: 'passage', texts, deadline })
+    ).values();
+    return rows.map((row, at) => {
+      const result = known[at] ?? fresh.next().value!;
+      if (!isPgquorumError(result)) this.#keep(nameOf(row), result);
+      return result;
+    });
+  }
+
+  #keep(name: string, embedding: Buffer): void {
+    if (this.#kept.has(name)) return;
+    this.#kept.set(name, embedding);
+    this.#keptBytes += embedding.length + keptEntryBytes;
+    for (const [oldest, { length }] of this.#kept) {
+      if (this.#keptBytes <= keptBytesMax) return;
+      this.#kept.delete(oldest);
+      this.#keptBytes -= length + keptEntryBytes;
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#ended.abort();
+    await Promise.all(this.#working.values());
+    await this.#sessions.close();
+  }
+}
+
+const keptEntryBytes = 400;
+const tooLong = new PgquorumError('text_refused', `the text has more than ${textBytesMax} bytes`);
+const inConflict = new PgquorumError(
+  'text_refused',
+  'the row has an open conflict, and no node that has not lost it can write the row now; resolve the conflict',
+);

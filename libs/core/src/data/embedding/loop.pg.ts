@@ -1,0 +1,153 @@
+/**
+ * The loop `embedder` of a replicator. It keeps the queue of its node complete, and free of stale entries. If rows wait
+ * there and nobody has the lease, it takes the lease and embeds for the whole cluster (holder.pg.ts). While no row
+ * waits, it has no connection of its own.
+ */
+import type pg from 'pg';
+import { ownLeases } from '../../cluster/leases/own.pg.ts';
+import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { unknownEndpoint } from '../../collections/embedder.ts';
+import { hasCode } from '../../platform/errors/error.ts';
+import { every, until, type Schedule } from '../../platform/loops.ts';
+import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
+import { failedOn } from '../../schema/ddl/nodes.pg.ts';
+import { Holder, type HolderOptions } from './holder.pg.ts';
+import {
+  checkEntries,
+  dueSql,
+  hasColumns,
+  prepareSession,
+  queueConnection,
+  scanBatch,
+  setProblem,
+  unscannedSql,
+} from './queue.pg.ts';
+
+export const embedderLease = 'pgquorum:embedder';
+
+export interface EmbedderOptions extends HolderOptions {
+  readonly cluster: string;
+  readonly ttlMs: number;
+}
+
+/** A node that joins lacks rows, so it does not take the lease. */
+const needsHolderSql = `(cardinality(${dueSql}) > 0
+  and not exists (select from pgquorum.lease l where l.resource = '${embedderLease}')
+  and exists (select from pgquorum.node n where n.joining_since is null))`;
+
+/** Entries are checked when one has waited for some time, or has failed. */
+const doubtedSql = `array(select c.name from pgquorum.collection c where c.definition ?| '{embedder,nextEmbedder}'
+  and (exists (select from pgquorum.embedding_queue q where q.collection = c.name and q.error is not null)
+    or (select min(q.since) from pgquorum.embedding_queue q where q.collection = c.name and q.error is null)
+      < statement_timestamp() - interval '5 seconds'))`;
+
+const checkEveryMs = 10_000;
+/** One collection scans or checks for this time, and then the next one has its turn. */
+const turn = { everyMs: 0, withinMs: 500 };
+
+export function runEmbedder(options: EmbedderOptions, schedule: Schedule): Promise<void> {
+  const { address } = options.node;
+  return NodeLock.hold(address, 'embedder', schedule, async (lock) => {
+    await using checks = WorkChecks.on(address);
+    const ended = new AbortController();
+    const own = { ...schedule, signal: AbortSignal.any([schedule.signal, ended.signal]) };
+    const lost = lock.whenLost();
+    const loops = [hold, scan, check].map((loop) => loop(options, checks, own));
+    try {
+      await Promise.race([lost, ...loops]);
+    } finally {
+      ended.abort();
+      await Promise.allSettled(loops);
+    }
+    await settled(loops);
+  });
+}
+
+function hold(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule): Promise<void> {
+  const { signal } = schedule;
+  return every(schedule, async () => {
+    if (options.embedders.known.length === 0 || !(await checks.isAny(needsHolderSql))) return;
+    await using leases = ownLeases(options);
+    const outcome = await leases.tryAcquire(embedderLease, { signal }).catch((cause: unknown) => {
+      // Health reports a cluster without a majority.
+      if (signal.aborted || hasCode(cause, 'replicas_unavailable')) return null;
+      throw cause;
+    });
+    if (outcome?.kind !== 'granted') return;
+    await using holder = new Holder(options);
+    await holder.run({ ...schedule, signal: AbortSignal.any([signal, outcome.lease.signal]) });
+  });
+}
+
+function scan(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule): Promise<void> {
+  return every(schedule, async () => {
+    const names = await checks.ask<string[]>(unscannedSql);
+    const goesOn = await forEach(options, names, async (client, { name, table }) => {
+      const isDone = async (): Promise<boolean> => {
+        await scanBatch(client, table);
+        return (await client.query(`select where $1 <> all (${unscannedSql})`, [name])).rowCount === 1;
+      };
+      await until(isDone, turn);
+    });
+    return names.length === 0 ? schedule.everyMs : goesOn ? 0 : 5 * schedule.everyMs;
+  });
+}
+
+function check(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule): Promise<void> {
+  const { known } = options.embedders;
+  const reached = new Map<string, string>();
+  return every({ ...schedule, everyMs: checkEveryMs }, async () => {
+    await forEach(options, await checks.ask<string[]>(doubtedSql), async (client, { name, table }) => {
+      if (known.length === 0) {
+        const { detail } = unknownEndpoint(table.embedded!.columns[0]!.embedder.endpoint, known);
+        await setProblem(client, name, `the replicator of ${options.node.name}: ${detail}`);
+      }
+      const isAtEnd = async (): Promise<boolean> => {
+        const last = await checkEntries(client, table, reached.get(name) ?? '');
+        reached.set(name, last ?? '');
+        return last === null;
+      };
+      await until(isAtEnd, turn);
+    });
+  });
+}
+
+/** An error of one collection does not hold up the others. Returns whether the work has succeeded for any. */
+async function forEach(
+  { node }: EmbedderOptions,
+  names: readonly string[],
+  work: (client: pg.Client, collection: CollectionRow) => Promise<void>,
+): Promise<boolean> {
+  if (names.length === 0) return false;
+  return withConnection(node.address, queueConnection, async (client) => {
+    await prepareSession(client);
+    let hasSucceeded = false;
+    for (const collection of await listCollections(client)) {
+      const { name, table } = collection;
+      if (!names.includes(name) || table.embedded === undefined) continue;
+      try {
+        if (await hasColumns(client, table)) hasSucceeded = await work(client, collection).then(() => true);
+        else
+          await setProblem(
+            client,
+            name,
+            `a column of the embedder was dropped or changed on node ${node.name}`,
+          );
+      } catch (cause) {
+        if (!isStatementError(cause)) throw cause;
+        if (!isLockConflict(cause))
+          await setProblem(client, name, failedOn(node.name, cause)).catch(unlessRefused);
+      }
+    }
+    return hasSucceeded;
+  });
+}
+
+/** The server may be full or read-only. Health reports that. */
+function unlessRefused(cause: unknown): void {
+  if (!isStatementError(cause)) throw cause;
+}

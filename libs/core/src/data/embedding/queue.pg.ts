@@ -1,0 +1,233 @@
+/** The statements on a node's queue of rows that wait for an embedding (collections/embedder-sql.ts). */
+import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { tableNameOf, type CollectionTable, type EmbeddedColumn } from '../../collections/definition.ts';
+import { hasColumnsSql, textSql, waitsSql } from '../../collections/embedder-sql.ts';
+import { isVersionOfSql, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
+import { hasIdSql, idSql, keyPartsSql } from '../../collections/row-address.ts';
+import { shardSql, versionTable } from '../../collections/trigger.ts';
+import { backoffSql } from '../../platform/backoff.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { becomeReplica } from '../../postgres/replica-role.pg.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
+import { textOfBytes } from '../writes/embedding.ts';
+
+/** Shorter than the search for deadlocks, so a user's transaction is never the one that fails. */
+const lockWithinMs = 200;
+const scanRows = 5000;
+const checkedRows = 1000;
+/** A longer text is not read. No model takes it. */
+export const textBytesMax = 1024 * 1024;
+const afterRefusals = { firstMs: 60_000, maxMs: 6 * 3_600_000, growth: 4 };
+
+const rowsOf = (table: CollectionTable): string => quoteTable(tableNameOf(table));
+const digestSql = (text: string): string => `encode(sha256(convert_to(${text}, 'UTF8')), 'base64')`;
+
+export const queueConnection = { application: 'pgquorum embedder', answerWithinMs: 60_000, byKey: true };
+
+/** All its updates are derived writes. Like replication, it does not run the triggers of users if it may. */
+export async function prepareSession(client: pg.Client): Promise<void> {
+  await client.query(`set lock_timeout = ${lockWithinMs}; set pgquorum.derives = on; set pgquorum.scope = node;
+    set pgquorum.keeps_model = on`);
+  await becomeReplica(client, 'session');
+}
+
+/** SQL: the collections whose table this node still has to scan. */
+export const unscannedSql = `array(select c.name from pgquorum.collection c
+  where c.definition ?| '{embedder,nextEmbedder}' and not exists (select from pgquorum.embedding_scan s
+    where s.collection = c.name and s.is_done and s.source = pgquorum.embedding_source(c)))`;
+
+/** SQL: the collections with an entry that is due. */
+export const dueSql = `array(select c.name from pgquorum.collection c
+  where c.definition ?| '{embedder,nextEmbedder}' and not c.definition ? 'readOnly'
+    and (select min(q.due_at) from pgquorum.embedding_queue q where q.collection = c.name) <= statement_timestamp())`;
+
+/** False if the owner has changed a column of the embedder. */
+export async function hasColumns(client: pg.Client, table: CollectionTable): Promise<boolean> {
+  return (await client.query(`select where ${hasColumnsSql(table)}`)).rowCount === 1;
+}
+
+/**
+ * Gives entries to the rows that wait among the next keys. A change of the embedder deletes the row of the scan. If it
+ * commits while this runs, the source that is stored here is that of the old definition, and the scan begins again.
+ */
+export function scanBatch(client: pg.Client, table: CollectionTable): Promise<void> {
+  const keys = keyColumnsSql(table, 't.');
+  return transaction(client, async () => {
+    const { rows } = await client.query<{ reached: string | null }>(
+      `insert into pgquorum.embedding_scan as s (collection, source)
+       select c.name, pgquorum.embedding_source(c) from pgquorum.collection c
+       where c.name = $1 and pgquorum.embedded_columns(c.definition) = $2
+       on conflict (collection) do update set source = excluded.source,
+         reached = case when s.source = excluded.source then s.reached end
+       returning s.reached`,
+      [table.collection, table.embedded!.columns.map(({ name }) => name)],
+    );
+    if (rows[0] === undefined) return;
+    const isNext =
+      rows[0].reached === null ? '$2::text is null' : `(${keys}) > (${keyPartsSql(table, '$2::text')})`;
+    await client.query(
+      `with batch as materialized (
+         select ${idSql(table, 't')} as key, ${shardSql(table, 't.')} as shard, ${waitsSql(table, 't')} as waits,
+           row_number() over (order by ${keys}) as place
+         from ${rowsOf(table)} t where ${isNext} order by ${keys} limit ${scanRows}
+       ), added as (
+         insert into pgquorum.embedding_queue (collection, key, shard)
+         select $1, b.key, b.shard from batch b where b.waits on conflict do nothing
+       ) update pgquorum.embedding_scan set problem = null, (reached, is_done) = (
+         select min(b.key), count(*) = 0 from batch b where b.place = ${scanRows}) where collection = $1`,
+      [table.collection, rows[0].reached],
+    );
+  });
+}
+
+/**
+ * Deletes entries whose row does not wait, as after a truncate. A writer changes the entry of a row that begins to
+ * wait, so the statement after the lock sees each such row. Returns the key after which to go on, or null at the end.
+ */
+export function checkEntries(
+  client: pg.Client,
+  table: CollectionTable,
+  after: string,
+): Promise<string | null> {
+  const isStale = `not exists (select from ${rowsOf(table)} t
+    where ${hasIdSql(table, 't', 'q.key')} and ${waitsSql(table, 't')} offset 0)`;
+  return transaction(client, async () => {
+    const { rows } = await client.query<{ stale: string[]; last: string | null }>(
+      `with batch as (select q.key from pgquorum.embedding_queue q where q.collection = $1 and q.key > $2
+         order by q.key limit ${checkedRows})
+       select (select max(key) from batch having count(*) = ${checkedRows}) as last, array(
+         select q.key from pgquorum.embedding_queue q where q.collection = $1
+           and q.key = any (array(select key from batch)) and ${isStale} for update skip locked) as stale`,
+      [table.collection, after],
+    );
+    const { stale, last } = rows[0]!;
+    if (stale.length > 0)
+      await client.query(
+        `delete from pgquorum.embedding_queue q where q.collection = $1 and q.key = any ($2) and ${isStale}`,
+        [table.collection, stale],
+      );
+    return last;
+  });
+}
+
+export interface WaitingRow {
+  readonly key: string;
+  /** Null if it is too long. */
+  readonly text: string | null;
+  readonly digest: string;
+  /** The columns that are null. Empty if the entry is stale. */
+  readonly lacks: readonly string[];
+  readonly hasFailed: boolean;
+}
+
+export async function readDue(
+  client: pg.Client,
+  table: CollectionTable,
+  { shards, limit }: { readonly shards: readonly number[]; readonly limit: number },
+): Promise<WaitingRow[]> {
+  const text = textSql(table, 't');
+  const lacking = table.embedded!.columns.map(
+    ({ name }, at) => `case when t.${quoteName(name)} is null then ($3::text[])[${at + 1}] end`,
+  );
+  const { rows } = await client.query<WaitingRow>(
+    `select q.key, r.text, r.digest, coalesce(r.lacks, '{}') as lacks, q.error is not null as "hasFailed"
+     from (select * from pgquorum.embedding_queue q where q.collection = $1 and q.due_at <= statement_timestamp()
+       and q.shard = any ($2::integer[]) order by q.due_at limit ${limit}) q
+     left join lateral (
+       select case when octet_length(${text}) <= ${textBytesMax} then ${text} end as text, ${digestSql(text)} as digest,
+         array_remove(array[${lacking.join(', ')}], null) as lacks
+       from ${rowsOf(table)} t where ${hasIdSql(table, 't', 'q.key')} and ${waitsSql(table, 't')} offset 0) r on true`,
+    [table.collection, shards, table.embedded!.columns.map(({ name }) => name)],
+  );
+  return rows;
+}
+
+export interface Embedded extends Pick<WaitingRow, 'key' | 'digest'> {
+  /** In the binary format of pgvector. */
+  readonly embedding: Buffer;
+}
+
+/**
+ * Writes the embeddings of those rows that still have their text. It leaves out a row that somebody is writing. It
+ * writes nothing on a node that may have been restored, because the dots of its versions may still change.
+ * `blocked` are the keys with an open conflict that this node has lost (model/versioning/derived.ts).
+ */
+export async function writeEmbeddings(
+  client: pg.Client,
+  table: CollectionTable,
+  { name, vectorType }: EmbeddedColumn,
+  embedded: readonly Embedded[],
+): Promise<{ written: string[]; blocked: string[] }> {
+  const column = quoteName(name);
+  const { rows } = await client.query<{ written: string[]; blocked: string[] }>(
+    `with found as materialized (
+       select u.key as __id, u.embedding as __embedding, s.* from pgquorum.node n,
+         unnest($2::text[], $3::text[], $4::text[]) u (key, digest, embedding), lateral (
+         select ${keyColumnsSql(table, 't.')}, t.xmin as __xmin, exists (
+           select from ${versionTable(table)} v, pgquorum.conflict c where ${isVersionOfSql(table, 'v', 't')}
+             and c.collection = $1 and c.key = u.key collate "C" and c.state = 'open' and c.loser_origin = n.number
+             and c.loser_counter > coalesce((v.clock ->> n.number::text)::bigint, 0)) as __is_blocked
+         from ${rowsOf(table)} t where ${hasIdSql(table, 't', 'u.key')} and t.${column} is null
+           and ${digestSql(textSql(table, 't'))} = u.digest offset 0) s
+       where ${confirmedSql} and n.former is null
+     ), locked as materialized (
+       select f.* from found f, lateral (select from ${rowsOf(table)} t
+         where ${sameKeySql(table, 't', 'f')} and t.xmin = f.__xmin for no key update skip locked) l
+       where not f.__is_blocked
+     ), written as (
+       update ${rowsOf(table)} t set ${column} = f.__embedding::public.${vectorType} from locked f
+       where ${sameKeySql(table, 't', 'f')} returning f.__id
+     ) select array(select __id from written) as written, array(select __id from found where __is_blocked) as blocked`,
+    [
+      table.collection,
+      embedded.map(({ key }) => key),
+      embedded.map(({ digest }) => digest),
+      embedded.map(({ embedding }) => textOfBytes(embedding)),
+    ],
+  );
+  return rows[0]!;
+}
+
+/** With an error, the entry has failed, and waits longer each time. Otherwise it is due again after `forMs`. */
+export async function postpone(
+  client: pg.Client,
+  table: CollectionTable,
+  entries: readonly (Pick<WaitingRow, 'key' | 'digest'> & { readonly error?: string })[],
+  forMs: number,
+): Promise<void> {
+  if (entries.length === 0) return;
+  // A row that has another text by now has not failed.
+  await client.query(
+    `update pgquorum.embedding_queue e set failures = e.failures + (f.error is not null)::integer,
+       error = coalesce(f.error, e.error), due_at = clock_timestamp() + interval '1 millisecond'
+         * case when f.error is null then $5::integer else ${backoffSql(afterRefusals, 'e.failures')} end
+     from (select u.* from unnest($2::text[], $3::text[], $4::text[]) u (key, digest, error), lateral (
+       select from pgquorum.embedding_queue q where q.collection = $1 and q.key = u.key collate "C"
+         and (u.error is null or (select ${digestSql(textSql(table, 't'))} from ${rowsOf(table)} t
+           where ${hasIdSql(table, 't', 'u.key')}) = u.digest) for update skip locked) l) f
+     where e.collection = $1 and e.key = f.key collate "C"`,
+    [
+      table.collection,
+      entries.map(({ key }) => key),
+      entries.map(({ digest }) => digest),
+      entries.map(({ error }) => error ?? null),
+      forMs,
+    ],
+  );
+}
+
+/** Health shows the problem. Null removes it. */
+export async function setProblem(
+  client: pg.Client,
+  collection: string,
+  problem: string | null,
+): Promise<void> {
+  await client.query(
+    `insert into pgquorum.embedding_scan as s (collection, source, problem)
+     select c.name, '', $2 from pgquorum.collection c where c.name = $1
+       and $2 is distinct from (select o.problem from pgquorum.embedding_scan o where o.collection = $1)
+     on conflict (collection) do update set problem = excluded.problem`,
+    [collection, problem],
+  );
+}

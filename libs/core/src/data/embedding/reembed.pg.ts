@@ -1,0 +1,289 @@
+/**
+ * The job `reembed`. The table gets a second column of vectors, which the holder of the lease fills like the first one.
+ * When it is full and has its index, one change of the definition switches both the column and the model. So a gateway
+ * that has not heard of the switch yet still has a column and a model that fit each other, and nothing has to stop.
+ *
+ * The definition says how far the move is. So a second job with the same model goes on with it.
+ */
+import type pg from 'pg';
+import { newestTopology } from '../../cluster/control/store.pg.ts';
+import { collectionNamed } from '../../cluster/topology/topology.ts';
+import {
+  embeddingColumn,
+  tableNameOf,
+  type CollectionDefinition,
+  type CollectionTable,
+} from '../../collections/definition.ts';
+import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/loops.ts';
+import { invalid } from '../../platform/requests/fields.ts';
+import { sleep } from '../../platform/runtime.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { settled } from '../../postgres/settled.ts';
+import { changeCollection } from '../../schema/create/change.pg.ts';
+import { ddlWork } from '../../schema/ddl/ddl-job.pg.ts';
+import { indexWork } from '../../schema/ddl/index-job.pg.ts';
+import { waitForOthers, withCurrentNodes, type OpenNode } from '../../schema/ddl/nodes.pg.ts';
+import { hasNextGraph } from '../../schema/indexes/generations.pg.ts';
+import { checkEmbedder } from '../../schema/tables/embedder.pg.ts';
+import { switchedTo } from '../collections/definition-request.ts';
+import type { ReembedJob } from './reembed.ts';
+import { idSql } from '../../collections/row-address.ts';
+
+/** At the switch, no row has waited longer for its embedding. */
+const freshMs = 3000;
+/** Gateways read a definition again after a second. */
+const gatewaysKnowMs = 3000;
+/** After this time the job lets others run, and comes back later. */
+const patience = { everyMs: 500, withinMs: 60_000 };
+
+export const reembedWork: JobWork<ReembedJob> = (job, place) => new Move(job, place).run();
+
+class Move {
+  readonly #job: JobHandle<ReembedJob>;
+  readonly #place: { readonly home: JobNode; readonly nodes: readonly JobNode[] };
+  #checkpoint: ReembedJob['checkpoint'];
+
+  constructor(job: JobHandle<ReembedJob>, place: Parameters<JobWork>[1]) {
+    this.#job = job;
+    this.#place = place;
+    this.#checkpoint = job.checkpoint ?? { isAdded: false };
+  }
+
+  async run(): Promise<ReembedJob['result']> {
+    const { collection, next } = this.#job.arguments;
+    const { definition } = await this.#live();
+    if (this.#job.isRollback) await this.#undo(definition);
+    else {
+      if (!this.#isSwitched(definition)) await this.#switch(definition);
+      await this.#finish();
+    }
+    return { collection, model: next.model, column: next.into };
+  }
+
+  #isSwitched(definition: CollectionDefinition): boolean {
+    return embeddingColumn(definition) === this.#job.arguments.next.into;
+  }
+
+  async #live() {
+    const { collection: name, epoch } = this.#job.arguments;
+    const decided = collectionNamed(await newestTopology(this.#place.nodes), name);
+    if (decided.live === null || decided.epoch !== epoch)
+      throw new PgquorumError('collection_not_found', `collection ${name} was dropped while the job ran`);
+    return { ...decided.live, decided };
+  }
+
+  async #switch(definition: CollectionDefinition): Promise<void> {
+    const { next } = this.#job.arguments;
+    if (definition.nextEmbedder === undefined) await this.#begin(definition);
+    await this.#await((nodes, table) => this.#whyNotFilled(nodes, table));
+    await this.#change((before) => ({ ...before, nextEmbedder: { ...next, isFilled: true } }));
+    await this.#await(async (nodes, table) => {
+      const built = await settled(nodes.map(({ client }) => hasNextGraph(client, table.collection)));
+      const building = nodes.filter((_, at) => !built[at]).map(({ name }) => name);
+      if (building.length > 0) return `the index for the new model is being built on ${building.join(', ')}`;
+      return this.#whyNotFilled(nodes, table);
+    });
+    await this.#refuseMissing();
+    await this.#job.reportLast(this.#progress(0), this.#checkpoint);
+    await this.#change((before) => switchedTo(next, before));
+  }
+
+  async #begin(definition: CollectionDefinition): Promise<void> {
+    const { next, from } = this.#job.arguments;
+    if (this.#checkpoint.total !== undefined) throw givenUp();
+    const type = `${definition.vectorType}(${next.dimension})`;
+    const isThere = await this.#onAll(async (nodes, table) => {
+      await checkEmbedder(nodes[0]!.client, table, { ...definition, nextEmbedder: next });
+      const found = await settled(nodes.map(({ client }) => checkColumn(client, table, next.into, type)));
+      return found.every(Boolean);
+    });
+    if (!isThere) {
+      this.#checkpoint = { isAdded: true };
+      await this.#job.report({ done: 0, unit: 'rows' }, this.#checkpoint);
+      await this.#alter('add', `add column if not exists ${quoteName(next.into)} public.${type}`);
+    }
+    const begun = (before: CollectionDefinition): CollectionDefinition => {
+      if (embeddingColumn(before) !== from || before.nextEmbedder !== undefined)
+        throw invalid('another job has begun to move the collection meanwhile');
+      return { ...before, nextEmbedder: next };
+    };
+    await changeCollection({ ...this.#request(), change: begun });
+  }
+
+  async #whyNotFilled(nodes: readonly OpenNode[], { collection }: CollectionTable): Promise<string | null> {
+    const states = await settled(nodes.map(({ client }) => readState(client, collection)));
+    if (states.includes(undefined)) throw givenUp();
+    const waiting = Math.max(...states.map((one) => one!.waiting));
+    const failed = states.reduce((sum, one) => sum + one!.failed, 0);
+    const total = Math.max(this.#checkpoint.total ?? 0, waiting);
+    const isNew = total !== this.#checkpoint.total;
+    this.#checkpoint = { ...this.#checkpoint, total };
+    await this.#job.report(this.#progress(waiting), isNew ? this.#checkpoint : undefined);
+    // Only the node that has tried a text knows that it has failed.
+    if (states.every((one) => one!.isScanned && one!.old + one!.failed <= failed)) return null;
+    return states.find((one) => one!.problem !== null)?.problem ?? `${waiting} rows wait for their embedding`;
+  }
+
+  #progress(waiting: number) {
+    const { total = 0 } = this.#checkpoint;
+    return { done: total - waiting, total, unit: 'rows' } as const;
+  }
+
+  /** Searches find these rows now, and would not find them afterwards. */
+  async #refuseMissing(): Promise<void> {
+    const { from, next, allowMissing } = this.#job.arguments;
+    if (allowMissing) return;
+    const found = await this.#onAll((nodes, table) =>
+      settled(nodes.map(({ client }) => findMissing(client, table, from, next.into))),
+    );
+    const key = found.find((one) => one !== undefined);
+    if (key === undefined) return;
+    throw jobWaits(
+      `rows such as ${JSON.stringify(key)} would lose their embedding, because they have no text, or one that ` +
+        `${next.model} refuses; change their texts, or repeat the request with allowMissing (--allow-missing)`,
+    );
+  }
+
+  /** The owner of an attached table drops the old column when no program uses it any more. */
+  async #finish(): Promise<void> {
+    const { collection, from } = this.#job.arguments;
+    const { definition } = await this.#live();
+    if (definition.attached !== undefined) return;
+    await this.#job.reportLast(this.#progress(0), this.#checkpoint);
+    if (definition.index.type === 'hnsw' || definition.index.type === 'ivfflat') {
+      const inner = this.#inner({ collection, parts: ['embedding'] } as const, 'index');
+      await indexWork({ ...inner, checkpoint: (this.#checkpoint.index ?? null) as never }, this.#place);
+    }
+    await sleep(gatewaysKnowMs, this.#job.signal);
+    await this.#alter('drop', `drop column if exists ${quoteName(from)}`);
+  }
+
+  async #undo(definition: CollectionDefinition): Promise<void> {
+    const { into } = this.#job.arguments.next;
+    if (this.#isSwitched(definition)) return;
+    if (definition.nextEmbedder?.into === into)
+      await this.#change(({ nextEmbedder: _, ...before }) => before);
+    // Otherwise the next move would find vectors of this model there.
+    if (this.#checkpoint.isAdded || definition.attached === undefined)
+      await this.#alter('undo', `drop column if exists ${quoteName(into)}`);
+  }
+
+  #request() {
+    const { collection: name, by } = this.#job.arguments;
+    return { nodes: this.#place.nodes.map(({ address }) => address), name, by };
+  }
+
+  /** Another job may have finished or cancelled the move. */
+  #change(change: (before: CollectionDefinition) => CollectionDefinition): Promise<void> {
+    const checked = (before: CollectionDefinition): CollectionDefinition => {
+      if (this.#isSwitched(before)) return before;
+      if (before.nextEmbedder?.into !== this.#job.arguments.next.into) throw givenUp();
+      return change(before);
+    };
+    return changeCollection({ ...this.#request(), change: checked });
+  }
+
+  /** The handle for a job that runs as a step of this one. */
+  #inner<Arguments>(given: Arguments, step: string) {
+    const job = this.#job;
+    const report = (_: unknown, index?: unknown): Promise<void> => {
+      if (step !== 'index' || index === undefined) return job.report(this.#progress(0));
+      return job.report(this.#progress(0), (this.#checkpoint = { ...this.#checkpoint, index }));
+    };
+    const { signal } = job;
+    const id = `${job.id}-${step}`;
+    return {
+      id,
+      arguments: given,
+      secret: undefined,
+      checkpoint: null,
+      signal,
+      isRollback: false,
+      report,
+      reportLast: report,
+    };
+  }
+
+  async #alter(step: string, action: string): Promise<void> {
+    const { collection, by } = this.#job.arguments;
+    const statement = `alter table ${quoteTable(tableNameOf((await this.#live()).table))} ${action}`;
+    await ddlWork(this.#inner({ collection, statement, by }, step), this.#place);
+  }
+
+  async #onAll<T>(work: (nodes: readonly OpenNode[], table: CollectionTable) => Promise<T>): Promise<T> {
+    const { nodes } = this.#place;
+    const { decided, table } = await this.#live();
+    return withCurrentNodes({ nodes, decided, signal: this.#job.signal }, ({ open }) => {
+      waitForOthers(nodes, open);
+      return work(open, table);
+    });
+  }
+
+  /** Waits until `whyNot` returns null. */
+  #await(
+    whyNot: (nodes: readonly OpenNode[], table: CollectionTable) => Promise<string | null>,
+  ): Promise<void> {
+    return this.#onAll(async (nodes, table) => {
+      let reason: string | null = null;
+      await until(async () => (reason = await whyNot(nodes, table)) === null, {
+        ...patience,
+        signal: this.#job.signal,
+      });
+      if (reason !== null) throw jobWaits(reason);
+    });
+  }
+}
+
+const givenUp = (): PgquorumError => invalid('another job has cancelled the move to this model');
+
+/** Returns whether the table has the column. Throws if it cannot be used. */
+async function checkColumn(
+  client: pg.Client,
+  table: CollectionTable,
+  name: string,
+  type: string,
+): Promise<boolean> {
+  const target = quoteTable(tableNameOf(table));
+  const { rows } = await client.query<{ type: string }>(
+    `select a.type from ${columnsFrom('type')} a where a.relation = $1::regclass and a.name = $2`,
+    [target, name],
+  );
+  if (rows[0] === undefined) return false;
+  if (rows[0].type.replace(/^public\./, '') !== type)
+    throw invalid(`into: column ${name} has the type ${rows[0].type}, but the model needs ${type}`);
+  if (
+    (await client.query(`select from ${target} where ${quoteName(name)} is not null limit 1`)).rowCount === 1
+  )
+    throw invalid(`into: column ${name} has vectors already; drop it, or name another column`);
+  return true;
+}
+
+async function readState(client: pg.Client, name: string) {
+  const { rows } = await client.query<
+    Record<'waiting' | 'old' | 'failed', number> & { isScanned: boolean; problem: string | null }
+  >(
+    `select q.*, s.is_scanned as "isScanned", s.problem from pgquorum.embedding_state s, lateral (
+       select count(*) filter (where e.error is null)::float8 as waiting, count(e.error)::float8 as failed,
+         count(*) filter (where e.error is null
+           and e.since < statement_timestamp() - interval '${freshMs} ms')::float8 as old
+       from pgquorum.embedding_queue e where e.collection = s.collection) q
+     where s.collection = $1`,
+    [name],
+  );
+  return rows[0];
+}
+
+/** The key of a row that has an old embedding, and will get no new one. */
+async function findMissing(client: pg.Client, table: CollectionTable, from: string, into: string) {
+  const { rows } = await client.query<{ key: string }>(
+    `select ${idSql(table, 't')} as key from ${quoteTable(tableNameOf(table))} t
+     where t.${quoteName(from)} is not null and t.${quoteName(into)} is null and not exists (
+       select from pgquorum.embedding_queue q where q.collection = $1 and q.key = ${idSql(table, 't')}
+         and q.error is null) limit 1`,
+    [table.collection],
+  );
+  return rows[0]?.key;
+}

@@ -1,0 +1,69 @@
+/** The definition of the job `reembed`, which moves a collection to another model (docs/guides/new-model.md). Pure. */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { embeddingColumn } from '../../collections/definition.ts';
+import {
+  givesSameVectors,
+  hasSameText,
+  type Embedder,
+  type NextEmbedder,
+} from '../../collections/embedder.ts';
+import { defineJob } from '../../jobs/job.ts';
+import { invalid } from '../../platform/requests/fields.ts';
+import { switchedTo } from '../collections/definition-request.ts';
+
+export interface ReembedJob {
+  readonly arguments: {
+    readonly collection: string;
+    /** The job must not touch a later collection with the same name. */
+    readonly epoch: number;
+    /** The column that searches use before the switch. */
+    readonly from: string;
+    readonly next: NextEmbedder;
+    readonly allowMissing: boolean;
+    readonly by?: string | undefined;
+  };
+  readonly unit: 'rows';
+  readonly checkpoint: {
+    /** Whether this job has added the column. */
+    readonly isAdded: boolean;
+    readonly total?: number;
+    /** That of the job `index`, which runs as a step of this one. */
+    readonly index?: unknown;
+  };
+  readonly result: { readonly collection: string; readonly model: string; readonly column: string };
+}
+
+export const reembedJob = defineJob<ReembedJob>({ kind: 'reembed', unit: 'rows', rollsBack: true });
+
+interface Wanted {
+  readonly embedder: Embedder;
+  readonly dimension: number;
+  readonly into: string | undefined;
+}
+
+/** Throws if the collection cannot move to this model. A move to it that has begun goes on. */
+export function planReembed(
+  { name, epoch, definition, table }: CollectionRow,
+  { embedder, dimension, into }: Wanted,
+): Pick<ReembedJob['arguments'], 'collection' | 'epoch' | 'from' | 'next'> {
+  const { embedder: before, nextEmbedder: begun } = definition;
+  if (begun !== undefined && !givesSameVectors(begun, embedder))
+    throw invalid(`the collection is moving to ${begun.model}; wait for that job, or cancel it`);
+  if (before !== undefined && givesSameVectors(before, embedder))
+    throw invalid(`model: the collection has ${before.model} already`);
+  if (before !== undefined && !hasSameText(before, embedder))
+    throw invalid('the text must stay in the field or column that the embedder has now');
+  if (into !== undefined && table.attached === undefined)
+    throw invalid('into: pgquorum names the columns of a table that it has created');
+  const from = embeddingColumn(table) ?? '';
+  if (into === from)
+    throw invalid('into: must be a new column, because searches use this one until the switch');
+  const [, stem, number = '1'] = /^(.*?)(?:_(\d{1,4}))?$/s.exec(from)!;
+  const next = {
+    ...embedder,
+    into: begun?.into ?? into ?? `${stem!.slice(0, 50)}_${Number(number) + 1}`,
+    dimension,
+  };
+  switchedTo(next, definition);
+  return { collection: name, epoch, from, next };
+}

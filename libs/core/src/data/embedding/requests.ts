@@ -1,0 +1,59 @@
+/** Gives the items and searches of a request their embeddings, before any transaction begins. */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { isPgquorumError, type PgquorumError } from '../../platform/errors/error.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { namedModel } from '../../replica/models.ts';
+import type { PatchItem, WriteItem } from '../../replica/writes.ts';
+import type { SearchRequest } from '../search/request.ts';
+import type { ParsedItem } from '../writes/item.ts';
+import type { Embedders, Texts } from './embedders.ts';
+
+export interface Embedding {
+  readonly embedders: Embedders;
+  readonly collection: CollectionRow;
+  readonly deadline: Deadline;
+  readonly onResult?: Texts['onResult'];
+}
+
+/** Returns a function that gives the result of each text in turn. */
+async function embed(
+  { embedders, collection, ...wish }: Embedding,
+  kind: Texts['kind'],
+  texts: readonly string[],
+) {
+  const column = collection.table.embedded!.columns[0]!;
+  const results = (await embedders.embed(column, { ...wish, kind, texts })).values();
+  return (): Buffer | PgquorumError => results.next().value!;
+}
+
+/** The item of a text that gets no embedding becomes an error. */
+export async function embedItems<T extends WriteItem | PatchItem>(
+  embedding: Embedding,
+  parsed: readonly ParsedItem<T>[],
+): Promise<readonly ParsedItem<T>[]> {
+  const texts = parsed.flatMap((one) => (one.ok ? (one.item.text ?? []) : []));
+  const { embedder, conflicts } = embedding.collection.definition;
+  if (texts.length === 0 || embedder === undefined) return parsed;
+  const next = await embed(embedding, 'passage', texts);
+  const model = namedModel(conflicts.models?.[0], conflicts.models);
+  return parsed.map((one) => {
+    if (!one.ok || one.item.text === undefined) return one;
+    const found = next();
+    if (isPgquorumError(found)) return { ok: false, id: one.item.id, error: found };
+    return { ok: true, item: { ...one.item, embedding: found, model } };
+  });
+}
+
+export async function embedSearches(
+  embedding: Embedding,
+  searches: readonly (SearchRequest | PgquorumError)[],
+): Promise<readonly (SearchRequest | PgquorumError)[]> {
+  const texts = searches.flatMap((one) => (isPgquorumError(one) ? [] : (one.meaning ?? [])));
+  if (texts.length === 0) return searches;
+  const next = await embed(embedding, 'query', texts);
+  return searches.map((one) => {
+    if (isPgquorumError(one) || one.meaning === null) return one;
+    const found = next();
+    return isPgquorumError(found) ? found : { ...one, near: { kind: 'embedding', embedding: found } };
+  });
+}

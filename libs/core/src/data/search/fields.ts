@@ -1,0 +1,57 @@
+/** The fields that a search or a list returns of each row. They are named as in a filter. Pure. */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { invalid, notSupported } from '../../platform/requests/fields.ts';
+import { quoteName } from '../../postgres/identifier.ts';
+import type { Bind } from './filter.ts';
+
+/** One call of a function builds the columns, and takes at most 100 arguments. */
+export const fieldsMax = 50;
+const fieldForm = /^(\$columns\.[^\0]+|[^.$\0][^.\0]*(\.[^.\0]+){0,7})$/;
+const columnPrefix = '$columns.';
+
+export function parseFields(value: unknown): readonly string[] | null {
+  if (value === undefined) return null;
+  if (!Array.isArray(value) || value.length > fieldsMax)
+    throw invalid(`fields: must be an array of at most ${fieldsMax} names`);
+  const isField = (one: unknown): one is string =>
+    typeof one === 'string' && one.length <= 200 && one.isWellFormed() && fieldForm.test(one);
+  if (!value.every(isField))
+    throw invalid('fields: each must be a field of the metadata, such as author.name, or $columns.<name>');
+  return value;
+}
+
+/** SQL: the metadata with only these fields. A field that a row lacks is left out. */
+export function chosenMetadataSql(metadata: string, fields: readonly string[] | null, bind: Bind): string {
+  if (fields === null) return metadata;
+  const paths = fields.filter((one) => !one.startsWith(columnPrefix)).map((one) => one.split('.'));
+  return paths.length === 0 ? `'{}'::jsonb` : `coalesce(${objectSql(metadata, paths, bind)}, '{}')`;
+}
+
+function objectSql(object: string, paths: readonly (readonly string[])[], bind: Bind): string {
+  const members = [...Map.groupBy(paths, ([name]) => name!)].map(([name, below]) => {
+    const key = `${bind(name)}::text`;
+    const value = `${object} -> ${key}`;
+    const inner = below.map((path) => path.slice(1));
+    return `(${key}, ${inner.some(({ length }) => length === 0) ? value : objectSql(value, inner, bind)})`;
+  });
+  return `(select jsonb_object_agg(f.name, f.value) from (values ${members.join(', ')}) f (name, value)
+    where f.value is not null)`;
+}
+
+/** SQL: the columns among the fields, of the row `t`, as a JSON object. Null if they name none. */
+export function chosenColumnsSql(
+  { columns }: Pick<CollectionRow, 'columns'>,
+  fields: readonly string[] | null,
+  bind: Bind,
+): string | null {
+  const pairs = (fields ?? []).flatMap((field) => {
+    if (!field.startsWith(columnPrefix)) return [];
+    const name = field.slice(columnPrefix.length);
+    if (columns === undefined) throw notSupported('fields', 'only an attached table has columns to choose');
+    if (!Object.hasOwn(columns, name))
+      throw new PgquorumError('unknown_field', `fields: the table has no column ${quoteName(name)}`);
+    return `${bind(name)}::text, t.${quoteName(name)}`;
+  });
+  return pairs.length === 0 ? null : `jsonb_build_object(${pairs.join(', ')})`;
+}

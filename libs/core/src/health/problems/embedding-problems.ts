@@ -1,0 +1,55 @@
+/** Rows that wait for their embedding. Every replica has the same ones, so a collection has one problem. Pure. */
+import { actions, advise } from '../../platform/errors/actions.ts';
+import { otherwise } from './causes.ts';
+import type { Evidence } from './evidence.ts';
+import type { Finding, Health } from './problem.ts';
+
+type State = NonNullable<Health['embedding']>[number];
+
+/** A row may wait so long without being a problem, or a shorter time if the last attempt has failed. */
+const patienceMs = { usual: 300_000, afterFailure: 10_000 };
+
+export const embeddingOf = ({ nodes }: Evidence): State[] =>
+  nodes.flatMap(({ name, details }) => (details?.embedding ?? []).map((one) => ({ node: name, ...one })));
+
+export const embeddingFindings = (evidence: Evidence): Finding[] =>
+  [...Map.groupBy(embeddingOf(evidence), ({ collection }) => collection).values()].flatMap((states) => [
+    ...behind(states),
+    ...failed(states.toSorted((a, b) => b.failed - a.failed)[0]!),
+  ]);
+
+function behind(states: readonly State[]): Finding[] {
+  const troubled = states.find(
+    ({ problem, waiting, waitsMs }) =>
+      problem !== null && (waiting === 0 || waitsMs > patienceMs.afterFailure),
+  );
+  // Only the node that has tried a text knows that it has failed. On the others, its row seems to wait.
+  const failures = states.reduce((sum, one) => sum + one.failed, 0);
+  const state =
+    troubled ??
+    states.find(({ waiting, failed, waitsMs }) => waiting + failed > failures && waitsMs > patienceMs.usual);
+  if (state === undefined) return [];
+  const { node, collection, waiting, problem } = state;
+  const show = actions.collection(collection);
+  const explanation =
+    problem === null
+      ? otherwise(
+          'the endpoint embeds more slowly than texts came, or no replicator can take the lease pgquorum:embedder',
+          advise`${show} shows whether they get fewer; if not, solve the other problems, or raise concurrency in
+            PGQUORUM_EMBEDDERS`,
+        )
+      : otherwise(problem, advise`remove the cause; nothing is lost, and ${show} shows the rows that wait`);
+  const what = `${waiting || 'some'} rows of ${collection} wait for their embedding, so searches by vector miss them`;
+  return [{ code: 'embedding_behind', node, collection, what, ...explanation }];
+}
+
+function failed({ node, collection, failed: count, failedKey, error }: State): Finding[] {
+  if (count === 0) return [];
+  const explanation = otherwise(
+    `row ${JSON.stringify(failedKey)}: ${error}`,
+    advise`change or remove their texts; pgquorum.embedding_queue on node ${node} has each key with its error, and
+      ${actions.collection(collection)} their number`,
+  );
+  const what = `${count} rows of ${collection} get no embedding, so searches by vector miss them`;
+  return [{ code: 'embedding_failed', node, collection, what, ...explanation }];
+}

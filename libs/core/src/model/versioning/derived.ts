@@ -1,0 +1,55 @@
+/**
+ * A derived write adds nothing to a row but what can be computed from it: the embedding of its text. It must never make
+ * the write of a user lose, or leave a conflict with one. So it stands in for its source, the version that a user
+ * wrote:
+ *
+ * - It comes right after its source in the version order. Every other write that has seen the source is greater,
+ *   because it adds `writeStep` to the hlc.
+ * - It has seen what its source had seen, and not the open losers of the key. So those stay open. A clock covers all
+ *   earlier writes of its own node, so a node with an open loser of its own must not make a derived write.
+ * - A write that has seen the source replaces the derived write too (merge.ts).
+ *
+ * The request id of a derived write names its source. The update trigger has the same rule (collections/trigger.ts),
+ * and pgquorum.derived_request makes the same id. Pure.
+ */
+import type { Dot, HlcValue, NodeNumber } from '../clocks/dot.ts';
+import type { Version } from './version.ts';
+
+/** A write that is not derived raises the hlc of its key at least by this. Derived writes fit in between. */
+export const writeStep = 16;
+
+/** The lowest hlc of a write that has seen a version with this one. */
+export const hlcAfter = (hlc: HlcValue): HlcValue => (hlc + BigInt(writeStep)) as HlcValue;
+
+/** No standard gives a meaning to this version of a uuid. */
+const derivedVersion = 'e';
+
+const hex = (value: number, digits: number): string =>
+  value.toString(16).padStart(digits, '0').slice(-digits);
+
+/** The id ends with the counter of the write. So a version that got a new dot, and kept the id, is not derived. */
+function requestOf(source: Dot, counter: number): string {
+  const dot = hex(source.origin, 4) + hex(source.counter, 14);
+  const digits = dot.slice(0, 12) + derivedVersion + dot.slice(12) + hex(counter, 13);
+  return digits.replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
+}
+
+/** The dot of the source. Null if the write is not derived. */
+export function sourceOf({ request, dot }: Pick<Version, 'request' | 'dot'>): Dot | null {
+  if (request?.[14] !== derivedVersion) return null;
+  const digits = request.replaceAll('-', '');
+  if (!digits.endsWith(hex(dot.counter, 13))) return null;
+  const counter = parseInt(digits.slice(4, 12) + digits.slice(13, 19), 16);
+  return { origin: parseInt(digits.slice(0, 4), 16) as NodeNumber, counter };
+}
+
+export const isDerived = (version: Pick<Version, 'request' | 'dot'>): boolean => sourceOf(version) !== null;
+
+/** The derived write with this dot that replaces `before`. */
+export const derivedAfter = (before: Version, dot: Dot): Version => ({
+  ...before,
+  hlc: (before.hlc + 1n) as HlcValue,
+  dot,
+  clock: { ...before.clock, [dot.origin]: dot.counter },
+  request: requestOf(sourceOf(before) ?? before.dot, dot.counter),
+});

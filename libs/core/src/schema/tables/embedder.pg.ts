@@ -1,0 +1,63 @@
+/** Makes a table follow the embedder of its collection, and checks that the embedder fits the table. */
+import type pg from 'pg';
+import {
+  definedInTable,
+  tableNameOf,
+  type CollectionDefinition,
+  type CollectionTable,
+} from '../../collections/definition.ts';
+import { textColumnOf, textTriggerStatements } from '../../collections/embedder-sql.ts';
+import { invalid } from '../../platform/requests/fields.ts';
+import { columnsFrom } from '../../postgres/columns.pg.ts';
+import { quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { runAll } from './own-tables.pg.ts';
+
+/** The endpoint and the model are not a part of the triggers. */
+const watchedIn = ({ embedded }: CollectionTable): string | undefined =>
+  embedded && JSON.stringify([embedded.text, embedded.columns.map(({ name }) => name)]);
+
+/** For the transaction that changes the definition. The node then scans the table for rows that wait. */
+export async function followEmbedder(
+  client: pg.Client,
+  {
+    before,
+    after,
+    role,
+  }: { readonly before: CollectionTable; readonly after: CollectionTable; readonly role: string },
+): Promise<void> {
+  if (watchedIn(before) === watchedIn(after)) return;
+  const tables = ['embedding_scan', ...(after.embedded === undefined ? ['embedding_queue'] : [])];
+  await runAll(client, [
+    ...textTriggerStatements(after, role),
+    ...tables.map((name) => `delete from pgquorum.${name} where collection = ${quoteText(after.collection)}`),
+  ]);
+}
+
+const columnsSql = `select a.name, a."notNull", format_type(pgquorum.base_type(a."typeOid"), null) as type
+  from ${columnsFrom('notNull', 'typeOid')} a where a.relation = to_regclass($1)`;
+
+export async function checkEmbedder(
+  client: pg.ClientBase,
+  given: CollectionTable,
+  definition: CollectionDefinition,
+): Promise<void> {
+  const table = { ...given, embedded: undefined, ...definedInTable(definition) };
+  if (table.embedded === undefined) return;
+  const { rows } = await client.query<{ name: string; notNull: boolean; type: string }>(columnsSql, [
+    quoteTable(tableNameOf(table)),
+  ]);
+  const { text, columns } = table.embedded;
+  const source = rows.find(({ name }) => name === textColumnOf(table));
+  if (text.column === undefined && source === undefined)
+    throw invalid(
+      'embedder.field: the table has no column for metadata; name the column of the text instead',
+    );
+  if (source === undefined) throw invalid(`embedder.column: the table has no column ${text.column}`);
+  if (text.column !== undefined && !/^(text|character.*|(\w+\.)?citext)$/.test(source.type))
+    throw invalid(`embedder.column: ${text.column} has the type ${source.type}, and not a type for texts`);
+  const required = rows.find(({ name, notNull }) => notNull && columns.some((one) => one.name === name));
+  if (required !== undefined)
+    throw invalid(
+      `embedder: column ${required.name} must allow nulls, because rows get their embedding later`,
+    );
+}

@@ -1,0 +1,82 @@
+/**
+ * A server that speaks the embeddings API of OpenAI, and that a test can slow down or break. Its vectors have no
+ * meaning, but a test can compute them. The name of a model ends with its dimension, as in `first-4`.
+ */
+import { createHash } from 'node:crypto';
+import { once } from 'node:events';
+import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import { json } from 'node:stream/consumers';
+
+export interface EmbeddingCall {
+  readonly model: string;
+  readonly input: readonly string[];
+  readonly dimensions?: number;
+}
+
+export interface Refusal {
+  readonly status: number;
+  readonly headers?: Record<string, string>;
+}
+
+export const endpointKey = 'key-of-the-endpoint';
+
+/** Whole numbers from 1 to 256, which every type of vector stores exactly. */
+export function vectorOf(text: string, model: string): number[] {
+  const hash = createHash('shake256', { outputLength: Number(model.split('-').at(-1)) });
+  return Array.from(hash.update(`${model} ${text}`).digest(), (byte) => byte + 1);
+}
+
+export class EmbeddingEndpoint implements AsyncDisposable {
+  /** All calls with the right key, whatever their answer was. */
+  readonly calls: EmbeddingCall[] = [];
+  /** Runs before each answer. It may wait, and it may return another answer. */
+  before: (call: EmbeddingCall) => Promise<Refusal | void> | Refusal | void = () => undefined;
+  mostAtOnce = 0;
+  #atOnce = 0;
+  readonly #server = createServer((request, response) => {
+    this.#answer(request, response).catch(() => response.destroy());
+  });
+
+  static async start(): Promise<EmbeddingEndpoint> {
+    const endpoint = new EmbeddingEndpoint();
+    await once(endpoint.#server.listen(0, '127.0.0.1'), 'listening');
+    return endpoint;
+  }
+
+  get url(): string {
+    return `http://127.0.0.1:${(this.#server.address() as AddressInfo).port}/v1`;
+  }
+
+  get texts(): string[] {
+    return this.calls.flatMap(({ input }) => input);
+  }
+
+  /** The settings for an endpoint with the name `test`. */
+  env(more: object = {}): { PGQUORUM_EMBEDDERS: string } {
+    const endpoint = { name: 'test', url: this.url, key: endpointKey, model: 'first-4', ...more };
+    return { PGQUORUM_EMBEDDERS: JSON.stringify([endpoint]) };
+  }
+
+  async #answer(request: IncomingMessage, response: ServerResponse): Promise<void> {
+    const call = (await json(request)) as EmbeddingCall;
+    const refuse = ({ status, headers }: Refusal, message: string): void =>
+      void response.writeHead(status, headers).end(JSON.stringify({ error: { message } }));
+    if (request.url !== '/v1/embeddings') return refuse({ status: 404 }, 'no such path');
+    if (request.headers.authorization !== `Bearer ${endpointKey}`)
+      return refuse({ status: 401 }, `wrong key: ${request.headers.authorization}`);
+    if (!/-\d+$/.test(call.model)) return refuse({ status: 404 }, `no model ${call.model}`);
+    this.calls.push(call);
+    this.mostAtOnce = Math.max(this.mostAtOnce, ++this.#atOnce);
+    const refusal = await this.before(call);
+    this.#atOnce -= 1;
+    if (refusal) return refuse(refusal, 'not this time');
+    const data = call.input.map((text, index) => ({ index, embedding: vectorOf(text, call.model) }));
+    response.end(JSON.stringify({ data: data.toReversed(), usage: { total_tokens: 3 * data.length } }));
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#server.closeAllConnections();
+    await this.#server[Symbol.asyncDispose]();
+  }
+}

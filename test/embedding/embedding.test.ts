@@ -1,0 +1,265 @@
+/** Collections with an embedder, through the API and through SQL, on three nodes. */
+import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
+import { EmbeddingEndpoint, vectorOf } from '#testing/embedding-endpoint.ts';
+import { eventually } from '#testing/wait.ts';
+import type { ImportReport, PgquorumClient } from '../../libs/client/index.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { attachTable, concurrently, openConflicts } from '../merging/tables.ts';
+import { embedded, queuesAreEmpty } from './rows.ts';
+import { query } from '#testing/query.pg.ts';
+
+let cluster: Cluster;
+let endpoint: EmbeddingEndpoint;
+let client: PgquorumClient;
+const all = { consistency: 'all' } as const;
+const first = (text: string): number[] => vectorOf(text, 'first-4');
+const timesSent = (text: string): number => endpoint.texts.filter((one) => one === text).length;
+const insert = (id: string, text: string): string =>
+  `insert into docs (id, metadata) values ('${id}', '{"text": "${text}"}')`;
+const rewrite = (id: string, text: string): string =>
+  `update docs set metadata = '{"text": "${text}"}' where id = '${id}'`;
+
+/** Holds back the answer to the call with this text. */
+function hold(text: string) {
+  const [arrived, gate] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  endpoint.before = ({ input }) => (input.includes(text) ? (arrived.resolve(), gate.promise) : undefined);
+  return { arrived: arrived.promise, release: gate.resolve };
+}
+
+const problem = (code: string) =>
+  eventually(`health reports ${code}`, async () =>
+    (await client.cluster.health()).problems.find((one) => one.code === code),
+  );
+
+beforeAll(async () => {
+  endpoint = await EmbeddingEndpoint.start();
+  cluster = await startCluster({ env: endpoint.env() });
+  client = cluster.client();
+  await client.collections.put('docs', {
+    embedder: { field: 'text' },
+    conflicts: { strategy: 'vector-clock' },
+  });
+  await cluster.ready();
+});
+afterEach(() => void (endpoint.before = () => undefined));
+afterAll(async () => {
+  await cluster[Symbol.asyncDispose]();
+  await endpoint[Symbol.asyncDispose]();
+});
+
+describe('the API', () => {
+  test('a collection takes its dimension from the model, and a request can name no address', async () => {
+    expect((await client.collections.get('docs')).definition).toMatchObject({
+      dimension: 4,
+      embedder: { endpoint: 'test', model: 'first-4', field: 'text' },
+    });
+    expect(await client.collections.embedders()).toEqual([{ name: 'test', model: 'first-4' }]);
+    const refusal = (embedder: object, dimension?: number) =>
+      client.collections.put('other', { dimension, embedder: { field: 'text', ...embedder } }).catch(String);
+    expect(await refusal({ url: endpoint.url })).toMatch(/url/);
+    expect(await refusal({ endpoint: endpoint.url })).toMatch(/there is no endpoint .*has test/);
+    expect(await refusal({ model: 'frist' })).toMatch(/answers 404: no model frist/);
+    expect(await refusal({}, 3)).toMatch(/gives 4 dimensions, but the collection has 3/);
+    await expect(client.collections.change('docs', { embedder: { model: 'second-4' } })).rejects.toThrow(
+      /reembed/,
+    );
+  });
+
+  test('upserts, patches, imports and searches take texts, each with its prefix', async () => {
+    const embedder = { field: 'page.text', passagePrefix: 'passage: ', queryPrefix: 'query: ' };
+    await client.collections.put('pages', { embedder });
+    const page = (id: string, text: string) => ({ id, metadata: { page: { text } } });
+    endpoint.before = ({ input }) => (input.includes('passage: too long') ? { status: 400 } : undefined);
+    const given = [
+      page('a', 'apples'),
+      page('b', 'too long'),
+      { id: 'c' },
+      { id: 'd', embedding: [1, 0, 0, 0] },
+    ];
+    expect((await client.vectors.upsert('pages', given, all)).results).toMatchObject([
+      { id: 'a', version: {} },
+      { error: { code: 'text_refused' } },
+      { error: { detail: expect.stringContaining('a text in metadata.page.text') } },
+      { id: 'd', version: {} },
+    ]);
+    await client.vectors.patch('pages', 'd', { metadata: { page: { text: 'dates' } } }, all);
+    let last: ImportReport | undefined;
+    for await (last of client.vectors.import('pages', [page('e', 'elder'), page('f', 'too long')], all));
+    expect(last).toMatchObject({ written: 1, failed: 1, done: true });
+    expect(await client.vectors.getAll('pages', ['a', 'd', 'e'])).toMatchObject(
+      ['apples', 'dates', 'elder'].map((text) => ({ embedding: first(`passage: ${text}`) })),
+    );
+    await client.vectors.upsert('pages', [{ id: 'q', embedding: first('query: fruit?') }], all);
+    expect((await client.vectors.search('pages', { text: 'fruit?', k: 1 })).matches).toMatchObject([
+      { id: 'q', distance: expect.closeTo(0) },
+    ]);
+    expect(timesSent('passage: dates')).toBe(1);
+    expect(await client.metrics()).toMatch(/^pgquorum_embedder_tokens_total\{endpoint="test".*\} [1-9]/m);
+  });
+
+  test('no transaction is open while the endpoint is asked', async () => {
+    const [ofApi, ofSql] = ['held for the API', 'held for SQL'];
+    const open = `select query from pg_stat_activity where datname = current_database()
+      and state = 'idle in transaction' and state_change < now() - interval '300 ms' and backend_xid is not null`;
+    const gate = Promise.withResolvers<void>();
+    endpoint.before = () => gate.promise;
+    const written = client.vectors.upsert('docs', [{ id: 'h1', metadata: { text: ofApi } }], {
+      timeoutMs: 60_000,
+    });
+    await cluster.query(1, insert('h2', ofSql));
+    await eventually('both texts have arrived', () => timesSent(ofApi) + timesSent(ofSql) === 2);
+    await cluster.everywhere(`select pg_sleep(0.4), count(*) from (select from docs for update nowait) r`);
+    expect((await cluster.everywhere(open)).flat()).toEqual([]);
+    gate.resolve();
+    await written;
+    await embedded(cluster, 'docs');
+  });
+
+  test('with a text search too, a text is searched by its meaning and by its words', async () => {
+    await client.collections.put('both', { embedder: { field: 'text' }, textSearch: { field: 'text' } });
+    const rows = [
+      { id: 'meaning', embedding: first('pears'), metadata: { text: 'other words' } },
+      { id: 'words', embedding: first('pears').map((one) => -one), metadata: { text: 'ripe pears' } },
+    ];
+    await client.vectors.upsert('both', rows, all);
+    const found = async (textWeight?: number) =>
+      (await client.vectors.search('both', { text: 'pears', textWeight })).matches.map(({ id }) => id);
+    expect([await found(), await found(0), await found(1)]).toEqual([
+      ['words', 'meaning'],
+      ['meaning', 'words'],
+      ['words'],
+    ]);
+  });
+});
+
+describe('rows of SQL', () => {
+  test('get their embedding once for the whole cluster, and again only when their text changes', async () => {
+    for (const place of cluster.places) await cluster.query(place, insert(`s${place}`, `from node ${place}`));
+    await embedded(cluster, 'docs');
+    await query(
+      { url: cluster.nodes[1]!.superUrl },
+      `begin; set local session_replication_role = replica;
+      ${rewrite('s0', 'changed')}; commit`,
+    );
+    await cluster.query(2, `update docs set metadata = metadata || '{"seen": true}' where id = 's1'`);
+    await embedded(cluster, 'docs');
+    expect(['from node 0', 'from node 1', 'from node 2', 'changed'].map(timesSent)).toEqual([1, 1, 1, 1]);
+    await queuesAreEmpty(cluster);
+  });
+
+  test('a text that changes while it is embedded does not get the old embedding', async () => {
+    const old = hold('the old text');
+    await cluster.query(1, insert('race', 'the old text'));
+    await old.arrived;
+    await cluster.query(1, rewrite('race', 'the new text'));
+    await cluster.caughtUp();
+    old.release();
+    await embedded(cluster, 'docs');
+  });
+
+  test('the embedding makes no write of a user lose, and leaves no conflict', async () => {
+    await cluster.query(0, insert('probe', 'shows who holds the lease'));
+    await embedded(cluster, 'docs');
+    const isOrigin = `select from pgquorum.version_docs v, pgquorum.node n
+      where v.id = 'probe' and v.origin = n.number`;
+    const holder = (await cluster.everywhere(isOrigin)).findIndex(({ length }) => length > 0);
+    const held = hold('first version');
+    await cluster.query(0, insert('lose', 'first version'));
+    await cluster.caughtUp();
+    await held.arrived;
+    // This write is earlier than the embedding, and does not see it.
+    await using user = await cluster.session((holder + 1) % 3);
+    await user.query(`begin; update docs set metadata = metadata || '{"kept": true}' where id = 'lose'`);
+    held.release();
+    const filled = `select from docs where id = 'lose' and embedding is not null`;
+    await eventually(
+      'a node has the embedding',
+      async () => (await cluster.query(holder, filled)).length > 0,
+    );
+    await user.query('commit');
+    await embedded(cluster, 'docs');
+    expect(await client.vectors.get('docs', 'lose')).toMatchObject({ metadata: { kept: true } });
+    expect(await openConflicts(cluster, 'docs')).toEqual([]);
+    expect(timesSent('first version')).toBe(1);
+  });
+
+  test('a conflict between users stays open, and the version that a user has read stays valid', async () => {
+    await cluster.query(0, insert('open', 'start'));
+    await embedded(cluster, 'docs');
+    await concurrently(cluster, rewrite('open', 'loses'), rewrite('open', 'wins'));
+    await embedded(cluster, 'docs');
+    expect(await client.vectors.get('docs', 'open', { include: 'siblings' })).toMatchObject({
+      embedding: first('wins'),
+      siblings: [{ metadata: { text: 'loses' } }],
+    });
+    const later = { id: 'later', embedding: null, metadata: { text: 'later' } };
+    const [written] = (await client.vectors.upsert('docs', [later], all)).results;
+    await embedded(cluster, 'docs');
+    const ifMatch = 'version' in written! ? written.version.text : '';
+    await client.vectors.patch('docs', 'later', { metadata: { n: 1 } }, { ifMatch });
+    await expect(
+      client.vectors.patch('docs', 'later', { metadata: { n: 2 } }, { ifMatch }),
+    ).rejects.toMatchObject({
+      code: 'version_mismatch',
+    });
+  });
+
+  test('an attached table gets embeddings for its old rows too, from a generated column', async () => {
+    await attachTable(cluster, 'paper', {
+      columns: `id int primary key, title text, body text, views int not null default 0, vec halfvec(4),
+        whole text generated always as (title || ': ' || body) stored`,
+      rows: `select n, 'title ' || n, 'body' from generate_series(1, 50) n`,
+      conflicts: { merge: 'columns', counters: ['views'] },
+    });
+    await expect(client.collections.change('paper', { embedder: { column: 'views' } })).rejects.toThrow(
+      /integer/,
+    );
+    await client.collections.change('paper', { embedder: { column: 'whole' } });
+    const paper = { text: 'whole', column: 'vec::vector' };
+    await embedded(cluster, 'paper', paper);
+    const viewed = 'update paper set views = views + 1 where id <= 2';
+    await concurrently(cluster, viewed, `update paper set body = 'new' where id = 1`, viewed);
+    await embedded(cluster, 'paper', paper);
+    const found = await client.vectors.search('paper', {
+      text: 'title 1: new',
+      k: 1,
+      fields: ['$columns.body', '$columns.views'],
+    });
+    expect(found.matches).toMatchObject([{ id: '1', columns: { body: 'new', views: 2 } }]);
+    expect([timesSent('title 2: body'), await openConflicts(cluster, 'paper')]).toEqual([1, []]);
+  });
+
+  test('health shows a text that is refused, and an endpoint that is down, which loses nothing', async () => {
+    endpoint.before = ({ input }) => (input.includes('refused') ? { status: 413 } : undefined);
+    await cluster.query(1, `${insert('bad', 'refused')}; ${insert('good', 'accepted')}`);
+    expect(JSON.stringify(await problem('embedding_failed'))).toMatch(/1 rows of docs.*bad.*answers 413/);
+    await embedded(cluster, 'docs', { where: `id <> 'bad'` });
+    endpoint.before = () => ({ status: 503 });
+    await cluster.query(2, rewrite('bad', 'shorter'));
+    await cluster.caughtUp();
+    await cluster.everywhere(`update pgquorum.embedding_queue set since = since - interval '1 minute'`);
+    expect(JSON.stringify(await problem('embedding_behind'))).toMatch(/answers 503/);
+    expect((await client.collections.get('docs')).embedding).toMatchObject(
+      Array(3).fill({ waiting: 1, failed: 0 }),
+    );
+    await expect(client.vectors.search('docs', { text: 'x' }, { retries: 0 })).rejects.toMatchObject({
+      code: 'embedder_unavailable',
+    });
+    endpoint.before = () => undefined;
+    await embedded(cluster, 'docs');
+    await cluster.healthy();
+  });
+});
+
+test('one request moves a collection to another model', async () => {
+  const { job } = await client.collections.reembed('docs', { model: 'second-6', allowMissing: false });
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done', result: { column: 'embedding_2' } });
+  await client.vectors.upsert('docs', [{ id: 'after', metadata: { text: 'after the move' } }], all);
+  await cluster.query(1, rewrite('s2', 'by SQL after the move'));
+  await embedded(cluster, 'docs', { column: 'embedding_2', model: 'second-6' });
+  expect((await client.vectors.search('docs', { text: 'changed', k: 1 })).matches).toMatchObject([
+    { id: 's0' },
+  ]);
+  await expect(cluster.query(2, 'select embedding from docs')).rejects.toThrow(/does not exist/);
+  await queuesAreEmpty(cluster);
+});

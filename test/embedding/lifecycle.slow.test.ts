@@ -1,0 +1,213 @@
+/** Embedders with moves to another model, shards, leases, tenants, joins, migrations and backups. */
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
+import { indexedRowsMin } from '#core/schema/indexes/tail-plan.ts';
+import { EmbeddingEndpoint, vectorOf } from '#testing/embedding-endpoint.ts';
+import { eventually } from '#testing/wait.ts';
+import type { PgquorumClient } from '../../libs/client/index.ts';
+import { pgBin } from '../backup/taking.ts';
+import { jsonOfCli, runCli } from '../cli/run.ts';
+import { startCluster, type Cluster } from '../harness/cluster.ts';
+import { attachTable, openConflicts } from '../merging/tables.ts';
+import { asApp, quietly, startApplication } from '../schemas/application.ts';
+import { GrpcClient } from '../support/grpc-client.ts';
+import { embedded, queuesAreEmpty } from './rows.ts';
+
+let endpoint: EmbeddingEndpoint;
+beforeAll(async () => void (endpoint = await EmbeddingEndpoint.start()));
+afterEach(() => void (endpoint.before = () => undefined));
+afterAll(() => endpoint[Symbol.asyncDispose]());
+
+const later = (count: number, prefix = 'k') =>
+  Array.from({ length: count }, (_, at) => ({
+    id: `${prefix}${at}`,
+    embedding: null,
+    metadata: { text: `${prefix} number ${at}` },
+  }));
+
+describe('on three nodes with two gateways', () => {
+  const target = mkdtempSync(join(tmpdir(), 'pgquorum-backups-'));
+  let cluster: Cluster;
+  let client: PgquorumClient;
+  const options = () => ({ env: { PGQUORUM_URL: cluster.gateways[0]!.url } });
+  const done = async ({ job }: { job: { id: string } }) =>
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  beforeAll(async () => {
+    const env = {
+      PGQUORUM_BACKUP_TARGET: target,
+      PGQUORUM_PG_BIN: pgBin,
+      PGQUORUM_CONSISTENCY_LEVEL: 'quorum',
+    };
+    cluster = await startCluster({ spare: 1, gateways: 2, env: { ...env, ...endpoint.env() } });
+    client = cluster.client(0, { deadlineMs: 120_000 });
+    await cluster.ready();
+  });
+  afterAll(async () => {
+    await cluster?.[Symbol.asyncDispose]();
+    rmSync(target, { recursive: true });
+  });
+
+  test('during a move to another model no write is lost, and every search finds its row by the index', async () => {
+    await jsonOfCli(['collections', 'create', 'docs', '--embed', 'text', '--model', 'first-16'], options());
+    await cluster.query(
+      0,
+      `insert into docs (id, metadata) select 'k' || n, jsonb_build_object('text', 'stable ' || n)
+       from generate_series(0, ${indexedRowsMin + 100}) n`,
+    );
+    await embedded(cluster, 'docs', { model: 'first-16' });
+    let isOver = false;
+    const last = new Map<string, string>();
+    const users = [0, 1].map(async (at) => {
+      const own = cluster.client(at, { deadlineMs: 120_000, retries: 20 });
+      for (let turn = 0; !isOver; turn++, await sleep(40)) {
+        const [id, text] = [`user-${at}-${turn % 7}`, `turn ${turn} of ${at}`];
+        const { results } = await own.vectors.upsert('docs', [{ id, metadata: { text } }]);
+        expect(results).toMatchObject([{ version: {} }]);
+        last.set(id, text);
+        const { matches } = await own.vectors.search('docs', { text: `stable ${turn}`, k: 1 });
+        expect(matches).toMatchObject([{ id: `k${turn}`, distance: expect.closeTo(0, 5) }]);
+        await cluster.query(2 - at, `update docs set metadata = $1 where id = 'k${indexedRowsMin + at}'`, [
+          { text },
+        ]);
+      }
+    });
+    const moved = runCli(['collections', 'reembed', 'docs', '--model', 'second-24'], options());
+    await Promise.race([moved, ...users]).finally(() => (isOver = true));
+    await Promise.all(users);
+    expect(await moved).toMatchObject({
+      code: 0,
+      stdout: expect.stringContaining('docs uses second-24 now'),
+    });
+    const { explain } = await client.vectors.search('docs', { text: 'stable 1', explain: true });
+    expect(explain).toMatchObject([{ quantization: expect.any(String) }]);
+    await embedded(cluster, 'docs', { column: 'embedding_2', model: 'second-24' });
+    const rows = await client.vectors.getAll('docs', [...last.keys()]);
+    expect(rows).toMatchObject([...last.values()].map((text) => ({ metadata: { text } })));
+    expect(await openConflicts(cluster, 'docs')).toEqual([]);
+    await client.collections.drop('docs');
+  });
+
+  test('a move waits for rows that would lose their vector, and can be cancelled or forced', async () => {
+    await attachTable(cluster, 'paper', {
+      columns: 'id int primary key, body text, vec vector(2)',
+      rows: `values (1, 'one', '[1,1]'), (2, null, '[2,2]')`,
+      conflicts: {},
+    });
+    const { job } = await client.collections.reembed('paper', { column: 'body' });
+    await eventually('the job says why it waits', async () =>
+      JSON.stringify(await cluster.job(job.id)).includes('would lose their embedding'),
+    );
+    await client.jobs.cancel(job.id);
+    expect(await cluster.finished(job.id)).toMatchObject({ state: 'cancelled' });
+    await eventually('the new column is gone', async () =>
+      (await cluster.everywhere('select * from paper')).flat().every((row) => !('vec_2' in row)),
+    );
+    await done(
+      await client.collections.reembed('paper', { column: 'body', into: 'better', allowMissing: true }),
+    );
+    await embedded(cluster, 'paper', { text: 'body', column: 'better' });
+    expect(await cluster.query(1, 'select vec::text from paper order by id')).toEqual([
+      { vec: '[1,1]' },
+      { vec: '[2,2]' },
+    ]);
+    await cluster.everywhere('alter table paper drop column vec');
+    await cluster.query(2, `update paper set body = 'two' where id = 2`);
+    await embedded(cluster, 'paper', { text: 'body', column: 'better' });
+    await client.collections.detach('paper');
+    await cluster.query(0, `update paper set body = 'detached'`);
+    expect(await cluster.query(0, 'select from paper where better is null')).toEqual([]);
+  });
+
+  test('shards, leased shards and tenants get their embeddings, each text once', async () => {
+    const embedder = { field: 'text' };
+    await client.collections.put('parts', { embedder, replicationFactor: 2, shards: 6 });
+    await client.collections.put('leased', {
+      embedder,
+      writes: 'leased',
+      shards: 4,
+      index: { type: 'hnsw' },
+    });
+    await client.collections.put('shared', { embedder, tenant: { field: 'owner' } });
+    const acme = cluster.client(0, { tenant: 'acme' });
+    const before = endpoint.texts.length;
+    await client.vectors.upsert('parts', later(40, 'part'));
+    await client.vectors.upsert('leased', later(20, 'leased'), { timeoutMs: 60_000 });
+    await acme.vectors.upsert('shared', later(5, 'acme'));
+    for (const name of ['parts', 'leased', 'shared']) await embedded(cluster, name);
+    expect(endpoint.texts.length - before).toBe(65);
+    expect((await acme.vectors.search('shared', { text: 'acme number 3', k: 1 })).matches).toMatchObject([
+      { id: 'acme3' },
+    ]);
+    expect(await acme.collections.get('shared')).not.toHaveProperty('embedding');
+    await done(await client.collections.reembed('leased', { model: 'second-6' }));
+    await embedded(cluster, 'leased', { column: 'embedding_2', model: 'second-6' });
+    const hnsw = `select from pg_indexes where tablename = 'leased' and indexdef ~ 'hnsw .embedding_2'`;
+    expect(await cluster.everywhere(hnsw)).toEqual([[{}], [{}], [{}]]);
+  });
+
+  test('gRPC and transactions take texts too', async () => {
+    using grpc = new GrpcClient(cluster.gateway.gateway.grpcPort);
+    const vectors = [{ id: 'g', metadataJson: '{"text": "by gRPC"}' }];
+    await grpc.call('Vectors', 'Upsert', { collection: 'parts', vectors, options: { consistency: 'all' } });
+    expect(await client.vectors.get('parts', 'g')).toMatchObject({
+      embedding: vectorOf('by gRPC', 'first-4'),
+    });
+    expect(
+      await grpc.call('Vectors', 'Search', { collection: 'parts', text: 'by gRPC', k: 1 }),
+    ).toMatchObject({
+      matches: [{ id: 'g' }],
+    });
+    await client.transaction(async (transaction) => {
+      await transaction.upsert('parts', [{ id: 't', metadata: { text: 'in a transaction' } }]);
+      await transaction.patch('parts', 'g', { metadata: { text: 'patched in a transaction' } });
+    });
+    await embedded(cluster, 'parts');
+  });
+
+  test('rows that wait get their embedding after a restore, and after a node has joined', async () => {
+    endpoint.before = () => ({ status: 503 });
+    await client.vectors.upsert('parts', later(10, 'waiting'));
+    await client.vectors.upsert('leased', later(10, 'waiting'), { timeoutMs: 60_000 });
+    await cluster.caughtUp();
+    await done(await client.backups.create({}));
+    for (const name of ['parts', 'leased']) await client.collections.drop(name);
+    await done(await client.backups.restore({ collections: ['parts', 'leased'] }));
+    await done(await client.replication.resize({ add: [cluster.address(3)] }));
+    cluster.places = [0, 1, 2, 3];
+    await cluster.ready();
+    endpoint.before = () => undefined;
+    await cluster.query(3, `update shared set metadata = metadata || '{"text": "on the new node"}'`);
+    for (const name of ['parts', 'shared']) await embedded(cluster, name);
+    await embedded(cluster, 'leased', { column: 'embedding_2', model: 'second-6' });
+    await queuesAreEmpty(cluster);
+  });
+});
+
+test('the table of an application keeps its embedder through migrations, and on a node that joins', async () => {
+  await using cluster = await startApplication({ spare: 1, env: endpoint.env() });
+  const migrate = (sql: string) => quietly(cluster, () => asApp(cluster, 0, sql));
+  const note = { text: 'body' };
+  await asApp(cluster, 0, 'create table note (id int primary key, body text, embedding vector(4))');
+  await eventually('the table is a collection', () =>
+    cluster.client().collections.change('note', { embedder: { column: 'body' } }),
+  );
+  await asApp(cluster, 1, `insert into note select n, 'note ' || n from generate_series(1, 20) n`);
+  await embedded(cluster, 'note', note);
+  await migrate(`alter table note add column title text; update note set body = body || '!' where id < 5`);
+  await embedded(cluster, 'note', note);
+  const { job } = await cluster.client().replication.resize({ add: [cluster.address(3)] });
+  expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
+  cluster.places = [0, 1, 2, 3];
+  await cluster.ready();
+  await asApp(cluster, 3, `update note set body = 'from the new node' where id = 7`);
+  await embedded(cluster, 'note', note);
+  const moved = await cluster.client().collections.reembed('note', { model: 'second-6' });
+  expect(await cluster.finished(moved.job.id)).toMatchObject({ state: 'done' });
+  await migrate('alter table note drop column embedding');
+  await asApp(cluster, 2, `insert into note (id, body) values (21, 'after the move')`);
+  await embedded(cluster, 'note', { ...note, column: 'embedding_2', model: 'second-6' });
+  await cluster.healthy();
+});
