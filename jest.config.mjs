@@ -33,5 +33,10 @@ export default {
   coverageReporters: ['text-summary', 'html', 'lcovonly'],
   testPathIgnorePatterns: ['/node_modules/', '/dist/'],
   // A cluster's data folder is large, and has files that end in .snap.
-  modulePathIgnorePatterns: ['<rootDir>/dist/', '<rootDir>/.pgquorum/', '<rootDir>/.cache/'],
+  modulePathIgnorePatterns: [
+    '<rootDir>/dist/',
+    '<rootDir>/.pgquorum/',
+    '<rootDir>/.cache/',
+    '<rootDir>/clients/',
+  ],
 };

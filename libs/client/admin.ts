@@ -7,9 +7,9 @@ import {
   ReplicationCalls,
   routes,
 } from './calls.ts';
-import { sentEmbedding } from './embedding.ts';
+import { withEmbedding } from './embedding.ts';
 import { localError, PgquorumError } from './error.ts';
-import { pause, requestTo, type CallOptions, type Request, pauseMs } from './transport.ts';
+import { pause, requestTo, type CallOptions, type Request, pauseMs, anyOf } from './transport.ts';
 import type {
   Conflict,
   ConflictQuery,
@@ -89,10 +89,7 @@ export class Conflicts extends ConflictsCalls {
   }
 
   resolve(id: string, resolution: Resolution = {}, options: SettleOptions = {}): Promise<ResolvedConflict> {
-    const { embedding } = resolution;
-    const body =
-      embedding === undefined ? resolution : { ...resolution, embedding: sentEmbedding(embedding) };
-    const request = requestTo(routes.resolveConflict, { id }, { body });
+    const request = requestTo(routes.resolveConflict, { id }, { body: withEmbedding(resolution) });
     return this.transport.json(decisionOptions(request, options), options);
   }
 }
@@ -218,7 +215,7 @@ export class Jobs extends JobsCalls {
   ): Promise<Job> {
     const id = typeof started === 'string' ? started : started.job.id;
     const over = AbortSignal.timeout(deadlineMs);
-    const signal = options.signal === undefined ? over : AbortSignal.any([over, options.signal]);
+    const signal = anyOf(over, options.signal);
     for (let polls = 0; ; polls++) {
       const job = await this.get(id, options);
       onProgress?.(job);

@@ -26,9 +26,9 @@ function base64(floats: Float32Array): string {
   return btoa(text);
 }
 
-/** Converts an embedding to the form that the gateway accepts. */
-export const sentEmbedding = (embedding: EmbeddingInput | null): unknown =>
-  embedding instanceof Float32Array ? { base64: base64(embedding) } : embedding;
+/** Converts the embedding of an item to the form that the gateway accepts. */
+export const withEmbedding = <T extends { readonly embedding?: EmbeddingInput | null }>(item: T): object =>
+  item.embedding instanceof Float32Array ? { ...item, embedding: { base64: base64(item.embedding) } } : item;
 
 /** Converts an embedding to the form that the caller asked for. */
 export const givenEmbedding = (embedding: unknown, float32: boolean): unknown =>

@@ -1,6 +1,6 @@
 /**
- * The client: `import { PgquorumClient } from 'pgquorum/client'`. It runs in Node.js and in browsers. It only needs
- * `fetch`, and no code of the server.
+ * The client, which is the package `@pgquorum/client` (clients/typescript), and also `pgquorum/client`. It runs in
+ * Node.js, browsers and edge runtimes. It only needs `fetch`, and no code of the server.
  */
 export {
   PgquorumClient,

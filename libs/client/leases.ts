@@ -1,4 +1,5 @@
 /** Methods for leases. Calls return their outcome as a value: granted, held, released, lost. */
+/// <reference lib="esnext.disposable" preserve="true" />
 import { LeasesCalls, routes } from './calls.ts';
 import { localError, PgquorumError } from './error.ts';
 import { pages, waiting } from './admin.ts';

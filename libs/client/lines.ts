@@ -5,14 +5,25 @@
  * neither duplicate nor lose items, and imports also work in browsers. An interrupted export continues after the last
  * row that it returned.
  */
-import { givenFloats, sentEmbedding, type Embedding } from './embedding.ts';
+import { givenFloats, withEmbedding, type Embedding } from './embedding.ts';
 import { answeredError, localError, PgquorumError } from './error.ts';
-import { isTransient, jsonText, pause, pauseMs, type CallOptions, type Transport } from './transport.ts';
+import {
+  isTransient,
+  jsonText,
+  pause,
+  pauseMs,
+  type CallOptions,
+  type Transport,
+  anyOf,
+  linesOf,
+} from './transport.ts';
 import type { ExportedVector, ExportEnd, ImportItem, ImportReport } from './types.ts';
 
 const partLinesMax = 4000;
 const partCharactersMax = 8 * 1024 * 1024;
-/** For one part with all its retries. The database may have to build an index meanwhile. */
+/** A browser shows no answer until it has sent the whole part, and the gateway reads texts only as it embeds them. */
+const weightOfTexts = 4;
+/** For one part with all its retries, since its last progress. The database may have to build an index meanwhile. */
 const partDeadlineMs = 300_000;
 
 interface Part {
@@ -42,9 +53,9 @@ async function* partsOf(
       passed += 1;
       continue;
     }
-    const line = `${jsonText({ ...item, embedding: sentEmbedding(item.embedding) })}\n`;
+    const line = `${jsonText(withEmbedding(item))}\n`;
     lines.push(line);
-    characters += line.length;
+    characters += line.length * (item.embedding === undefined ? weightOfTexts : 1);
     if (lines.length === partLinesMax || characters >= partCharactersMax) yield take();
   }
   if (lines.length > 0) yield take();
@@ -59,12 +70,13 @@ export interface ImportRequest {
   readonly from: number;
   /** The value of the header `Lease`. */
   readonly lease: string | undefined;
+  readonly onProgress: ((items: number) => void) | undefined;
 }
 
 export async function* importItems(
   transport: Transport,
   items: Iterable<ImportItem> | AsyncIterable<ImportItem>,
-  { path, query, key, retry, from, lease }: ImportRequest,
+  { path, query, key, retry, from, lease, onProgress }: ImportRequest,
   options: CallOptions,
 ): AsyncGenerator<ImportReport, void> {
   const startedAt = performance.now();
@@ -89,6 +101,7 @@ export async function* importItems(
         headers: { 'idempotency-key': `${key}/${before}`, 'idempotency-retry': retry, lease },
         repeatable: true,
         failure: failureOf,
+        onLine: progressOf((done) => onProgress?.(before + done)),
       },
       { ...options, deadlineMs: options.deadlineMs ?? partDeadlineMs },
     );
@@ -113,6 +126,17 @@ export async function* importItems(
   // written before it.
   if (parts > 1 || from > 0) token = (await send('', line)).at(-1)!.token;
   yield report(true, undefined);
+}
+
+/** Reads the reports of a part. Texts count when they are embedded, because that takes most of the time. */
+function progressOf(onProgress: (done: number) => void): (report: string) => boolean {
+  let reached = 0;
+  return (report) => {
+    const { line, embedded = 0 } = JSON.parse(report) as ImportReport;
+    const isFurther = Math.max(line, embedded) > reached;
+    if (isFurther) onProgress((reached = Math.max(line, embedded)));
+    return isFurther;
+  };
 }
 
 const parseLines = <T>(text: string): T[] =>
@@ -159,7 +183,7 @@ export async function* exportRows<Shown>(
   let { after } = request;
   for (let failures = 0; ; failures += 1) {
     const end = new AbortController();
-    const either = signal === undefined ? end.signal : AbortSignal.any([signal, end.signal]);
+    const either = anyOf(signal, end.signal);
     try {
       const query = { after, include, filter, token, embedding: float32 ? 'base64' : undefined };
       const response = await transport.open({ method: 'GET', path, query, repeatable: true }, either);
@@ -181,18 +205,5 @@ export async function* exportRows<Shown>(
       end.abort();
     }
     await pause(pauseMs(failures), signal ?? new AbortController().signal);
-  }
-}
-
-/** Returns complete lines only. Text after the last newline was cut off by a broken connection. */
-async function* linesOf(body: ReadableStream<Uint8Array<ArrayBuffer>>): AsyncGenerator<string, void> {
-  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = '';
-  for (;;) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    const lines = (rest + value).split('\n');
-    rest = lines.pop()!;
-    yield* lines;
   }
 }

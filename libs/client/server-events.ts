@@ -3,7 +3,7 @@
  * that it returned.
  */
 import { PgquorumError } from './error.ts';
-import { isTransient, pause, pauseMs, type Transport } from './transport.ts';
+import { isTransient, pause, pauseMs, type Transport, anyOf } from './transport.ts';
 
 export interface StreamOptions {
   /** Ends the stream when it aborts. */
@@ -37,7 +37,7 @@ export async function* serverEvents(
   const isOver = (): boolean => signal?.aborted === true;
   for (let failures = 0; !isOver();) {
     const end = new AbortController();
-    const either = signal === undefined ? end.signal : AbortSignal.any([signal, end.signal]);
+    const either = anyOf(signal, end.signal);
     try {
       const headers = { accept: 'text/event-stream', 'last-event-id': last };
       const response = await transport.open(

@@ -1,6 +1,6 @@
 /** Methods for transactions: one for each route, and one that runs a function. */
 import { routes, TransactionsCalls } from './calls.ts';
-import { givenEmbedding } from './embedding.ts';
+import { givenEmbedding, withEmbedding } from './embedding.ts';
 import { PgquorumError } from './error.ts';
 import {
   repeatRun,
@@ -21,13 +21,7 @@ import type {
   TransactionResults,
   TransactionVector,
 } from './types.ts';
-import {
-  checkSentUnchanged,
-  leaseHeader,
-  withEmbedding,
-  type SearchOptions,
-  type WriteOptions,
-} from './vectors.ts';
+import { checkSentUnchanged, leaseHeader, type SearchOptions, type WriteOptions } from './vectors.ts';
 
 export type CommitOptions = Omit<WriteOptions, 'coordinator'>;
 /** `deadlineMs` applies to each attempt. */

@@ -40,6 +40,8 @@ export interface Request {
   readonly lines?: string;
   /** Returns the error in an answer whose status was sent before the outcome was known. */
   readonly failure?: (text: string) => PgquorumError | null;
+  /** Gets each line of a successful answer when it arrives. If it returns true, the deadline begins again. */
+  readonly onLine?: (line: string) => boolean;
   /** Whether executing the request twice has the same effect as once. */
   readonly repeatable: boolean;
 }
@@ -133,8 +135,11 @@ export class Transport {
   /** For methods that retry by themselves: adds the client's own limit of retries, and its signal. */
   withDefaults<T extends CallOptions>(options: T): T {
     const { retries, signal } = this.#options;
-    const signals = [signal, options.signal].filter((one) => one !== undefined);
-    return { retries, ...options, ...(signal === undefined ? {} : { signal: AbortSignal.any(signals) }) };
+    return {
+      retries,
+      ...options,
+      ...(signal === undefined ? {} : { signal: anyOf(signal, options.signal) }),
+    };
   }
 
   parse(text: string): unknown {
@@ -159,26 +164,35 @@ export class Transport {
 
   async #send(request: Request, options: CallOptions): Promise<string> {
     const { deadlineMs, retries, signal: own } = { ...this.#options, ...options };
-    const deadline = AbortSignal.timeout(deadlineMs ?? deadlineMsDefault);
-    const signals = [deadline, this.#options.signal, own].filter((one) => one !== undefined);
-    const signal = AbortSignal.any(signals);
+    const deadline = new Deadline(deadlineMs ?? deadlineMsDefault);
+    const signal = anyOf(deadline.signal, this.#options.signal, own);
     let last: PgquorumError | undefined;
-    for (let attempt = 0; ; attempt++) {
-      const outcome = await this.#once(attempt === 0 ? request : markedAsRetry(request), signal);
-      if ('text' in outcome) return outcome.text;
-      // Keeps the last error of the gateway. It says more than a later retry that ended because the deadline passed.
-      if (last === undefined || outcome.error.status !== 0) last = outcome.error;
-      throwIfOver(signal, deadline, last);
-      if (attempt >= (retries ?? retriesDefault) || !mayRepeat(request, outcome.error)) throw outcome.error;
-      await pause(Math.max(pauseMs(attempt), outcome.retryAfterMs), signal);
-      throwIfOver(signal, deadline, last);
+    try {
+      for (let attempt = 0; ; attempt++) {
+        const outcome = await this.#once(attempt === 0 ? request : markedAsRetry(request), signal, deadline);
+        if ('text' in outcome) return outcome.text;
+        // Keeps the last error of the gateway. It says more than a later retry that ended because the deadline passed.
+        if (last === undefined || outcome.error.status !== 0) last = outcome.error;
+        throwIfOver(signal, deadline.signal, last);
+        if (attempt >= (retries ?? retriesDefault) || !mayRepeat(request, outcome.error)) throw outcome.error;
+        await pause(Math.max(pauseMs(attempt), outcome.retryAfterMs), signal);
+        throwIfOver(signal, deadline.signal, last);
+      }
+    } finally {
+      deadline.end();
     }
   }
 
-  async #once(request: Request, signal: AbortSignal): Promise<Outcome> {
+  async #once(request: Request, signal: AbortSignal, deadline: Deadline): Promise<Outcome> {
     try {
       const response = await this.#attempt(request, signal);
-      const text = await response.text();
+      let text = '';
+      if (request.onLine === undefined || !response.ok) text = await response.text();
+      else
+        for await (const line of linesOf(response.body!)) {
+          text += `${line}\n`;
+          if (request.onLine(line)) deadline.restart();
+        }
       if (response.ok) {
         const error = request.failure?.(text) ?? null;
         return error === null ? { text } : { error, retryAfterMs: 0 };
@@ -216,6 +230,53 @@ export class Transport {
       ...(body === undefined ? {} : { body: jsonText(body) }),
       ...(lines === undefined ? {} : { body: lines }),
     });
+  }
+}
+
+class Deadline {
+  readonly #over = new AbortController();
+  readonly signal = this.#over.signal;
+  readonly #ms: number;
+  #timer: ReturnType<typeof setTimeout> | undefined;
+
+  constructor(ms: number) {
+    // A timer with a longer time would fire at once.
+    this.#ms = Math.min(ms, 2 ** 31 - 1);
+    this.restart();
+  }
+
+  restart(): void {
+    this.end();
+    this.#timer = setTimeout(() => this.#over.abort(), this.#ms);
+  }
+
+  end(): void {
+    clearTimeout(this.#timer);
+  }
+}
+
+/** Aborts when one of the signals does. Some edge runtimes have no `AbortSignal.any`. */
+export function anyOf(...given: readonly (AbortSignal | undefined)[]): AbortSignal {
+  const signals = given.filter((one) => one !== undefined);
+  if (signals.length === 1) return signals[0]!;
+  if (typeof AbortSignal.any === 'function') return AbortSignal.any(signals);
+  const all = new AbortController();
+  for (const one of signals)
+    if (one.aborted) all.abort(one.reason);
+    else one.addEventListener('abort', () => all.abort(one.reason), { once: true });
+  return all.signal;
+}
+
+/** Returns complete lines only. Text after the last newline was cut off by a broken connection. */
+export async function* linesOf(body: ReadableStream<Uint8Array<ArrayBuffer>>): AsyncGenerator<string, void> {
+  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = '';
+  for (;;) {
+    const { done, value } = await reader.read();
+    if (done) return;
+    const lines = (rest + value).split('\n');
+    rest = lines.pop()!;
+    yield* lines;
   }
 }
 

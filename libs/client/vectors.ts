@@ -1,6 +1,6 @@
 /** Methods for collections, vectors and search. */
 import { CollectionsCalls, routes } from './calls.ts';
-import { givenEmbedding, sentEmbedding, type EmbeddingInput } from './embedding.ts';
+import { givenEmbedding, withEmbedding } from './embedding.ts';
 import { invalidRequest } from './error.ts';
 import { exportRows, importItems, type ExportRequest } from './lines.ts';
 import {
@@ -22,6 +22,8 @@ import type {
   CountRequest,
   DetachRequest,
   ExportedVector,
+  Facets,
+  FacetsRequest,
   FailedItem,
   FailedSearch,
   ImportItem,
@@ -78,6 +80,8 @@ const retryHeader = ({ idempotencyKey, isRetry }: WriteOptions): string | undefi
 export interface ImportOptions extends WriteOptions {
   /** Skips this number of items. To continue an interrupted import, pass the `line` of its last report. */
   readonly from?: number;
+  /** Called about once a second with the number of items that are done, also between two reports. */
+  readonly onProgress?: (items: number) => void;
 }
 /** The rows that pass `filter`. A filter that is missing or empty needs `all: true`. */
 export type ChosenRows = Omit<PatchWhereRequest, 'metadata'>;
@@ -90,9 +94,6 @@ export interface ExportOptions extends Pick<ListRequest, 'filter'> {
   readonly token?: string;
   readonly signal?: AbortSignal;
 }
-
-export const withEmbedding = <T extends { readonly embedding?: EmbeddingInput | null }>(item: T): object =>
-  item.embedding === undefined ? item : { ...item, embedding: sentEmbedding(item.embedding) };
 
 const detachDeadlineMs = 120_000;
 
@@ -250,6 +251,14 @@ export class Vectors extends Calls {
     );
   }
 
+  /** Counts the rows that pass a filter by the values of their fields. */
+  facets(collection: string, body: FacetsRequest, options?: SearchOptions): Promise<Facets> {
+    return this.transport.json(
+      requestTo(routes.countFacets, { collection }, { body, query: { timeoutMs: options?.timeoutMs } }),
+      options,
+    );
+  }
+
   async get(collection: string, id: Id, options?: GetOptions): Promise<StoredVector> {
     return this.#shown(
       await this.transport.json<StoredVector>(
@@ -324,6 +333,7 @@ export class Vectors extends Calls {
         retry: from > 0 ? 'true' : retryHeader(options),
         from,
         lease: leaseHeader(options.lease),
+        onProgress: options.onProgress,
       },
       options,
     );

@@ -31,7 +31,7 @@ export async function print(
 ): Promise<string[]> {
   // In the folder of the package, so that it can import the package by its name.
   const file = join(root, `.example-${process.pid}.mjs`);
-  await writeFile(file, code);
+  await writeFile(file, code.replace("'@pgquorum/client'", "'pgquorum/client'"));
   try {
     const { stdout } = await promisify(execFile)(process.execPath, [file], {
       cwd: root,

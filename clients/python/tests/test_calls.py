@@ -6,6 +6,7 @@ import math
 import multiprocessing
 import pickle
 import time
+import uuid
 
 import numpy as np
 import pytest
@@ -55,6 +56,20 @@ def test_none_removes_an_embedding_and_a_missing_argument_keeps_it(client, docs)
     assert client.vectors.get(docs, "a")["embedding"].tolist() == [1, 2]
     client.vectors.patch(docs, "a", embedding=None)
     assert client.vectors.get(docs, "a")["embedding"] is None
+
+
+def test_a_uuid_counts_as_its_text_wherever_an_id_is_given(client, docs):
+    a, b, c = (uuid.uuid4() for _ in range(3))
+    client.vectors.upsert(docs, [{"id": a, "embedding": [1, 2], "metadata": {"owner": c}}], consistency="all")
+    client.vectors.upload(docs, [b, c], [[2, 1], [2, 2]], consistency="all")
+    client.vectors.patch(docs, b, metadata={"owner": c}, consistency="all")
+    assert client.vectors.get(docs, a)["id"] == str(a)
+    assert client.vectors.search(docs, id=a, filter={"owner": c})["matches"][-1]["id"] == str(b)
+    assert client.vectors.facets(docs, ["owner"])[0]["values"] == [{"value": str(c), "count": 2}]
+    with client.transaction() as transaction:
+        assert transaction.get(docs, c) is not None
+        transaction.delete(docs, c)
+    assert client.vectors.delete_all(docs, [a, b])["count"] == 2
 
 
 def test_all_reads_every_page(client, docs, proxy):

@@ -67,6 +67,8 @@ def _plain(value: Any) -> Any:
         return value.tolist()
     if isinstance(value, Mapping):
         return dict(value)
+    if isinstance(value, uuid.UUID):
+        return str(value)
     raise TypeError(f"it has a value of the type {type(value).__name__}")
 
 

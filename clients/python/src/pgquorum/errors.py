@@ -294,6 +294,30 @@ class ResolverMissing(PgquorumError):
     code = "resolver_missing"
 
 
+class EmbedderMisfit(PgquorumError):
+    """The embedder does not fit the settings, its endpoint or the collection. Check the address and the key in
+    PGQUORUM_EMBEDDERS, and the name and the dimension of the model.
+    """
+
+    code = "embedder_misfit"
+
+
+class EmbedderUnavailable(PgquorumError):
+    """The endpoint that embeds texts does not answer in time. Try again. A row that is written with `"embedding":
+    null` gets its embedding when the endpoint is back.
+    """
+
+    code = "embedder_unavailable"
+
+
+class TextRefused(PgquorumError):
+    """The endpoint refuses to embed this text. The text is probably longer than the model allows. Split it into
+    several rows.
+    """
+
+    code = "text_refused"
+
+
 class ModelsNotExtended(PgquorumError):
     """Models can only be added at the end of the list. Send the old list, with the new models after it."""
 

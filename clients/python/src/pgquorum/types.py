@@ -6,9 +6,14 @@ Answers may have more fields than listed here, and callers without `topology:rea
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, NotRequired, TypeAlias, TypedDict, final
+from uuid import UUID
 
 from ._embeddings import Embedding as Embedding
 from ._embeddings import EmbeddingInput as EmbeddingInput
+
+Id: TypeAlias = str | int | UUID
+"""The id of a row. An integer or a UUID counts as its text. Answers always have the text."""
+
 
 Metric: TypeAlias = Literal["cosine", "l2", "inner-product", "l1", "hamming", "jaccard"]
 
@@ -76,6 +81,34 @@ class CollectionDefinitionTextSearch2(TypedDict):
 
 
 @final
+class Embedder(TypedDict):
+    endpoint: str
+    model: str
+    field: NotRequired[str]
+    column: NotRequired[str]
+    passagePrefix: NotRequired[str]
+    queryPrefix: NotRequired[str]
+    dimensions: NotRequired[int]
+
+
+@final
+class NextEmbedder(TypedDict):
+    """The model to which the collection is moving."""
+
+    endpoint: str
+    model: str
+    field: NotRequired[str]
+    column: NotRequired[str]
+    passagePrefix: NotRequired[str]
+    queryPrefix: NotRequired[str]
+    dimensions: NotRequired[int]
+    into: str
+    """The column that it fills."""
+    dimension: int
+    isFilled: NotRequired[Literal[True]]
+
+
+@final
 class CollectionDefinitionTenant(TypedDict):
     field: str
 
@@ -112,6 +145,10 @@ class CollectionDefinition(TypedDict):
     metadataIndex: NotRequired[Literal[True]]
     rangeFields: NotRequired[Sequence[str]]
     textSearch: NotRequired[CollectionDefinitionTextSearch | CollectionDefinitionTextSearch2]
+    embedder: NotRequired[Embedder]
+    nextEmbedder: NotRequired[NextEmbedder]
+    embeddingColumn: NotRequired[str]
+    """The column of the vectors, after a move to another model."""
     tenant: NotRequired[CollectionDefinitionTenant | CollectionDefinitionTenant2]
     attached: NotRequired[CollectionDefinitionAttached]
 
@@ -175,6 +212,23 @@ class VectorIndexState(TypedDict):
 
 
 @final
+class EmbeddingState(TypedDict):
+    node: str
+    waiting: int
+    """The rows that wait for their embedding. At most 100,000 are counted."""
+    waitsMs: int
+    """How long the oldest of them has waited."""
+    failed: int
+    """The rows whose text the endpoint refuses. They are tried again now and then."""
+    failedKey: str | None
+    """One of these rows."""
+    error: str | None
+    """Why that row has failed."""
+    problem: str | None
+    """Why the last attempt to embed rows of this node has failed."""
+
+
+@final
 class MeasuredCollection(TypedDict):
     name: str
     definition: CollectionDefinition
@@ -186,6 +240,8 @@ class MeasuredCollection(TypedDict):
     """A tenant gets 0."""
     vectorIndex: NotRequired[Sequence[VectorIndexState]]
     """The index `async` on each node that answers. Absent with other indexes, and for tenants."""
+    embedding: NotRequired[Sequence[EmbeddingState]]
+    """What each node that answers has left to embed. Absent without an embedder, and for tenants."""
 
 
 @final
@@ -251,8 +307,29 @@ class TenantRequest(TypedDict):
 
 
 @final
+class EmbedderRequest(TypedDict):
+    """Makes the embeddings from a text of each row, and from the text of a search."""
+
+    endpoint: NotRequired[str]
+    """A name in PGQUORUM_EMBEDDERS. Default: the only one."""
+    model: NotRequired[str]
+    """Default: the model that the settings name for the endpoint."""
+    field: NotRequired[str]
+    """The field of the metadata that has the text."""
+    column: NotRequired[str]
+    """Instead of `field`: the column that has the text."""
+    passagePrefix: NotRequired[str]
+    """Is put before the text of a row, as some models need."""
+    queryPrefix: NotRequired[str]
+    """Is put before the text of a search."""
+    dimensions: NotRequired[int]
+    """Asks the endpoint for shortened vectors."""
+
+
+@final
 class CollectionRequest(TypedDict):
-    dimension: int
+    dimension: NotRequired[int]
+    """Required, unless there is an embedder. Its model then gives the dimension."""
     metric: NotRequired[Metric]
     vectorType: NotRequired[VectorType]
     shards: NotRequired[int]
@@ -278,6 +355,7 @@ class CollectionRequest(TypedDict):
     """Fields of the metadata that get an index for ranges."""
     textSearch: NotRequired[TextSearchRequest]
     tenant: NotRequired[TenantRequest]
+    embedder: NotRequired[EmbedderRequest]
 
 
 @final
@@ -296,6 +374,8 @@ class CollectionChange(TypedDict):
     """Replaces the fields that have an index for ranges."""
     textSearch: NotRequired[TextSearchRequest | None]
     """Null removes the text search."""
+    embedder: NotRequired[EmbedderRequest | None]
+    """Rows without an embedding then get one. Null removes the embedder. Another model needs `reembed`."""
     writes: NotRequired[Literal["any", "leased"]]
     """`leased`: each shard has one node that writes it."""
     coordinator: NotRequired[Literal["nearest", "primary"]]
@@ -333,6 +413,46 @@ class ChangedCollection(TypedDict):
     createdAt: str
     job: NotRequired[ChangedCollectionJob]
     """The job that builds the indexes, if the change needs any."""
+
+
+@final
+class ReembedRequest(TypedDict):
+    endpoint: NotRequired[str]
+    """A name in PGQUORUM_EMBEDDERS. Default: the only one."""
+    model: NotRequired[str]
+    """Default: the model that the settings name for the endpoint."""
+    field: NotRequired[str]
+    """The field of the metadata that has the text."""
+    column: NotRequired[str]
+    """Instead of `field`: the column that has the text."""
+    passagePrefix: NotRequired[str]
+    """Is put before the text of a row, as some models need."""
+    queryPrefix: NotRequired[str]
+    """Is put before the text of a search."""
+    dimensions: NotRequired[int]
+    """Asks the endpoint for shortened vectors."""
+    into: NotRequired[str]
+    """For an attached table: the new column. Default: the present name with the next number."""
+    allowMissing: NotRequired[bool]
+    """Switches even if rows lose their embedding by that."""
+
+
+@final
+class StartedJob(TypedDict):
+    job: ChangedCollectionJob
+
+
+@final
+class EmbedderEndpoint(TypedDict):
+    name: str
+    model: NotRequired[str]
+    """Its default model."""
+
+
+@final
+class EmbedderEndpointPage(TypedDict):
+    items: Sequence[EmbedderEndpoint]
+    nextCursor: NotRequired[str]
 
 
 @final
@@ -418,11 +538,6 @@ class DetachRequest(TypedDict):
     """How long to wait for changes that are on their way. Default: 20000."""
     force: NotRequired[bool]
     """Detaches after that wait even if the nodes differ. Each node keeps the rows that it has."""
-
-
-@final
-class StartedJob(TypedDict):
-    job: ChangedCollectionJob
 
 
 SchemaRequest = TypedDict(
@@ -546,8 +661,9 @@ Metadata: TypeAlias = Mapping[str, Any]
 
 @final
 class VectorItem(TypedDict):
-    id: str | int
-    embedding: EmbeddingInput | None
+    id: Id
+    embedding: NotRequired[EmbeddingInput | None]
+    """Leave it out if the collection has an embedder, which makes it from the text in the metadata."""
     metadata: NotRequired[Metadata]
     model: NotRequired[str]
 
@@ -594,14 +710,15 @@ class ItemProblem(TypedDict):
         "restore_incomplete", "restore_refused", "table_exists", "collection_attached", "not_attached",
         "table_changed", "rows_differ", "conflicts_open", "attach_refused", "attach_incomplete", "detach_refused",
         "schema_change_refused", "pg_upgrade_refused", "uninstall_refused", "uninstalled", "table_busy",
-        "resolver_missing", "models_not_extended", "crdt_field_fixed", "dimension_not_indexable", "not_supported",
-        "node_not_found", "node_exists", "node_reachable", "node_answers", "node_removed", "discovery_failed",
-        "last_node", "rebalance_running", "membership_busy", "too_few_slots", "vector_not_found", "invalid_vector",
-        "dimension_mismatch", "invalid_key", "invalid_metadata", "duplicate_key", "consistency_not_met",
-        "invalid_token", "not_yet_visible", "constraint_violated", "version_mismatch", "idempotency_key_reused",
-        "model_unknown", "model_required", "model_outdated", "crdt_unknown_field", "crdt_wrong_operation",
-        "crdt_bad_value", "crdt_overflow", "shard_elsewhere", "version_missing", "dead_letter_not_found",
-        "replay_failed", "clash_not_found", "clash_not_resolvable", "conflict_not_found", "position_expired",
+        "resolver_missing", "embedder_misfit", "embedder_unavailable", "text_refused", "models_not_extended",
+        "crdt_field_fixed", "dimension_not_indexable", "not_supported", "node_not_found", "node_exists",
+        "node_reachable", "node_answers", "node_removed", "discovery_failed", "last_node", "rebalance_running",
+        "membership_busy", "too_few_slots", "vector_not_found", "invalid_vector", "dimension_mismatch",
+        "invalid_key", "invalid_metadata", "duplicate_key", "consistency_not_met", "invalid_token",
+        "not_yet_visible", "constraint_violated", "version_mismatch", "idempotency_key_reused", "model_unknown",
+        "model_required", "model_outdated", "crdt_unknown_field", "crdt_wrong_operation", "crdt_bad_value",
+        "crdt_overflow", "shard_elsewhere", "version_missing", "dead_letter_not_found", "replay_failed",
+        "clash_not_found", "clash_not_resolvable", "conflict_not_found", "position_expired",
         "conflict_not_resolvable", "conflict_not_restorable", "ddl_refused", "ddl_failed", "job_not_found",
         "backup_not_found", "pg_dump_missing", "pg_dump_failed", "job_finished", "job_cancelled", "job_irrevocable",
         "job_abandoned", "lease_held", "lease_lost", "fenced", "lease_holder_unknown", "lease_ttl_too_short",
@@ -740,6 +857,8 @@ class ListRequest(TypedDict):
     """The `nextCursor` of the previous page."""
     include: NotRequired[Sequence[Literal["embedding", "metadata", "version", "crdt"]]]
     """Default: the metadata."""
+    fields: NotRequired[Sequence[str]]
+    """Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table."""
     token: NotRequired[str]
     """The token from the answer to a write. The answer then includes that write."""
 
@@ -749,6 +868,8 @@ class ListedVector(TypedDict):
     id: str
     embedding: NotRequired[Embedding | None]
     metadata: NotRequired[Any]
+    columns: NotRequired[Any]
+    """The columns that `fields` names."""
     crdt: NotRequired[Any]
     model: NotRequired[str | None]
     """With the embedding, if the collection lists models."""
@@ -774,6 +895,39 @@ class VectorCount(TypedDict):
 
 
 @final
+class FacetsRequest(TypedDict):
+    fields: Sequence[str]
+    """Named as in a filter."""
+    filter: NotRequired[Mapping[str, Any] | None]
+    limit: NotRequired[int]
+    """The most values of each field. Default: 10."""
+    token: NotRequired[str]
+    """The token from the answer to a write. The answer then includes that write."""
+
+
+@final
+class FacetValue(TypedDict):
+    value: Any
+    count: int
+
+
+@final
+class Facet(TypedDict):
+    field: str
+    values: Sequence[FacetValue]
+    """The most frequent value comes first."""
+    hasMore: bool
+    """Whether the field has further values."""
+    exact: bool
+    """False if the shards have so many values that counts may be too low."""
+
+
+@final
+class Facets(TypedDict):
+    facets: Sequence[Facet]
+
+
+@final
 class PatchWhereRequest(TypedDict):
     filter: NotRequired[Mapping[str, Any] | None]
     all: NotRequired[bool]
@@ -795,7 +949,7 @@ class SearchRequest(TypedDict):
     """Searches near an embedding, or near the vector with this id. Send one of them, or only a text."""
 
     embedding: NotRequired[EmbeddingInput]
-    id: NotRequired[str | int]
+    id: NotRequired[Id]
     k: NotRequired[int]
     offset: NotRequired[int]
     """Leaves out this many of the best matches."""
@@ -810,9 +964,13 @@ class SearchRequest(TypedDict):
     candidates: NotRequired[int]
     """How many rows a quantized index finds, to be ranked by their whole vectors. At least `k`."""
     include: NotRequired[Sequence[Literal["embedding", "metadata", "version", "crdt"]]]
+    fields: NotRequired[Sequence[str]]
+    """Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table."""
     maxDistance: NotRequired[float]
     text: NotRequired[str]
-    """Searches the text of `textSearch` for these words. With a vector, the ranks of both searches are combined."""
+    """With an embedder, searches by the meaning of this text. With `textSearch`, searches for its words. With both,
+    or with a vector, the ranks of both searches are combined.
+    """
     textMatch: NotRequired[Literal["any", "all"]]
     """Default: a row needs any word of the text. With `all`, the text may also have quotes, `or` and `-`."""
     textWeight: NotRequired[float]
@@ -840,6 +998,8 @@ class Match(TypedDict):
     """The value of the field of `groupBy`."""
     embedding: NotRequired[Embedding]
     metadata: NotRequired[Any]
+    columns: NotRequired[Any]
+    """The columns that `fields` names."""
     crdt: NotRequired[Any]
     version: NotRequired[Version | None]
 
@@ -880,8 +1040,9 @@ class SearchBatchAnswer(TypedDict):
 class ImportItem(TypedDict):
     """The rows of an export can be imported unchanged."""
 
-    id: str | int
-    embedding: EmbeddingInput | None
+    id: Id
+    embedding: NotRequired[EmbeddingInput | None]
+    """Leave it out if the collection has an embedder, which makes it from the text in the metadata."""
     metadata: NotRequired[Metadata]
     model: NotRequired[str]
     crdt: NotRequired[Mapping[str, Any]]
@@ -903,6 +1064,8 @@ class ImportReport(TypedDict):
     """Number of finished lines. To continue an interrupted import after them, pass this number as `from`."""
     written: int
     failed: int
+    embedded: NotRequired[int]
+    """The texts that were embedded, also for lines that are not finished."""
     rate: float
     """Rows per second."""
     done: bool
@@ -965,9 +1128,9 @@ class OperationFields(TypedDict):
     collection: str
     vectors: NotRequired[Sequence[VectorItem]]
     """For upsert."""
-    id: NotRequired[str | int]
+    id: NotRequired[Id]
     """For patch and check."""
-    ids: NotRequired[Sequence[str | int]]
+    ids: NotRequired[Sequence[Id]]
     """For delete and get."""
     metadata: NotRequired[Metadata]
     """A JSON merge patch."""
@@ -2192,8 +2355,9 @@ class HealthProblem(TypedDict):
         "changes_parked", "wal_over_budget", "writes_lost", "unique_clash", "rows_orphaned", "dead_letters",
         "nodes_differ", "collection_paused", "collection_behind", "shards_without_writer", "transaction_in_doubt",
         "no_schema_node", "node_closed", "table_changed", "table_inherited", "large_objects", "merge_unfit",
-        "schemas_differ", "rows_unversioned", "index_broken", "index_behind", "index_failed", "sequence_near_end",
-        "sequence_unchecked", "backup_failed", "backup_overdue", "archive_behind", "archive_broken"]
+        "schemas_differ", "rows_unversioned", "index_broken", "index_behind", "index_failed", "embedding_behind",
+        "embedding_failed", "sequence_near_end", "sequence_unchecked", "backup_failed", "backup_overdue",
+        "archive_behind", "archive_broken"]
     )
     node: NotRequired[str]
     """The node that has the problem. For an edge, the node that receives the changes."""
@@ -2274,6 +2438,24 @@ class BusyVectorIndex(TypedDict):
 
 
 @final
+class BusyEmbedding(TypedDict):
+    collection: str
+    node: str
+    waiting: int
+    """The rows that wait for their embedding. At most 100,000 are counted."""
+    waitsMs: int
+    """How long the oldest of them has waited."""
+    failed: int
+    """The rows whose text the endpoint refuses. They are tried again now and then."""
+    failedKey: str | None
+    """One of these rows."""
+    error: str | None
+    """Why that row has failed."""
+    problem: str | None
+    """Why the last attempt to embed rows of this node has failed."""
+
+
+@final
 class Upgrade(TypedDict):
     clusterVersion: int
     newestVersion: int
@@ -2300,6 +2482,8 @@ class Health(TypedDict):
     """The tables of attached schemas that are not replicated. Absent if there is none."""
     vectorIndexes: NotRequired[Sequence[BusyVectorIndex]]
     """The indexes `async` that have waiting rows, a build or a problem. Absent if there is none."""
+    embedding: NotRequired[Sequence[BusyEmbedding]]
+    """The nodes with rows that wait for their embedding, or have failed. Absent if there is none."""
     upgrade: NotRequired[Upgrade]
     """Absent unless a process knows a higher version than the cluster has."""
 

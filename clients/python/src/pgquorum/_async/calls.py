@@ -43,7 +43,7 @@ class AsyncCollectionsCalls(AsyncCalls):
     async def put(
         self,
         name: str,
-        dimension: int,
+        dimension: int | None = None,
         *,
         metric: api.Metric | None = None,
         vector_type: api.VectorType | None = None,
@@ -61,10 +61,12 @@ class AsyncCollectionsCalls(AsyncCalls):
         range_fields: Sequence[str] | None = None,
         text_search: api.TextSearchRequest | None = None,
         tenant: api.TenantRequest | None = None,
+        embedder: api.EmbedderRequest | None = None,
     ) -> api.Collection:
         """Creates a collection on every node. A node that is down gets it when it is back.
 
         Args:
+            dimension: Required, unless there is an embedder. Its model then gives the dimension.
             replication_factor: How many nodes hold each shard. Default: all.
             non_host_writes: What a node does with an SQL write to a shard that it does not hold. Default:
                 `refuse`.
@@ -100,6 +102,7 @@ class AsyncCollectionsCalls(AsyncCalls):
                 "rangeFields": range_fields,
                 "textSearch": text_search,
                 "tenant": tenant,
+                "embedder": embedder,
             },
             repeat="always",
         )
@@ -117,6 +120,7 @@ class AsyncCollectionsCalls(AsyncCalls):
         metadata_index: bool | None = None,
         range_fields: Sequence[str] | None = None,
         text_search: api.TextSearchRequest | None | Unset = UNSET,
+        embedder: api.EmbedderRequest | None | Unset = UNSET,
         writes: Literal["any", "leased"] | None = None,
         coordinator: Literal["nearest", "primary"] | None = None,
         read_only: bool | None = None,
@@ -131,6 +135,8 @@ class AsyncCollectionsCalls(AsyncCalls):
             metadata_index: An index on the metadata, for filters.
             range_fields: Replaces the fields that have an index for ranges.
             text_search: Null removes the text search.
+            embedder: Rows without an embedding then get one. Null removes the embedder. Another model needs
+                `reembed`.
             writes: `leased`: each shard has one node that writes it.
             coordinator: Where a gateway with a zone writes and reads. `primary` has fewer conflicts. Default:
                 `nearest`.
@@ -149,13 +155,68 @@ class AsyncCollectionsCalls(AsyncCalls):
                 "metadataIndex": metadata_index,
                 "rangeFields": range_fields,
                 "textSearch": text_search,
+                "embedder": embedder,
                 "writes": writes,
                 "coordinator": coordinator,
                 "readOnly": read_only,
             },
-            nullable=["textSearch"],
+            nullable=["textSearch", "embedder"],
         )
         return cast(api.ChangedCollection, await self._transport.json(request))
+
+    async def reembed(
+        self,
+        name: str,
+        *,
+        endpoint: str | None = None,
+        model: str | None = None,
+        field: str | None = None,
+        column: str | None = None,
+        passage_prefix: str | None = None,
+        query_prefix: str | None = None,
+        dimensions: int | None = None,
+        into: str | None = None,
+        allow_missing: bool | None = None,
+    ) -> api.StartedJob:
+        """Moves a collection to another model. A job embeds all rows into a new column, and then switches to it.
+
+        Args:
+            endpoint: A name in PGQUORUM_EMBEDDERS. Default: the only one.
+            model: Default: the model that the settings name for the endpoint.
+            field: The field of the metadata that has the text.
+            column: Instead of `field`: the column that has the text.
+            passage_prefix: Is put before the text of a row, as some models need.
+            query_prefix: Is put before the text of a search.
+            dimensions: Asks the endpoint for shortened vectors.
+            into: For an attached table: the new column. Default: the present name with the next number.
+            allow_missing: Switches even if rows lose their embedding by that.
+        """
+        request = Request(
+            "POST",
+            "/v1/collections/{name}/reembed",
+            params={"name": name},
+            body={
+                "endpoint": endpoint,
+                "model": model,
+                "field": field,
+                "column": column,
+                "passagePrefix": passage_prefix,
+                "queryPrefix": query_prefix,
+                "dimensions": dimensions,
+                "into": into,
+                "allowMissing": allow_missing,
+            },
+        )
+        return cast(api.StartedJob, await self._transport.json(request))
+
+    async def embedders(self) -> Sequence[api.EmbedderEndpoint]:
+        """The endpoints that the embedder of a collection can name."""
+        request = Request(
+            "GET",
+            "/v1/embedders",
+            repeat="always",
+        )
+        return cast(Sequence[api.EmbedderEndpoint], (await self._transport.json(request))["items"])
 
     async def drop(self, name: str) -> None:
         """Drops a collection with its rows."""
@@ -417,7 +478,7 @@ class AsyncVectorsCalls(AsyncCalls):
         timeout_ms: int | None = None,
         on_timeout: Literal["fail", "degrade"] | None = None,
         coordinator: Literal["primary", "nearest"] | None = None,
-        ids: Sequence[str | int] | None = None,
+        ids: Sequence[api.Id] | None = None,
         filter: Mapping[str, Any] | None | Unset = UNSET,
         all: bool | None = None,
         lease: Fence | None = None,
@@ -454,7 +515,7 @@ class AsyncVectorsCalls(AsyncCalls):
     async def get_all(
         self,
         collection: str,
-        ids: Sequence[str | int],
+        ids: Sequence[api.Id],
         *,
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
@@ -482,7 +543,7 @@ class AsyncVectorsCalls(AsyncCalls):
     async def get(
         self,
         collection: str,
-        id: str,
+        id: api.Id,
         *,
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
@@ -509,7 +570,7 @@ class AsyncVectorsCalls(AsyncCalls):
     async def patch(
         self,
         collection: str,
-        id: str,
+        id: api.Id,
         *,
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
@@ -560,7 +621,7 @@ class AsyncVectorsCalls(AsyncCalls):
     async def delete(
         self,
         collection: str,
-        id: str,
+        id: api.Id,
         *,
         consistency: api.Consistency | None = None,
         timeout_ms: int | None = None,
@@ -602,6 +663,7 @@ class AsyncVectorsCalls(AsyncCalls):
         limit: int | None = None,
         cursor: str | None = None,
         include: Sequence[Literal["embedding", "metadata", "version", "crdt"]] | None = None,
+        fields: Sequence[str] | None = None,
         token: str | None = None,
     ) -> api.VectorPage:
         """The vectors that pass a filter, in the order of their keys.
@@ -610,6 +672,8 @@ class AsyncVectorsCalls(AsyncCalls):
             timeout_ms: How long the gateway tries before it fails with timeout.
             cursor: The `nextCursor` of the previous page.
             include: Default: the metadata.
+            fields: Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached
+                table.
             token: The token from the answer to a write. The answer then includes that write.
         """
         request = Request(
@@ -617,7 +681,14 @@ class AsyncVectorsCalls(AsyncCalls):
             "/v1/collections/{collection}/vectors/list",
             params={"collection": collection},
             query={"timeoutMs": timeout_ms},
-            body={"filter": filter, "limit": limit, "cursor": cursor, "include": include, "token": token},
+            body={
+                "filter": filter,
+                "limit": limit,
+                "cursor": cursor,
+                "include": include,
+                "fields": fields,
+                "token": token,
+            },
             nullable=["filter"],
             receives=["items.embedding"],
             repeat="always",
@@ -632,6 +703,7 @@ class AsyncVectorsCalls(AsyncCalls):
         filter: Mapping[str, Any] | None | Unset = UNSET,
         limit: int | None = None,
         include: Sequence[Literal["embedding", "metadata", "version", "crdt"]] | None = None,
+        fields: Sequence[str] | None = None,
         token: str | None = None,
     ) -> AsyncIterator[api.ListedVector]:
         """The items of all pages of `list`. `limit` is the size of a page."""
@@ -644,6 +716,7 @@ class AsyncVectorsCalls(AsyncCalls):
                 limit=limit,
                 cursor=cursor,
                 include=include,
+                fields=fields,
                 token=token,
             )
             for item in page["items"]:
@@ -676,6 +749,35 @@ class AsyncVectorsCalls(AsyncCalls):
             repeat="always",
         )
         return cast(int, (await self._transport.json(request))["count"])
+
+    async def facets(
+        self,
+        collection: str,
+        fields: Sequence[str],
+        *,
+        timeout_ms: int | None = None,
+        filter: Mapping[str, Any] | None | Unset = UNSET,
+        limit: int | None = None,
+        token: str | None = None,
+    ) -> Sequence[api.Facet]:
+        """Counts the vectors that pass a filter by the values of their fields.
+
+        Args:
+            timeout_ms: How long the gateway tries before it fails with timeout.
+            fields: Named as in a filter.
+            limit: The most values of each field. Default: 10.
+            token: The token from the answer to a write. The answer then includes that write.
+        """
+        request = Request(
+            "POST",
+            "/v1/collections/{collection}/vectors/facets",
+            params={"collection": collection},
+            query={"timeoutMs": timeout_ms},
+            body={"fields": fields, "filter": filter, "limit": limit, "token": token},
+            nullable=["filter"],
+            repeat="always",
+        )
+        return cast(Sequence[api.Facet], (await self._transport.json(request))["facets"])
 
     async def patch_where(
         self,
@@ -723,7 +825,7 @@ class AsyncVectorsCalls(AsyncCalls):
         embedding: api.EmbeddingInput | None = None,
         *,
         timeout_ms: int | None = None,
-        id: str | int | None = None,
+        id: api.Id | None = None,
         k: int | None = None,
         offset: int | None = None,
         group_by: api.GroupBy | None = None,
@@ -734,6 +836,7 @@ class AsyncVectorsCalls(AsyncCalls):
         probes: int | None = None,
         candidates: int | None = None,
         include: Sequence[Literal["embedding", "metadata", "version", "crdt"]] | None = None,
+        fields: Sequence[str] | None = None,
         max_distance: float | None = None,
         text: str | None = None,
         text_match: Literal["any", "all"] | None = None,
@@ -752,8 +855,10 @@ class AsyncVectorsCalls(AsyncCalls):
             model: The model of the vector, if the collection lists models. Only its rows are searched.
             candidates: How many rows a quantized index finds, to be ranked by their whole vectors. At least
                 `k`.
-            text: Searches the text of `textSearch` for these words. With a vector, the ranks of both searches
-                are combined.
+            fields: Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached
+                table.
+            text: With an embedder, searches by the meaning of this text. With `textSearch`, searches for its
+                words. With both, or with a vector, the ranks of both searches are combined.
             text_match: Default: a row needs any word of the text. With `all`, the text may also have quotes,
                 `or` and `-`.
             text_weight: How much the text counts beside the vector. Default: 0.5.
@@ -780,6 +885,7 @@ class AsyncVectorsCalls(AsyncCalls):
                 "probes": probes,
                 "candidates": candidates,
                 "include": include,
+                "fields": fields,
                 "maxDistance": max_distance,
                 "text": text,
                 "textMatch": text_match,
@@ -848,8 +954,8 @@ class AsyncTransactionsCalls(AsyncCalls):
         *,
         timeout_ms: int | None = None,
         vectors: Sequence[api.VectorItem] | None = None,
-        id: str | int | None = None,
-        ids: Sequence[str | int] | None = None,
+        id: api.Id | None = None,
+        ids: Sequence[api.Id] | None = None,
         metadata: api.Metadata | None = None,
         embedding: api.EmbeddingInput | None | Unset = UNSET,
         model: str | None = None,
@@ -1964,7 +2070,7 @@ class AsyncLeasesCalls(AsyncCalls):
         )
         return cast(api.LeaseInfo, await self._transport.json(request))
 
-    async def renew(self, resource: str, epoch: str | int) -> api.LeaseInfo:
+    async def renew(self, resource: str, epoch: api.Id) -> api.LeaseInfo:
         """Keeps a lease for another TTL, through any gateway. If it is over, 410 `lease_lost`.
 
         Args:
@@ -1991,7 +2097,7 @@ class AsyncLeasesCalls(AsyncCalls):
         )
         await self._transport.json(request)
 
-    async def transfer(self, resource: str, epoch: str | int, to: str) -> api.LeaseInfo:
+    async def transfer(self, resource: str, epoch: api.Id, to: str) -> api.LeaseInfo:
         """Hands a lease to a holder that waits for it, ahead of the others.
 
         Args:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from time import monotonic
 from typing import Any, Self, TypeVar, Unpack
+from uuid import UUID
 
 from .. import types as api
 from .._error import is_busy, is_in_doubt
@@ -139,7 +140,7 @@ class AsyncTransaction:
     async def patch(
         self,
         collection: str,
-        id: str,
+        id: api.Id,
         *,
         metadata: api.Metadata | None = None,
         embedding: api.EmbeddingInput | None | Unset = UNSET,
@@ -151,22 +152,22 @@ class AsyncTransaction:
         patch = {"metadata": metadata, "embedding": embedding, "model": model, "crdt": crdt}
         return await self._execute("patch", collection, id=id, if_match=if_match, **patch)
 
-    async def delete(self, collection: str, ids: str | Sequence[str]) -> api.OperationResult:
+    async def delete(self, collection: str, ids: api.Id | Sequence[api.Id]) -> api.OperationResult:
         """Ids without a row are skipped."""
-        return await self._execute("delete", collection, ids=[ids] if isinstance(ids, str) else ids)
+        return await self._execute("delete", collection, ids=[ids] if isinstance(ids, str | int | UUID) else ids)
 
     async def delete_where(
         self, collection: str, filter: Mapping[str, Any] | None = None, *, all: bool | None = None
     ) -> api.OperationResult:
         return await self._execute("delete", collection, filter=filter, all=all)
 
-    async def get(self, collection: str, id: str, *, for_update: bool = False) -> api.TransactionVector | None:
+    async def get(self, collection: str, id: api.Id, *, for_update: bool = False) -> api.TransactionVector | None:
         """`for_update` locks the id until the transaction ends, also if it has no row."""
         found = await self.get_all(collection, [id], for_update=for_update)
         return found[0] if found else None
 
     async def get_all(
-        self, collection: str, ids: Sequence[str], *, for_update: bool = False
+        self, collection: str, ids: Sequence[api.Id], *, for_update: bool = False
     ) -> Sequence[api.TransactionVector]:
         """Ids without a row are left out."""
         return (await self._execute("get", collection, ids=ids, for_update=for_update)).get("vectors", [])
@@ -174,7 +175,7 @@ class AsyncTransaction:
     async def check(
         self,
         collection: str,
-        id: str,
+        id: api.Id,
         *,
         exists: bool | None = None,
         if_match: str | None = None,

@@ -28,7 +28,7 @@ LINES_WAIT_MS = 300_000
 
 
 class Vectors(VectorsCalls):
-    def delete_all(self, collection: str, ids: Sequence[str], **options: Unpack[WriteOptions]) -> Deleted:
+    def delete_all(self, collection: str, ids: Sequence[api.Id], **options: Unpack[WriteOptions]) -> Deleted:
         """Deletes the vectors with these ids. An id without a row is no error."""
         try:
             answer = cast(Mapping[str, Any], self._delete_all(collection, ids=ids, **options))
@@ -58,7 +58,7 @@ class Vectors(VectorsCalls):
     def upload(
         self,
         collection: str,
-        ids: Sequence[str | int] | SupportsArray,
+        ids: Sequence[api.Id] | SupportsArray,
         embeddings: Sequence[api.EmbeddingInput] | SupportsArray,
         metadata: Sequence[Mapping[str, Any]] | None = None,
         *,
