@@ -1,9 +1,8 @@
 /** Sends the rows of files to a collection, for the command line and the console. */
 import type { PgquorumClient } from '../client/client.ts';
 import { PgquorumError } from '../client/error.ts';
-import type { Collection, CollectionRequest, ImportItem } from '../client/types.ts';
+import type { Collection, CollectionRequest, EmbedderRequest, ImportItem } from '../client/types.ts';
 import type { ImportOptions } from '../client/vectors.ts';
-import type { Shape } from './embedding.ts';
 import type { Source } from './source.ts';
 import { FileError } from './table.ts';
 
@@ -28,8 +27,9 @@ export interface FileProgress {
 
 const failuresMax = 100;
 
-/** A collection for a file's embeddings. */
-export function definitionFor({ name, shape }: Source): CollectionRequest & Shape {
+/** A collection for a file's embeddings or texts. */
+export function definitionFor({ name, shape, text }: Source, model: EmbedderRequest = {}): CollectionRequest {
+  if (text !== null) return { embedder: { ...model, field: text.field } };
   const dimension = shape?.dimension;
   if (dimension === undefined)
     throw new FileError(`${name}: its first rows do not show the dimension`, 'Create the collection first.');
@@ -37,7 +37,15 @@ export function definitionFor({ name, shape }: Source): CollectionRequest & Shap
 }
 
 /** Refuses a file before all its rows fail for the same reason. */
-export function checkFits({ name, shape, sample }: Source, { vectorType, dimension }: Shape): void {
+export function checkFits(
+  { name, shape, sample, text }: Source,
+  { vectorType, dimension = 0, embedder }: Pick<CollectionRequest, 'vectorType' | 'dimension' | 'embedder'>,
+): void {
+  if (text !== null && embedder?.field === undefined)
+    throw new FileError(
+      `${name}: no column looks like an embedding, and the collection embeds no field of its metadata`,
+      'Name the column of the embeddings, or give the collection an embedder.',
+    );
   const [first] = sample;
   if (first?.problem !== undefined && sample.every(({ problem }) => problem !== undefined))
     throw new FileError(`${first.place}: ${first.problem}`, 'None of the first rows can be imported.');
@@ -60,17 +68,21 @@ export async function isTaken(client: PgquorumClient, collection: string, id: st
   }
 }
 
+export interface SourceOptions extends Omit<ImportOptions, 'from' | 'onProgress'> {
+  /** The last report of the previous file: its counts and its row numbers go on. */
+  readonly before?: FileProgress;
+  /** Called about once a second, and with each report. */
+  readonly onProgress?: (rows: Pick<FileProgress, 'done' | 'total'>) => void;
+}
+
 const none: FileProgress = { written: 0, failed: 0, failures: [], done: 0, total: 0 };
 
-/**
- * Reports after every few thousand rows, and at the end. Rows that were written stay, also if this throws. `before` is
- * the last report of the previous file: its counts and its row numbers go on.
- */
+/** Reports after every few thousand rows, and at the end. Rows that were written stay, also if this throws. */
 export async function* importSource(
   client: PgquorumClient,
   { name, definition }: Pick<Collection, 'name' | 'definition'>,
   source: Source,
-  { before = none, ...options }: Omit<ImportOptions, 'from'> & { readonly before?: FileProgress } = {},
+  { before = none, onProgress, ...options }: SourceOptions = {},
 ): AsyncGenerator<FileProgress, void> {
   checkFits(source, definition);
   // The user has seen, and agreed to, only the ids of the first file.
@@ -99,13 +111,15 @@ export async function* importSource(
       }
     }
   }
-  for await (const report of client.vectors.import(name, items(), options)) {
+  const show = (sent: number): void => onProgress?.({ done: sent + unreadable, total: source.estimate() });
+  for await (const report of client.vectors.import(name, items(), { ...options, onProgress: show })) {
     const sent = places.splice(0, report.line - reported);
     for (const { line, error } of report.errors ?? []) fail(sent[line - reported - 1]!, error.detail);
     reported = report.line;
     const [written, failed] = [before.written + report.written, before.failed + report.failed + unreadable];
     const done = report.line + unreadable;
     const total = report.done ? done : source.estimate();
+    onProgress?.({ done, total });
     yield { written, failed, failures: [...failures], done, total, isNumbered };
   }
 }

@@ -13,6 +13,7 @@ import {
   type DataFile,
   type ReadRow,
   type Row,
+  type Values,
 } from './table.ts';
 import { jsonOf } from './text.ts';
 
@@ -22,6 +23,10 @@ export interface Choice {
   readonly id?: string | null;
   /** With `*` at its end, the numbered columns that begin like this: one column for each dimension. */
   readonly embedding?: string;
+  /** Instead of `embedding`: the column with the texts, which the collection embeds. */
+  readonly text?: string;
+  /** The field of the metadata in which the collection expects its texts. Default: the name of their column. */
+  readonly field?: string;
   /** Only these columns become metadata. */
   readonly metadata?: readonly string[];
   /** Is put before each id. */
@@ -33,7 +38,9 @@ export interface Choice {
 export interface Source extends Pick<OpenTable, 'name' | 'format' | 'total' | 'estimate'> {
   readonly columns: readonly string[];
   readonly id: string | null;
-  readonly embedding: string;
+  /** Exactly one of these two is null. */
+  readonly embedding: string | null;
+  readonly text: { readonly column: string; readonly field: string } | null;
   /** The shape of the first embedding. It is null if the first rows have no embedding. */
   readonly shape: ReturnType<typeof shapeOf> | null;
   /** The first rows, as they would be imported. */
@@ -150,7 +157,7 @@ function joined(main: OpenTable, side: OpenTable): OpenTable {
   return { ...main, rows: rows() };
 }
 
-interface Roles extends Pick<Source, 'columns' | 'id' | 'embedding'> {
+interface Roles extends Pick<Source, 'columns' | 'id' | 'embedding' | 'text'> {
   /** The columns of an embedding that has one for each dimension. Else empty. */
   readonly spread: readonly string[];
   readonly isMetadata: (column: string) => boolean;
@@ -160,21 +167,40 @@ interface Roles extends Pick<Source, 'columns' | 'id' | 'embedding'> {
 function rolesOf(name: string, sample: readonly ReadRow[], choice: Choice): Roles {
   const columns = [...new Set(sample.flatMap(({ values }) => Object.keys(values)))];
   const refuse = (what: string, hint: string) => new ColumnError(`${name}: ${what}`, hint, columns);
-  const candidates = choice.embedding === undefined ? embeddingsIn(columns, sample) : [choice.embedding];
-  const [embedding] = candidates;
-  if (embedding === undefined)
-    throw refuse('no column looks like an embedding', 'Name the column of the embeddings.');
-  if (candidates.length > 1)
-    throw refuse(`${candidates.join(' and ')} look like embeddings`, 'Name the column of the embeddings.');
-  const spread = embedding.endsWith('*') ? numbered(columns, embedding.slice(0, -1)) : [];
+  const guesses = choice.text === undefined ? embeddingsIn(columns, sample) : [];
+  const [embedding = null, ...others] = choice.embedding === undefined ? guesses : [choice.embedding];
+  if (others.length > 0)
+    throw refuse(`${guesses.join(' and ')} look like embeddings`, 'Name the column of the embeddings.');
+  const spread = embedding?.endsWith('*') ? numbered(columns, embedding.slice(0, -1)) : [];
   const id = choice.id === undefined ? idIn(columns, sample) : choice.id;
-  const missing = [id, spread.length > 0 ? null : embedding, ...(choice.metadata ?? [])].find(
-    (column) => column !== null && !columns.includes(column),
+  const column = embedding === null ? (choice.text ?? textsIn(columns, sample, choice.field)) : null;
+  if (column === undefined)
+    throw refuse(
+      'no column looks like an embedding, or like a text',
+      'Name the column of the embeddings or texts.',
+    );
+  const missing = [id, spread.length > 0 ? null : embedding, column, ...(choice.metadata ?? [])].find(
+    (one) => one !== null && !columns.includes(one),
   );
   if (missing !== undefined) throw refuse(`has no column ${missing}`, 'Name one that it has.');
+  const text = column === null ? null : { column, field: choice.field ?? column.replaceAll(/^\$|\./g, '_') };
   const taken = new Set([id, embedding, ...spread, pandasIndex]);
-  const isMetadata = (column: string): boolean => choice.metadata?.includes(column) ?? !taken.has(column);
-  return { columns, id, embedding, spread, isMetadata, idPrefix: choice.idPrefix ?? '' };
+  const isMetadata = (one: string): boolean =>
+    one === column || (choice.metadata?.includes(one) ?? !taken.has(one));
+  return { columns, id, embedding, text, spread, isMetadata, idPrefix: choice.idPrefix ?? '' };
+}
+
+/** The column that has the collection's field. Otherwise the one with the most words, if it has sentences. */
+function textsIn(columns: readonly string[], sample: readonly ReadRow[], field?: string): string | undefined {
+  const [head] = field?.split('.') ?? [];
+  const holder = head === undefined ? undefined : [head, 'metadata'].find((one) => columns.includes(one));
+  const wordsIn = (column: string): number =>
+    sample.reduce((sum, { values }) => {
+      const value = values[column];
+      return sum + (typeof value === 'string' && !/^\s*[[{]/.test(value) ? value.split(' ').length : 0);
+    }, 0);
+  const [most] = columns.toSorted((a, b) => wordsIn(b) - wordsIn(a));
+  return holder ?? (wordsIn(most!) >= 3 * sample.length ? most : columns.find((one) => one === 'text'));
 }
 
 /** Names such as `doc_id` are not guessed. They often repeat, and their rows would replace each other. */
@@ -232,7 +258,25 @@ function itemOf(row: ReadRow, roles: Roles & { number: number; shape: Shape | un
     return isObject(inner) ? Object.entries(inner) : [[column, value] as const];
   });
   const metadata = Object.fromEntries(fields.map(([name, value]) => [name, jsonValue(value)]));
-  return { id, embedding: embeddingIn(row, roles), ...(kept.length === 0 ? {} : { metadata }), ...own };
+  if (roles.text !== null) return { id, metadata: withText(metadata, roles.text), ...own };
+  return {
+    id,
+    embedding: embeddingIn(row, roles.embedding!, roles),
+    ...(kept.length === 0 ? {} : { metadata }),
+    ...own,
+  };
+}
+
+/** Moves the text from its column to the field of the collection, unless that is inside the column. */
+function withText(metadata: Values, { column, field }: NonNullable<Source['text']>): Values {
+  const path = field.split('.');
+  if (column === path[0] || !Object.hasOwn(metadata, column)) return metadata;
+  const { [column]: text, ...others } = metadata;
+  const placed = (object: unknown, [name, ...below]: readonly string[]): Values => {
+    const fields = isObject(object) ? object : {};
+    return { ...fields, [name!]: below.length === 0 ? text : placed(fields[name!], below) };
+  };
+  return placed(others, path);
 }
 
 /** In the import's own format, `model`, `crdt` and `version` are not metadata. */
@@ -258,7 +302,8 @@ function idOf({ values, written }: ReadRow, column: string): string {
 
 function embeddingIn(
   { values, written }: ReadRow,
-  { embedding: column, spread, shape }: Roles & { shape: Shape | undefined },
+  column: string,
+  { spread, shape }: Roles & { shape: Shape | undefined },
 ): ReadEmbedding | null {
   // A row of NDJSON that lacks the field is more likely a mistake than a row without an embedding.
   if (spread.length === 0 && !(column in values))

@@ -41,6 +41,14 @@ export const flag = (about: string): Option<boolean> => ({ about, fallback: fals
 export const text = (value: string, about: string): Optional<string> =>
   option(value, about, (given) => given);
 
+export const names = (about: string): Optional<string[]> =>
+  option('a,b', about, (given) =>
+    given
+      .split(',')
+      .map((one) => one.trim())
+      .filter(Boolean),
+  );
+
 export function readInteger(given: string, min = 0, max = Number.MAX_SAFE_INTEGER): number {
   if (/^-?\d+$/.test(given) && Number(given) >= min && Number(given) <= max) return Number(given);
   throw new Error(`write a whole number from ${min}${max === Number.MAX_SAFE_INTEGER ? '' : ` to ${max}`}`);

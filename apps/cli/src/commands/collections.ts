@@ -23,12 +23,13 @@ import {
   flag,
   integer,
   json,
-  option,
+  names,
   repeated,
   text,
   type Given,
 } from '../options.ts';
 import { bytesText, counted, countText, fieldsText } from '../text.ts';
+import { embed, embedders, embeddingStatesText, modelOptions, reembed } from './embedders.ts';
 
 const metric = choice('The distance (default: cosine)', [
   'cosine',
@@ -39,14 +40,6 @@ const metric = choice('The distance (default: cosine)', [
   'jaccard',
 ]);
 const strategy = choice('How concurrent writes are decided', ['lww', 'vector-clock', 'crdt', 'custom']);
-
-const names = (about: string) =>
-  option('a,b', about, (given) =>
-    given
-      .split(',')
-      .map((one) => one.trim())
-      .filter(Boolean),
-  );
 
 const merging = {
   counters: names(`The columns whose concurrent changes add up; '' for none`),
@@ -154,6 +147,8 @@ const show = command({
       'metadata index': one.metadataIndex,
       'range fields': one.rangeFields?.join(', '),
       'text search': one.textSearch && partsText(one.textSearch),
+      embedder: one.embedder && partsText({ ...one.embedder }),
+      'moving to': one.nextEmbedder?.model,
       tenant: one.tenant && partsText(one.tenant),
       shards: `${found.shards}, each on ${one.replicationFactor ?? 'all'} nodes`,
       partitioning: one.partitioning && partsText(one.partitioning),
@@ -165,8 +160,12 @@ const show = command({
       attached: one.attached && partsText(one.attached),
       created: found.createdAt,
     });
-    const states = found.vectorIndex ?? [];
-    cli.print(found, states.length === 0 ? fields : `${fields}\n\n${indexStatesText(states, cli)}`);
+    const { vectorIndex = [], embedding = [] } = found;
+    const tables = [
+      vectorIndex.length > 0 && indexStatesText(vectorIndex, cli),
+      embedding.length > 0 && embeddingStatesText(embedding, cli),
+    ];
+    cli.print(found, [fields, ...tables.filter(Boolean)].join('\n\n'));
   },
 });
 
@@ -174,7 +173,9 @@ const create = command({
   use: 'create <name>',
   about: 'Create a collection on every node',
   options: {
-    dimension: integer('The length of the vectors (required)', 1),
+    dimension: integer('The length of the vectors (required without --embed)', 1),
+    embed: text('field', 'A model makes the vectors from this field of the metadata'),
+    ...modelOptions,
     metric,
     vectorType: choice('The type of the vectors', ['vector', 'halfvec', 'sparsevec', 'bit']),
     shards: integer('The number of shards', 1),
@@ -184,15 +185,21 @@ const create = command({
   },
   examples: [
     'pgquorum collections create docs --dimension 768 --text-search title',
-    `pgquorum collections create big --dimension 1536 --definition '{"index": {"m": 32}}'`,
+    'pgquorum collections create articles --embed body',
   ],
   run: async (given, cli) => {
     const rest = changeOf(given);
     const dimension = given.dimension ?? rest.dimension;
-    if (dimension === undefined) throw usageError('--dimension is missing');
+    const { embed: field, endpoint, model } = given;
+    const embedder = field === undefined ? rest.embedder : { ...rest.embedder, field, endpoint, model };
+    if ((dimension ?? embedder) === undefined)
+      throw usageError('--dimension is missing', 'For a collection of texts, give --embed instead.');
+    if (field === undefined && (endpoint ?? model) !== undefined)
+      throw usageError('--endpoint and --model need --embed');
     const made = await cli.client.collections.put(given.name, {
       ...rest,
       dimension,
+      embedder,
       metric: given.metric ?? rest.metric,
       vectorType: given.vectorType ?? rest.vectorType,
       shards: given.shards ?? rest.shards,
@@ -282,6 +289,9 @@ export const collections = group('collections', 'List, create, change and drop c
   show,
   create,
   change,
+  embed,
+  reembed,
+  embedders,
   alter,
   drop,
 ]);

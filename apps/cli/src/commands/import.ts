@@ -1,7 +1,7 @@
 import { command } from '../command.ts';
 import { CommandError, exitCodes, usageError } from '../exit.ts';
 import type { Cli } from '../cli.ts';
-import { choice, consistency, flag, option, text, type Given } from '../options.ts';
+import { choice, consistency, flag, names, text, type Given } from '../options.ts';
 import { counted, countText, oneLine } from '../text.ts';
 import type { Collection } from '../../../../libs/client/index.ts';
 import type { FileProgress } from '../../../../libs/files/import.ts';
@@ -9,7 +9,7 @@ import type { Source } from '../../../../libs/files/source.ts';
 import type { DataFile } from '../../../../libs/files/table.ts';
 
 const options = {
-  create: flag('Create the collection if it does not exist, with the dimension of the file'),
+  create: flag('Create the collection if it does not exist, for the vectors or texts of the file'),
   metric: choice('With --create: the distance', [
     'cosine',
     'l2',
@@ -25,11 +25,8 @@ const options = {
     'column',
     `The column of the embeddings, or 'dim_*' for a column per dimension (default: guessed)`,
   ),
-  metadata: option(
-    'columns',
-    'Only these columns become metadata, with commas (default: all others)',
-    (given) => given.split(',').filter((name) => name !== ''),
-  ),
+  text: text('column', 'Instead: the column whose texts the collection embeds (default: guessed)'),
+  metadata: names('Only these columns become metadata (default: all others)'),
   with: text('file', 'A file with the ids and further columns of the same rows, for a .npy file'),
   dryRun: flag('Show the columns and the first rows, and write nothing'),
   consistency,
@@ -50,11 +47,14 @@ export const importFiles = command({
     'pgquorum import docs train-*.parquet --create',
     'pgquorum import docs embeddings.npy --with titles.csv --create',
     'pgquorum import docs docs.csv --id sku --embedding title_vector --dry-run',
+    'pgquorum import articles articles.csv --create --text body',
     'pgquorum import docs - < docs.ndjson',
   ],
   run: async (wish, cli) => {
     if (wish.rowNumbers && wish.id !== undefined)
       throw usageError('--id and --row-numbers exclude each other');
+    if (wish.text !== undefined && wish.embedding !== undefined)
+      throw usageError('--embedding and --text exclude each other');
     if (wish.with !== undefined && wish.file.length > 1) throw usageError('--with belongs to a single file');
     if (wish.metric !== undefined && !wish.create) throw usageError('--metric needs --create');
     const { ColumnError, FileError } = await import('../../../../libs/files/table.ts');
@@ -64,7 +64,8 @@ export const importFiles = command({
       return await (wish.dryRun ? preview(wish, files, cli) : write(wish, files, cli));
     } catch (cause) {
       if (!(cause instanceof FileError)) throw cause;
-      const more = cause instanceof ColumnError ? ' The options are --embedding, --id and --metadata.' : '';
+      const more =
+        cause instanceof ColumnError ? ' The options are --embedding, --text, --id and --metadata.' : '';
       throw new CommandError('invalid_file', cause.message, { hint: cause.hint + more });
     }
   },
@@ -93,16 +94,25 @@ async function fileAt(path: string): Promise<DataFile> {
 const webStream = (chunks: AsyncIterable<Uint8Array>): ReadableStream<Uint8Array> =>
   ReadableStream.from(chunks);
 
-async function open(wish: Wish, file: DataFile): Promise<Source> {
+async function open(wish: Wish, file: DataFile, into?: Collection): Promise<Source> {
   const { openSource } = await import('../../../../libs/files/source.ts');
   const { embedding, metadata, idPrefix } = wish;
   const side = wish.with === undefined ? undefined : await fileAt(wish.with);
-  return openSource(file, { id: wish.rowNumbers ? null : wish.id, embedding, metadata, idPrefix, side });
+  const texts = { text: wish.text, field: into?.definition.embedder?.field };
+  return openSource(file, {
+    id: wish.rowNumbers ? null : wish.id,
+    embedding,
+    metadata,
+    idPrefix,
+    side,
+    ...texts,
+  });
 }
 
-const described = ({ name, format, id, embedding, shape }: Source): string =>
+const described = ({ name, format, id, embedding, text: texts, shape }: Source): string =>
   oneLine(
-    `${name}: ${format}, ids from ${id ?? 'row numbers'}, embeddings from ${embedding}` +
+    `${name}: ${format}, ids from ${id ?? 'row numbers'}, ` +
+      (texts === null ? `embeddings from ${embedding}` : `texts from ${texts.column}`) +
       (shape?.dimension === undefined ? '' : ` (${counted(shape.dimension, 'dimension')})`),
   );
 
@@ -117,30 +127,30 @@ async function preview(wish: Wish, files: readonly DataFile[], cli: Cli): Promis
     });
     const table = cli.table(rows, { ID: (row) => row.id, METADATA: (row) => row.metadata ?? row.problem });
     cli.print(
-      { name, format, total, columns, id, embedding, ...shape, rows },
+      { name, format, total, columns, id, embedding, text: source.text?.column, ...shape, rows },
       `${described(source)}\n${table}`,
     );
   }
 }
 
-async function target(
+async function created(
   { collection: name, create, metric }: Wish,
   source: Source,
   cli: Cli,
 ): Promise<Collection> {
   const { checkFits, definitionFor } = await import('../../../../libs/files/import.ts');
-  const found = (await cli.client.collections.list()).find((one) => one.name === name);
-  if (found !== undefined) return found;
   if (!create)
     throw new CommandError('collection_not_found', `collection ${name} does not exist`, {
       hint: 'Add --create to create it with the dimension of the file. pgquorum collections lists all.',
     });
   const definition = { ...definitionFor(source), metric };
   checkFits(source, definition);
-  const created = await cli.client.collections.put(name, definition);
-  const { vectorType, dimension, metric: used } = created.definition;
-  cli.note(`created the collection ${name}: ${vectorType}(${dimension}), ${used}`);
-  return created;
+  const made = await cli.client.collections.put(name, definition);
+  const { vectorType, dimension, metric: used, embedder } = made.definition;
+  cli.note(
+    `created the collection ${name}: ${vectorType}(${dimension}), ${used}${embedder ? `, by ${embedder.model}` : ''}`,
+  );
+  return made;
 }
 
 /** The rows of an earlier file without ids have the same numbers. */
@@ -156,22 +166,23 @@ async function confirmNumbers({ collection, idPrefix = '' }: Wish, cli: Cli): Pr
 
 async function write(wish: Wish, files: readonly DataFile[], cli: Cli): Promise<number> {
   const { importSource } = await import('../../../../libs/files/import.ts');
-  let collection: Collection | undefined;
+  let collection = (await cli.client.collections.list()).find(({ name }) => name === wish.collection);
   let last: FileProgress | undefined;
   for (const [at, file] of files.entries()) {
-    const source = await open(wish, file);
+    const source = await open(wish, file, collection);
     try {
       cli.note(described(source));
-      collection ??= await target(wish, source, cli);
+      collection ??= await created(wish, source, cli);
       if (source.id === null && at === 0) await confirmNumbers(wish, cli);
       using bar = cli.progress(files.length === 1 ? 'import' : `file ${at + 1} of ${files.length}`);
       bar.update({ done: 0, total: source.total, unit: 'rows' });
-      const sent = { before: last, consistency: wish.consistency };
+      const onProgress = (rows: Pick<FileProgress, 'done' | 'total'>) =>
+        bar.update({ ...rows, unit: 'rows' });
+      const sent = { before: last, consistency: wish.consistency, onProgress };
       for await (const progress of importSource(cli.client, collection, source, sent)) {
-        const { done, total, failures } = progress;
+        const { failures } = progress;
         for (const one of cli.options.json ? [] : failures.slice(last?.failures.length))
           cli.warn(oneLine(`${one.place}: ${one.problem}`));
-        bar.update({ done, total, unit: 'rows' });
         last = progress;
       }
     } catch (cause) {

@@ -3,9 +3,18 @@ import type { ChangedRows, ChosenRows, Metadata, StartedJob } from '../../../../
 import type { Cli } from '../cli.ts';
 import { command, group } from '../command.ts';
 import { usageError } from '../exit.ts';
-import { consistency, flag, json, pageOptions, required, type Given } from '../options.ts';
+import {
+  consistency,
+  flag,
+  json,
+  pageOptions,
+  required,
+  type Given,
+  integer,
+  withDefault,
+} from '../options.ts';
 import { counted } from '../text.ts';
-import { metadata } from './vectors.ts';
+import { contentText, fields, metadata } from './vectors.ts';
 
 const filter = json<Metadata>('Only rows whose metadata passes this filter, or @file');
 const changeOptions = { filter, all: flag('All rows of the collection'), consistency };
@@ -16,14 +25,14 @@ const patient = { timeoutMs: 300_000, deadlineMs: 310_000 };
 const list = command({
   use: 'list <collection>',
   about: 'List rows in the order of their ids',
-  options: { filter, embeddings: flag('With --json, also print the vectors'), ...pageOptions },
+  options: { filter, fields, embeddings: flag('With --json, also print the vectors'), ...pageOptions },
   examples: ['pgquorum rows list docs', `pgquorum rows list docs --filter '{"year": {"$lt": 2020}}' --json`],
   run: async ({ collection, embeddings, limit, cursor, ...given }, cli) => {
     const include = ['metadata', 'crdt', 'version', ...(embeddings ? (['embedding'] as const) : [])] as const;
-    const request = { filter: given.filter, limit, cursor, include };
+    const request = { filter: given.filter, fields: given.fields, limit, cursor, include };
     cli.list(
       await cli.client.vectors.list(collection, request, patient),
-      { ID: (one) => one.id, METADATA: (one) => JSON.stringify(one.metadata) },
+      { ID: (one) => one.id, METADATA: contentText },
       'no row matches',
     );
   },
@@ -37,6 +46,35 @@ const count = command({
   run: async (given, cli) => {
     const answer = await cli.client.vectors.count(given.collection, { filter: given.filter }, patient);
     cli.print(answer, String(answer.count));
+  },
+});
+
+const facets = command({
+  use: 'facets <collection> <field...>',
+  about: 'Count rows by the values of fields',
+  options: { filter, limit: withDefault(integer('How many values of each field', 1, 1000), '10') },
+  examples: [`pgquorum rows facets docs topic year --filter '{"lang": "en"}'`],
+  run: async ({ collection, field, limit, ...given }, cli) => {
+    const answer = await cli.client.vectors.facets(
+      collection,
+      { fields: field, filter: given.filter, limit },
+      patient,
+    );
+    const rows = answer.facets.flatMap((facet) =>
+      facet.values.map((one) => ({ field: facet.field, ...one })),
+    );
+    for (const one of answer.facets) {
+      if (one.hasMore) cli.note(`${one.field} has more than ${counted(limit, 'value')}`);
+      if (!one.exact) cli.warn(`${one.field} has so many values that its counts may be too low`);
+    }
+    cli.print(
+      answer,
+      cli.table(
+        rows,
+        { FIELD: (one) => one.field, VALUE: (one) => JSON.stringify(one.value), ROWS: (one) => one.count },
+        'no row has these fields',
+      ),
+    );
   },
 });
 
@@ -101,6 +139,7 @@ const patch = command({
 export const rows = group('rows', 'List, count, delete or patch rows by a filter', [
   list,
   count,
+  facets,
   remove,
   patch,
 ]);

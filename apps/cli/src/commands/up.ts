@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { command } from '../command.ts';
-import { integer } from '../options.ts';
+import { flag, integer, text } from '../options.ts';
 
 export const up = command({
   use: 'up',
@@ -13,11 +13,20 @@ export const up = command({
     'these databases instead.',
   options: {
     nodes: integer('How many embedded nodes (default: 3, or as many as the data folder has)', 3, 12),
+    localModel: flag('Also serve a small model that embeds texts, for a trial'),
+    modelFolder: text('folder', 'Read that model from this folder, and not from the model hub'),
   },
   serves: true,
-  examples: ['pgquorum up', 'pgquorum up --nodes 6', 'PGQUORUM_HTTP_PORT=9000 pgquorum up'],
-  run: async ({ nodes }, cli) =>
-    (await import('../supervisor/up.ts')).up({ nodes, isJson: cli.options.json }),
+  examples: [
+    'pgquorum up',
+    'pgquorum up --local-model',
+    'pgquorum up --nodes 6',
+    'PGQUORUM_HTTP_PORT=9000 pgquorum up',
+  ],
+  run: async ({ nodes, localModel, modelFolder: folder }, cli) => {
+    const model = localModel || folder !== undefined ? { folder } : undefined;
+    return (await import('../supervisor/up.ts')).up({ nodes, model, isJson: cli.options.json });
+  },
 });
 
 export const down = command({

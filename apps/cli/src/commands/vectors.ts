@@ -14,12 +14,17 @@ import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
 import { CommandError, exitCodes, usageError } from '../exit.ts';
 import { exitCodeOf, sentenceOf } from '../failure.ts';
-import { consistency, decimal, flag, integer, json, required, text, withDefault } from '../options.ts';
+import { consistency, decimal, flag, integer, json, names, text, withDefault } from '../options.ts';
 import { dim, fieldsText, oneLine } from '../text.ts';
 
 export const embedding = json<EmbeddingInput>('The vector, or @file');
 export const metadata = json<Metadata>('An object, or @file');
+export const fields = names('Only these fields of the metadata, or $columns.<name>');
 export const model = text('name', 'The model that made the vector');
+
+/** The metadata of a row, with the columns that --fields names. */
+export const contentText = (row: Pick<Match, 'metadata' | 'columns'>): string =>
+  JSON.stringify(row.columns === undefined ? row.metadata : Object.assign({}, row.metadata, row.columns));
 
 function embeddingText(vector: Embedding | null): string {
   if (!Array.isArray(vector)) return JSON.stringify(vector);
@@ -47,9 +52,15 @@ function sorted<Item extends object>(items: readonly (Item | FailedItem)[], cli:
 export const put = command({
   use: 'put <collection> <id>',
   about: 'Write a row, or replace it',
-  options: { embedding: required(embedding), metadata, model, consistency },
-  examples: [`pgquorum put docs a --embedding '[1, 0, 0]' --metadata '{"title": "Apples"}'`],
+  details: 'A collection with an embedder needs no --embedding. It embeds the text in the metadata.',
+  options: { embedding, metadata, model, consistency },
+  examples: [
+    `pgquorum put docs a --embedding '[1, 0, 0]' --metadata '{"title": "Apples"}'`,
+    `pgquorum put articles a --metadata '{"body": "Apples ripen in autumn."}'`,
+  ],
   run: async (given, cli) => {
+    if (given.embedding === undefined && given.metadata === undefined)
+      throw usageError('--embedding is missing', 'With an embedder, give the text in --metadata instead.');
     const item = { id: given.id, embedding: given.embedding, metadata: given.metadata, model: given.model };
     const answer = await cli.client.vectors.upsert(given.collection, [item], {
       consistency: given.consistency,
@@ -134,12 +145,12 @@ export const deleteRows = command({
 
 export const search = command({
   use: 'search <collection>',
-  about: 'Find the rows nearest to a vector or to another row, or by their text',
+  about: 'Find the rows nearest to a text, a vector or another row',
   options: {
     embedding,
     model,
     like: text('id', 'Search near the vector of this row'),
-    text: text('words', 'Search the text; with a vector, both ranks are combined'),
+    text: text('words', 'By meaning with an embedder, by words with a text search, or by both'),
     allWords: flag('Rows need all words of --text, which may then have quotes, "or" and "-"'),
     textWeight: decimal('How much the text counts beside the vector, from 0 to 1'),
     limit: { ...withDefault(integer('How many rows, or groups', 1), '10'), short: 'k' },
@@ -147,6 +158,7 @@ export const search = command({
     groupBy: text('field', 'Show the best rows of the best groups by this field'),
     groupSize: integer('How many rows of each group', 1),
     filter: json<Metadata>('Only rows whose metadata passes this filter'),
+    fields,
     maxDistance: decimal('Only rows that are at most this far away'),
     efSearch: integer('How many candidates an HNSW index keeps', 1),
     candidates: integer('How many rows of a quantized index are ranked by their whole vectors', 1),
@@ -155,7 +167,7 @@ export const search = command({
     explain: flag('Also show how each node has searched'),
   },
   examples: [
-    "pgquorum search docs --embedding '[1, 0, 0]' -k 3",
+    "pgquorum search docs --text 'When do apples ripen?' -k 3",
     `pgquorum search docs --like a --filter '{"year": {"$gte": 2020}}'`,
   ],
   run: async (given, cli) => {
@@ -175,6 +187,7 @@ export const search = command({
       offset: given.offset,
       groupBy: given.groupBy === undefined ? undefined : { field: given.groupBy, size: given.groupSize },
       filter,
+      fields: given.fields,
       maxDistance,
       efSearch,
       candidates: given.candidates,
@@ -193,7 +206,7 @@ export const search = command({
         ID: (one) => one.id,
         SCORE: (one) => one.score,
         DISTANCE: (one) => one.distance,
-        METADATA: (one) => JSON.stringify(one.metadata),
+        METADATA: contentText,
       },
       'no row matches',
     );

@@ -1,6 +1,6 @@
 /**
- * Runs the gateway and the replicators. Each node has its own replicator process, so a crash only interrupts the
- * replication of one node.
+ * Runs the gateway, the replicators and the local model. Each node has its own replicator process, so a crash only
+ * interrupts the replication of one node.
  */
 import { get } from 'node:https';
 import { join } from 'node:path';
@@ -16,7 +16,8 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/loops.ts';
 import { monotonicMs, timeoutSignal } from '#core/platform/runtime.ts';
 import { settingsAsEnvironment } from '../settings.ts';
-import { SupervisedChild } from './child.ts';
+import { SupervisedChild, type ChildOptions } from './child.ts';
+import type { LocalModel } from '#embedded/local-model.ts';
 
 const drainMs = 15_000;
 const probeEveryMs = 50;
@@ -37,6 +38,7 @@ export interface ApplicationsOptions {
   readonly nodes: readonly { readonly name: string }[];
   /** Carries out the gateway's requests about the embedded nodes, if there are any. */
   readonly onRequest: AskSupervisor | undefined;
+  readonly model: LocalModel | undefined;
   readonly print: (line: string) => void;
   /** Called with the pids of all running processes when one starts or ends. */
   readonly onChange: (pids: readonly number[]) => void;
@@ -47,24 +49,27 @@ export class Applications {
   readonly #gateway: SupervisedChild;
   /** By the name of the node. */
   readonly #replicators = new Map<string, SupervisedChild>();
+  readonly #models: SupervisedChild[];
   #stopping = false;
   #ports = { http: 0, grpc: 0 };
   #wasReady = false;
 
   constructor(options: ApplicationsOptions) {
     this.#options = options;
-    this.#gateway = this.#child('gateway', 'gateway', () => this.#gatewayEnvironment());
+    const { model, onRequest } = options;
+    const environment = () => this.#gatewayEnvironment();
+    this.#gateway = this.#child({ name: 'gateway', entry: entryOf('gateway'), environment, onRequest });
+    this.#models = model ? [this.#child({ ...model, name: 'model', environment: () => process.env })] : [];
     for (const { name } of options.nodes) this.#replicators.set(name, this.#replicator(name));
   }
 
   #replicator(name: string): SupervisedChild {
-    return this.#child(`replicator-${name}`, 'replicator', () =>
-      this.#environment(name, { PGQUORUM_REPLICATOR_NODES: name }),
-    );
+    const environment = () => this.#environment(name, { PGQUORUM_REPLICATOR_NODES: name });
+    return this.#child({ name: `replicator-${name}`, entry: entryOf('replicator'), environment });
   }
 
   get #children(): SupervisedChild[] {
-    return [this.#gateway, ...this.#replicators.values()];
+    return [this.#gateway, ...this.#replicators.values(), ...this.#models];
   }
 
   /**
@@ -102,7 +107,7 @@ export class Applications {
     let printedAt = monotonicMs();
     const isReady = async (): Promise<boolean> => {
       const ofGateway = await this.#probe();
-      const reason = ofGateway ?? (await whyNotReplicating(board));
+      const reason = ofGateway ?? (await whyNotReplicating(board)) ?? (await whyNoModel(this.#options.model));
       if (reason === undefined) return true;
       const failing = this.#children.find((child) => child.failures >= failuresMax);
       if (failing !== undefined)
@@ -128,22 +133,16 @@ export class Applications {
   async stop(): Promise<string[]> {
     this.#stopping = true;
     const gateway = await stopEach([this.#gateway]);
-    return [...gateway, ...(await stopEach([...this.#replicators.values()]))];
+    const replicators = await stopEach([...this.#replicators.values()]);
+    return [...gateway, ...replicators, ...(await stopEach(this.#models))];
   }
 
-  #child(
-    name: string,
-    app: string,
-    environment: () => NodeJS.ProcessEnv | Promise<NodeJS.ProcessEnv>,
-  ): SupervisedChild {
-    const { folder, print, onChange, onRequest } = this.#options;
+  #child(own: Omit<ChildOptions, 'logFile' | 'print' | 'onChange'>): SupervisedChild {
+    const { folder, print, onChange } = this.#options;
     return new SupervisedChild({
-      name,
-      entry: join(projectRoot, 'dist/apps', app, 'src/main.js'),
-      environment,
-      logFile: join(folder.logs, `${name}.log`),
+      ...own,
+      logFile: join(folder.logs, `${own.name}.log`),
       print,
-      onRequest: app === 'gateway' ? onRequest : undefined,
       onChange: () => onChange(this.#children.map((child) => child.pid).filter((pid) => pid !== undefined)),
     });
   }
@@ -199,6 +198,18 @@ export class Applications {
       return `the gateway does not answer (${inner instanceof Error ? inner.message : message})`;
     }
   }
+}
+
+const entryOf = (app: string): string => join(projectRoot, 'dist/apps', app, 'src/main.js');
+
+async function whyNoModel(model: LocalModel | undefined): Promise<string | undefined> {
+  if (model === undefined) return undefined;
+  const loading = `${model.endpoint.model} is being loaded; the first start fetches it from the model hub`;
+  const asked = fetch(model.endpoint.url, { method: 'HEAD', signal: timeoutSignal(probeTimeoutMs) });
+  return asked.then(
+    () => undefined,
+    () => loading,
+  );
 }
 
 interface ReadyAnswer {

@@ -1,5 +1,5 @@
 /**
- * Supervises one process of pgquorum (gateway or replicator).
+ * Supervises one process of pgquorum (gateway, replicator or local model).
  * - The process has its own process group, so that Ctrl-C in the terminal does not end it too early.
  * - If it ends unexpectedly, it is restarted. The pause before a restart grows while it keeps failing.
  * - When it must stop, it gets time to finish its work.
@@ -18,6 +18,7 @@ const stableAfterMs = 60_000;
 export interface ChildOptions {
   readonly name: string;
   readonly entry: string;
+  readonly args?: readonly string[];
   /** Called at every start, so that each start may use other ports. */
   readonly environment: () => NodeJS.ProcessEnv | Promise<NodeJS.ProcessEnv>;
   readonly logFile: string;
@@ -57,12 +58,12 @@ export class SupervisedChild {
   }
 
   async start(): Promise<void> {
-    const { entry, environment, logFile, print, onChange, onRequest } = this.#options;
+    const { entry, args = [], environment, logFile, print, onChange, onRequest } = this.#options;
     const env = await environment();
     if (this.#stopping) return;
     const log = new LogFile(logFile, { print });
     const startedAt = monotonicMs();
-    const child = spawn(process.execPath, onRequest === undefined ? [entry] : [entry, supervisedFlag], {
+    const child = spawn(process.execPath, [entry, ...args, ...(onRequest ? [supervisedFlag] : [])], {
       env,
       stdio: ['ignore', 'pipe', 'pipe', onRequest === undefined ? 'ignore' : 'ipc'],
       detached: true,

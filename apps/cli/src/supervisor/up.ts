@@ -28,10 +28,13 @@ import { StatusBoard } from '#core/health/status.pg.ts';
 import { adoptOwnVersion } from '#core/cluster/versions/raise.pg.ts';
 import { clusterVersion } from '#core/cluster/topology/cluster-version.ts';
 import { programVersions } from '#core/platform/config/versions.ts';
+import { prepareLocalModel, type LocalModel } from '#embedded/local-model.ts';
 
 export interface UpOptions {
   /** The number of embedded nodes. */
   readonly nodes: number | undefined;
+  /** Serves the local model, from the hub or from a folder. */
+  readonly model?: { readonly folder: string | undefined } | undefined;
   readonly isJson: boolean;
 }
 
@@ -39,6 +42,8 @@ export async function up(options: UpOptions): Promise<number> {
   const settings = readSettings();
   if (options.nodes !== undefined && namesNodes(settings))
     throw usageError('--nodes is for embedded nodes, but the settings name your own databases');
+  if (options.model !== undefined && settings.embedders?.some(({ name }) => name === 'local'))
+    throw usageError('the local model has the name local, and so has an endpoint in PGQUORUM_EMBEDDERS');
   const folder = openDataFolder(settings.dataDir, serverAccount(), print);
   const lock = tryLock(folder.lockFile);
   if (!isHeld(lock)) {
@@ -72,14 +77,16 @@ function withFarElections(settings: Settings): Settings {
 }
 
 /** Backups need no setting: they go to the data folder, with the programs of the embedded nodes. */
-const withBackups = (
+const completed = (
   settings: Settings,
   folder: DataFolder,
   servers: EmbeddedCluster | undefined,
+  model: LocalModel | undefined,
 ): Settings => ({
   ...settings,
   backupTarget: settings.backupTarget ?? folder.backups,
   ...servers?.programs,
+  ...(model && { embedders: [...(settings.embedders ?? []), model.endpoint] }),
 });
 
 async function openRegions(
@@ -97,6 +104,14 @@ async function openRegions(
   );
   return regions;
 }
+
+const openingOf = (settings: Settings, nodes: readonly NodeAddress[], signal: AbortSignal): FoundOptions => ({
+  nodes,
+  cluster: settings.cluster,
+  log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
+  signal,
+  onWaiting: print,
+});
 
 async function runUntilStopped(settings: Settings, folder: DataFolder, given: UpOptions): Promise<number> {
   const stop = stopSignal();
@@ -121,21 +136,17 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, given: Up
   let regions: Regions<NodeAddress> | undefined;
   let clean = true;
   try {
+    const model = given.model && (await prepareLocalModel({ ...given.model, print, signal: stop.signal }));
     await servers?.start();
     if (!stop.signal.aborted) {
       const listed = servers?.nodes ?? (await listedNodes(settings, print));
-      const opening: FoundOptions = {
-        nodes: listed,
-        cluster: settings.cluster,
-        log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
-        signal: stop.signal,
-        onWaiting: print,
-      };
+      const opening = openingOf(settings, listed, stop.signal);
       const { nodes, topology } = await (servers ? openEmbedded(opening, folder) : openCluster(opening));
       // The cluster was opened with the real addresses, because it stores them.
       regions = await openRegions(settings, listed);
       applications = new Applications({
-        settings: withBackups(settings, folder, servers),
+        settings: completed(settings, folder, servers, model),
+        model,
         folder,
         listed,
         regions,

@@ -1,0 +1,103 @@
+/**
+ * The small model that `pgquorum up --local-model` serves for a trial. The program that runs it is larger than all of
+ * pgquorum. So it is no dependency: its first use installs it into the cache of the machine, from its own lock
+ * file.
+ */
+import { createHash } from 'node:crypto';
+import { copyFileSync, existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs';
+import { join, resolve } from 'node:path';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import type { EmbedderEndpoint } from '#core/platform/config/settings.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { machineCacheDir } from './find-postgres.ts';
+import { portOr } from './ports.ts';
+import { run } from './process.ts';
+
+export const localModelName = 'Xenova/all-MiniLM-L6-v2';
+const modelFiles = ['config.json', 'tokenizer.json', 'tokenizer_config.json', 'onnx/model_quantized.onnx'];
+
+/** The only argument of model-server.ts, as JSON. */
+export interface ModelServerOptions {
+  readonly port: number;
+  /** Has the node_modules with the program that runs the model. */
+  readonly runtime: string;
+  readonly model: string;
+  /** Has the files of the model. Without it, they are fetched from `hub` into `cacheDir`. */
+  readonly folder: string | undefined;
+  readonly hub: string | undefined;
+  readonly cacheDir: string;
+}
+
+export interface LocalModel {
+  readonly endpoint: EmbedderEndpoint;
+  /** The script and the arguments of the server. It listens when the model is loaded. */
+  readonly entry: string;
+  readonly args: readonly string[];
+}
+
+interface LocalModelOptions {
+  readonly folder?: string | undefined;
+  readonly print: (line: string) => void;
+  readonly signal?: AbortSignal;
+}
+
+export async function prepareLocalModel(options: LocalModelOptions): Promise<LocalModel> {
+  const folder = options.folder === undefined ? undefined : resolve(options.folder);
+  const missing = modelFiles.filter((file) => folder !== undefined && !existsSync(join(folder, file)));
+  if (missing.length > 0)
+    throw new PgquorumError(
+      'settings_invalid',
+      `${folder} must have the files of ${localModelName}, but lacks ${missing.join(', ')}`,
+    );
+  const runtime = await installRuntime(options);
+  const port = await portOr(0);
+  const [hub, cacheDir] = [process.env['HF_ENDPOINT'] || undefined, join(machineCacheDir(), 'models')];
+  const server: ModelServerOptions = { port, runtime, model: localModelName, folder, hub, cacheDir };
+  // Small calls keep the wait of a search short. The second call keeps the model busy while the first is answered.
+  const limits = { batchSize: 16, concurrency: 2 };
+  return {
+    endpoint: { name: 'local', url: `http://127.0.0.1:${port}/v1`, model: localModelName, ...limits },
+    entry: join(projectRoot, 'dist/libs/embedded/model-server.js'),
+    args: [JSON.stringify(server)],
+  };
+}
+
+/** Installs into a new folder, and renames that. So no start ever sees half an installation. */
+async function installRuntime({ print, signal }: LocalModelOptions): Promise<string> {
+  const source = join(projectRoot, 'libs/embedded/model-runtime');
+  const digest = createHash('sha256')
+    .update(readFileSync(join(source, 'package-lock.json')))
+    .digest('hex');
+  const target = join(
+    machineCacheDir(),
+    `model-runtime-${digest.slice(0, 12)}-${process.platform}-${process.arch}`,
+  );
+  if (existsSync(target)) return target;
+  print(`installing the program for the local model into ${target}, once (about 500 MB)`);
+  mkdirSync(machineCacheDir(), { recursive: true, mode: 0o755 });
+  const work = mkdtempSync(`${target}-`);
+  try {
+    for (const file of ['package.json', 'package-lock.json'])
+      copyFileSync(join(source, file), join(work, file));
+    const options = [
+      '--prefix',
+      work,
+      '--ignore-scripts',
+      '--prefer-offline',
+      '--no-audit',
+      '--loglevel=error',
+    ];
+    const { code, stderr } = await run('npm', ['ci', ...options], { cwd: work, signal });
+    signal?.throwIfAborted();
+    if (code !== 0)
+      throw new PgquorumError(
+        'embedded_failed',
+        `npm could not install the program for the local model: ${stderr.trim().split('\n').slice(0, 3).join(' ')}`,
+      );
+    // Another start may have been faster.
+    if (!existsSync(target)) renameSync(work, target);
+    return target;
+  } finally {
+    rmSync(work, { recursive: true, force: true, maxRetries: 5 });
+  }
+}
