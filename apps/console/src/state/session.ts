@@ -20,6 +20,8 @@ const keyItem = 'pgquorum.key';
 /** A proxy may serve the gateway below a path. */
 export const gatewayUrl = new URL('.', location.href).href.replace(/\/$/, '');
 
+export const hasKey = (): boolean => sessionStorage.getItem(keyItem) !== null;
+
 /** `fetch` with the key. It ends the session if the gateway no longer accepts the key. */
 export async function fetchWithKey(input: RequestInfo | URL, init: RequestInit = {}): Promise<Response> {
   const key = sessionStorage.getItem(keyItem);

@@ -2,7 +2,7 @@
 import { X } from 'lucide-preact';
 import type { JobProgress as Progress, JobState } from '#client/index.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
-import type { FailedRow, FileProgress } from '../../../../../libs/files/import.ts';
+import type { FailedRow, FileProgress, SourceOptions } from '../../../../../libs/files/import.ts';
 import { Button } from '../../parts/controls.tsx';
 import { ErrorNotice, Notice } from '../../parts/feedback.tsx';
 import { countText, plural } from '../../parts/format.ts';
@@ -48,7 +48,7 @@ export function follow(collection: string, id: string, label: string): void {
 export async function runImport(
   collection: string,
   label: string,
-  start: (signal: AbortSignal) => AsyncIterable<FileProgress>,
+  start: (options: SourceOptions) => AsyncIterable<FileProgress>,
 ): Promise<void> {
   const [id, stopped, timeLeft] = [`import ${++imports}`, new AbortController(), new TimeLeft()];
   let now: Import = {
@@ -64,15 +64,14 @@ export async function runImport(
   addEventListener('beforeunload', warn);
   works.set([...works.value, { id, collection, label, import: now }]);
   timeLeft.seconds(0, 1, performance.now());
+  const onProgress: SourceOptions['onProgress'] = ({ done, total }) => {
+    const secondsLeft = timeLeft.seconds(done, total ?? done, performance.now()) ?? undefined;
+    update({
+      progress: { done, total, unit: 'rows', secondsLeft, perSecond: timeLeft.perSecond ?? undefined },
+    });
+  };
   try {
-    for await (const last of start(stopped.signal)) {
-      const { done, total } = last;
-      const secondsLeft = timeLeft.seconds(done, total ?? done, performance.now()) ?? undefined;
-      update({
-        last,
-        progress: { done, total, unit: 'rows', secondsLeft, perSecond: timeLeft.perSecond ?? undefined },
-      });
-    }
+    for await (const last of start({ signal: stopped.signal, onProgress })) update({ last });
     update({ state: 'done' });
   } catch (cause) {
     update(stopped.signal.aborted ? { state: 'cancelled' } : { state: 'failed', error: toError(cause) });

@@ -19,6 +19,7 @@ import { client } from '../../state/session.ts';
 import { follow } from './activity.tsx';
 import { useForm, type Form } from './form.ts';
 import { readObject } from './values.ts';
+import { blankEmbedder, EmbedderFields, embedderOf } from './embedder.tsx';
 
 /** The fields for what can be changed later. An empty text leaves the choice to the gateway. */
 function settingsOf(definition?: CollectionDefinition) {
@@ -65,7 +66,7 @@ const mergingOf = ({ counters, merge, together }: Settings): ConflictRules => ({
   together: (merge === 'rows' ? [] : together.split(';').map(namesIn)).filter(({ length }) => length > 0),
 });
 
-function requestOf(given: Settings): CollectionChange {
+function requestOf(given: Settings): Omit<CollectionChange, 'embedder'> {
   const { index: type, textIn, text, language, strategy } = given;
   const hnsw = { m: numberIn(given.m), efConstruction: numberIn(given.efConstruction) };
   const crdt =
@@ -263,8 +264,11 @@ function SettingsFields({
 const metricsOf = (type: VectorType): readonly Metric[] =>
   type === 'bit' ? ['hamming', 'jaccard'] : ['cosine', 'l2', 'inner-product', 'l1'];
 
+const sourceLabels = { own: 'My own vectors', texts: 'Texts, which a model embeds' } as const;
+
 const blank = {
   name: '',
+  source: 'own' as keyof typeof sourceLabels,
   dimension: '',
   vectorType: 'vector' as VectorType,
   metric: 'cosine' as Metric,
@@ -273,10 +277,28 @@ const blank = {
   tenantField: '',
 };
 
+const MoreFields = ({
+  field,
+  settings,
+}: Pick<Form<typeof blank>, 'field'> & { settings: Form<Settings> }) => (
+  <details>
+    <summary>Indexes, shards and conflicts</summary>
+    <div class="stack">
+      <div class="columns thirds">
+        <Field label="Shards" type="number" placeholder="Default" {...field('shards')} />
+        <Field label="Replicas of each shard" type="number" placeholder="Default" {...field('replicas')} />
+        <Field label="Field of the tenant" mono placeholder="none" {...field('tenantField')} />
+      </div>
+      <SettingsFields form={settings} />
+    </div>
+  </details>
+);
+
 export function CreateDialog({ onClose }: { readonly onClose: () => void }) {
   const settings = useForm(settingsOf());
   const { values, field } = useForm(blank);
-  const { name, vectorType } = values;
+  const embedder = useForm(blankEmbedder);
+  const { name, source, vectorType } = values;
   const metrics = metricsOf(vectorType);
   const metric = metrics.includes(values.metric) ? values.metric : metrics[0]!;
   const run = async (): Promise<void> => {
@@ -284,7 +306,9 @@ export function CreateDialog({ onClose }: { readonly onClose: () => void }) {
     await client.collections.put(name, {
       ...request,
       textSearch: textSearch ?? undefined,
-      dimension: Number(values.dimension),
+      ...(source === 'own'
+        ? { dimension: Number(values.dimension) }
+        : { embedder: embedderOf(embedder.values) }),
       vectorType,
       metric,
       shards: numberIn(values.shards),
@@ -309,26 +333,21 @@ export function CreateDialog({ onClose }: { readonly onClose: () => void }) {
         {...field('name')}
       />
       <div class="columns thirds">
-        <Field label="Dimensions" type="number" required placeholder="such as 768" {...field('dimension')} />
+        <Select label="Rows bring" options={optionsOf(sourceLabels)} {...field('source')} />
+        {source === 'own' && (
+          <Field
+            label="Dimensions"
+            type="number"
+            required
+            placeholder="such as 768"
+            {...field('dimension')}
+          />
+        )}
         <Select label="Type" options={['vector', 'halfvec', 'sparsevec', 'bit']} {...field('vectorType')} />
         <Select label="Distance" options={metrics} {...field('metric')} value={metric} />
       </div>
-      <details>
-        <summary>Indexes, shards and conflicts</summary>
-        <div class="stack">
-          <div class="columns thirds">
-            <Field label="Shards" type="number" placeholder="Default" {...field('shards')} />
-            <Field
-              label="Replicas of each shard"
-              type="number"
-              placeholder="Default"
-              {...field('replicas')}
-            />
-            <Field label="Field of the tenant" mono placeholder="none" {...field('tenantField')} />
-          </div>
-          <SettingsFields form={settings} />
-        </div>
-      </details>
+      {source === 'texts' && <EmbedderFields {...embedder} asks={['field']} />}
+      <MoreFields field={field} settings={settings} />
     </Dialog>
   );
 }
@@ -348,7 +367,7 @@ export function ChangeDialog({ collection, onClose }: { collection: Collection; 
     );
     const factor = numberIn(replicas) ?? definition.replicationFactor;
     const isPlaced = factor === definition.replicationFactor;
-    if (!isPlaced) changed.push(['replicationFactor', factor]);
+    if (!isPlaced) changed.push(['replicationFactor', factor!]);
     if (changed.length === 0) return;
     const { job } = await client.collections.change(name, Object.fromEntries(changed));
     if (job) follow(name, job.id, isPlaced ? 'Building the indexes' : 'Changing the replicas');

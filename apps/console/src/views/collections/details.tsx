@@ -22,6 +22,7 @@ import {
   mergeLabels,
 } from './definition.tsx';
 import { indexesOf, typeText } from './values.ts';
+import { Embedder } from './embedder.tsx';
 
 const drop = (name: string): void =>
   confirm({
@@ -57,6 +58,9 @@ export function Details({ collection }: { readonly collection: Collection }) {
         </Card>
         <Indexes collection={collection} />
       </div>
+      {definition.dimension > 0 && /^(vector|halfvec)$/.test(definition.vectorType) && (
+        <Embedder collection={collection} />
+      )}
       {definition.index.type === 'async' && may('getCollection', name) && <IndexStates name={name} />}
       {may('listShards', name) && <Shards name={name} />}
       {definition.attached && may('detachTable', name) && (

@@ -24,6 +24,7 @@ import { client } from '../../state/session.ts';
 import { Failures, runImport } from './activity.tsx';
 import { Bars } from './rows.tsx';
 import { nameFor } from './values.ts';
+import { NoEndpoint, useEndpoints } from './embedder.tsx';
 
 /** Takes files that are dropped anywhere on the page. */
 export function DropArea({ onFiles }: { readonly onFiles: (files: readonly File[]) => void }) {
@@ -66,7 +67,8 @@ export function ImportDialog(props: ImportProps) {
         <Upload />
         <strong>Choose files, or drop them here</strong>
         <span class="muted">
-          Parquet, CSV, NDJSON or .npy. A .npy file may come with a second file that has its ids and metadata.
+          Parquet, CSV, NDJSON or .npy, with vectors or texts. A .npy file may come with a second file that
+          has its ids and metadata.
         </span>
         <input type="file" multiple onChange={({ currentTarget }) => onFiles([...currentTarget.files!])} />
       </label>
@@ -92,11 +94,11 @@ async function open(file: File, side: File | undefined, choice: Choice): Promise
 function start(collection: Collection, files: readonly File[], choice: Choice): void {
   const { main, side } = arranged(files);
   const label = main.length === 1 ? main[0]!.name : plural(main.length, 'file');
-  void runImport(collection.name, label, async function* (signal) {
+  void runImport(collection.name, label, async function* (options) {
     let before: FileProgress | undefined;
     for (const file of main) {
-      const source = await open(file, side, choice);
-      for await (before of importSource(client, collection, source, { before, signal })) yield before;
+      const source = await open(file, side, { ...choice, field: collection.definition.embedder?.field });
+      for await (before of importSource(client, collection, source, { ...options, before })) yield before;
     }
   });
 }
@@ -116,22 +118,49 @@ const Replacing = (props: { checked: boolean; onChange: (checked: boolean) => vo
   </Notice>
 );
 
+/** For a new collection of texts. */
+function Endpoints({
+  value = '',
+  onChange,
+}: {
+  value: string | undefined;
+  onChange: (name: string) => void;
+}) {
+  const endpoints = useEndpoints();
+  if (endpoints === undefined) return null;
+  if (endpoints.length === 0) return <NoEndpoint />;
+  const options = endpoints.map(({ name, model }) => ({
+    value: name,
+    label: `${model ?? 'The endpoint'} (${name})`,
+  }));
+  if (options.length === 1) return <p class="muted">{options[0]!.label} will embed the texts.</p>;
+  return (
+    <Select
+      label="Model"
+      options={[{ value, label: 'Choose one' }, ...options].slice(value ? 1 : 0)}
+      value={value}
+      onChange={onChange}
+    />
+  );
+}
+
 function Preview({ files, into, known, onClose }: ImportProps) {
   const { main, side } = useMemo(() => arranged(files), []);
   const [name, setName] = useState(into ?? nameFor(main[0]!.name.split('.')[0]!));
   const [choice, setChoice] = useState<Choice>({});
+  const [endpoint, setEndpoint] = useState<string>();
   const [mayReplace, setMayReplace] = useState<boolean>();
   const existing = known.find((one) => one.name === name);
+  const field = existing?.definition.embedder?.field;
   const look = useLoad(async () => {
-    const opened = await open(main[0]!, side, choice);
+    const opened = await open(main[0]!, side, { ...choice, field });
     await opened.close();
     return opened;
-  }, [choice.id, choice.embedding]);
+  }, [choice.id, choice.embedding, choice.text, field]);
   const source = look.data;
   const run = async (): Promise<boolean> => {
-    const definition = existing?.definition ?? definitionFor(source!);
-    checkFits(source!, definition);
-    const collection = existing ?? (await client.collections.put(name, definitionFor(source!)));
+    checkFits(source!, existing?.definition ?? definitionFor(source!));
+    const collection = existing ?? (await client.collections.put(name, definitionFor(source!, { endpoint })));
     if (source!.id === null && !mayReplace && (await isTaken(client, name, `${choice.idPrefix ?? ''}0`))) {
       setMayReplace(false);
       return false;
@@ -152,6 +181,7 @@ function Preview({ files, into, known, onClose }: ImportProps) {
         {into === undefined && <Field label="Collection" mono required value={name} onChange={setName} />}
         <Columns source={source} error={look.error} choice={choice} onChange={setChoice} />
       </div>
+      {source?.text && !existing && <Endpoints value={endpoint} onChange={setEndpoint} />}
       {source ? (
         <Sample source={source} prefix={choice.idPrefix ?? ''} />
       ) : look.error ? (
@@ -164,6 +194,9 @@ function Preview({ files, into, known, onClose }: ImportProps) {
     </Dialog>
   );
 }
+
+/** Tells the texts of a column from its vectors, in one list. */
+const ofTexts = 'texts in: ';
 
 function Columns({
   source,
@@ -181,19 +214,28 @@ function Columns({
   const columns = (seen.columns =
     source?.columns ?? (error instanceof ColumnError ? error.columns : seen.columns));
   if (columns.length === 0) return null;
-  const embedding = choice.embedding ?? source?.embedding ?? '';
+  const text = choice.text ?? source?.text?.column;
+  const chosen = choice.embedding ?? (text === undefined ? (source?.embedding ?? '') : ofTexts + text);
+  const sources = [
+    ...columns.map((value) => ({ value, label: value })),
+    ...columns.map((column) => ({ value: ofTexts + column, label: `The texts in ${column}` })),
+  ];
+  const choose = (value: string): Choice =>
+    value.startsWith(ofTexts)
+      ? { text: value.slice(ofTexts.length), embedding: undefined }
+      : { embedding: value, text: undefined };
   const id = (choice.id === undefined ? source?.id : choice.id) ?? '';
   return (
     <>
       <Select
         label="Vectors from"
-        value={embedding}
+        value={chosen}
         options={
-          columns.includes(embedding)
-            ? columns
-            : [{ value: embedding, label: embedding || 'Choose a column' }, ...columns]
+          sources.some(({ value }) => value === chosen)
+            ? sources
+            : [{ value: chosen, label: chosen || 'Choose a column' }, ...sources]
         }
-        onChange={(column) => onChange({ ...choice, embedding: column })}
+        onChange={(value) => onChange({ ...choice, ...choose(value) })}
       />
       <Select
         label="Ids from"
@@ -212,7 +254,13 @@ function Columns({
   );
 }
 
-function Sample({ source: { format, total, shape, sample }, prefix }: { source: Source; prefix: string }) {
+function Sample({
+  source: { format, total, shape, sample, text },
+  prefix,
+}: {
+  source: Source;
+  prefix: string;
+}) {
   const items = sample.flatMap((one) => (one.problem === undefined ? [one.item] : [])).slice(0, 5);
   const failing = sample.filter((one) => one.problem !== undefined);
   const facts = [
@@ -229,7 +277,11 @@ function Sample({ source: { format, total, shape, sample }, prefix }: { source: 
           keyOf={(item) => items.indexOf(item)}
           columns={[
             { title: 'Id', cell: ({ id }) => <code class="truncate field-value">{prefix + id}</code> },
-            { title: 'Vector', wide: true, cell: ({ embedding }) => <Bars embedding={embedding} /> },
+            text === null && {
+              title: 'Vector',
+              wide: true,
+              cell: ({ embedding }) => <Bars embedding={embedding ?? null} />,
+            },
             {
               title: 'Metadata',
               cell: ({ metadata }) => (

@@ -152,7 +152,11 @@ const RowFields = ({
         mono
         lines={4}
         placeholder={exampleVector(definition)}
-        hint="Searches do not find a row without a vector."
+        hint={
+          definition.embedder
+            ? 'Without one, the model embeds the text.'
+            : 'Searches do not find a row without a vector.'
+        }
         value={texts.embedding}
         onChange={(embedding) => onChange({ ...texts, embedding })}
       />
@@ -178,7 +182,8 @@ export function AddDialog({ collection, onClose }: Props) {
   });
   const run = async (): Promise<void> => {
     const metadata = hasMetadata(definition) ? readObject('The metadata', texts.metadata) : undefined;
-    const embedding = readEmbedding(texts.embedding, definition);
+    const embedding =
+      readEmbedding(texts.embedding, definition) ?? (definition.embedder?.field ? undefined : null);
     if (await isTaken(client, name, id)) throw new Error(`The row ${id} exists. Open it to edit it.`);
     await client.vectors.upsert(name, [{ id, embedding, metadata, model: texts.model }]);
     toast('Added 1 row.');

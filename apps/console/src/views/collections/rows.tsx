@@ -1,5 +1,5 @@
 /** The rows of a collection, page by page, with a filter. */
-import { Download, ListFilter, PencilLine, Plus, ScanSearch, Trash2 } from 'lucide-preact';
+import { ChartBar, Download, ListFilter, PencilLine, Plus, ScanSearch, Trash2 } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { CallOptions, Collection, EmbeddingInput, ListedVector, VectorPage } from '#client/index.ts';
 import { Button, Field } from '../../parts/controls.tsx';
@@ -16,13 +16,16 @@ import { useDraft } from './form.ts';
 import { AddDialog } from './row.tsx';
 import { likeHref } from './search.tsx';
 import { fieldNames, fieldOf, hasMetadata, readFilter, valueText } from './values.ts';
+import { FacetsDialog } from './facets.tsx';
 
 const fieldsMax = 5;
+
+type DialogName = 'add' | 'patch' | 'export' | 'count';
 
 export function Rows({ collection }: { readonly collection: Collection }) {
   const { name, definition } = collection;
   const { filter: text = '' } = useRoute().query;
-  const [dialog, setDialog] = useState<'add' | 'patch' | 'export'>();
+  const [dialog, setDialog] = useState<DialogName>();
   const close = () => setDialog(undefined);
   const counted = useLoad(
     async (options) => {
@@ -33,7 +36,6 @@ export function Rows({ collection }: { readonly collection: Collection }) {
   );
   // Deleting and patching say how many rows they change, so they need the current count.
   const chosen = counted.error === undefined ? counted.data : undefined;
-  const isNone = !chosen?.count;
   return (
     <Card flush>
       <div class="bar">
@@ -41,32 +43,51 @@ export function Rows({ collection }: { readonly collection: Collection }) {
         <span class="muted grow nowrap row-count" role="status">
           {chosen && plural(chosen.count, 'row')}
         </span>
-        <div class="row">
-          <Button kind="ghost" icon={Download} disabled={isNone} onClick={() => setDialog('export')}>
-            Export
-          </Button>
-          {may('patchVectors', name) && hasMetadata(definition) && (
-            <Button kind="ghost" icon={PencilLine} disabled={isNone} onClick={() => setDialog('patch')}>
-              Patch
-            </Button>
-          )}
-          {may('deleteVectors', name) && (
-            <Button kind="ghost" icon={Trash2} disabled={isNone} onClick={() => confirmDelete(chosen!)}>
-              Delete
-            </Button>
-          )}
-          {may('upsertVectors', name) && definition.dimension > 0 && (
-            <Button icon={Plus} onClick={() => setDialog('add')}>
-              Add row
-            </Button>
-          )}
-        </div>
+        <Actions collection={collection} chosen={chosen} onOpen={setDialog} />
       </div>
       <Pages collection={collection} filter={text} />
+      {dialog === 'count' && <FacetsDialog collection={name} filter={text} onClose={close} />}
       {dialog === 'add' && <AddDialog collection={collection} onClose={close} />}
       {dialog === 'patch' && counted.data && <PatchDialog chosen={counted.data} onClose={close} />}
       {dialog === 'export' && counted.data && <ExportDialog chosen={counted.data} onClose={close} />}
     </Card>
+  );
+}
+
+interface ActionsProps {
+  readonly collection: Collection;
+  readonly chosen: Parameters<typeof confirmDelete>[0] | undefined;
+  readonly onOpen: (dialog: DialogName) => void;
+}
+
+function Actions({ collection: { name, definition }, chosen, onOpen }: ActionsProps) {
+  const isNone = !chosen?.count;
+  return (
+    <div class="row">
+      {hasMetadata(definition) && (
+        <Button kind="ghost" icon={ChartBar} disabled={isNone} onClick={() => onOpen('count')}>
+          Count by value
+        </Button>
+      )}
+      <Button kind="ghost" icon={Download} disabled={isNone} onClick={() => onOpen('export')}>
+        Export
+      </Button>
+      {may('patchVectors', name) && hasMetadata(definition) && (
+        <Button kind="ghost" icon={PencilLine} disabled={isNone} onClick={() => onOpen('patch')}>
+          Patch
+        </Button>
+      )}
+      {may('deleteVectors', name) && (
+        <Button kind="ghost" icon={Trash2} disabled={isNone} onClick={() => confirmDelete(chosen!)}>
+          Delete
+        </Button>
+      )}
+      {may('upsertVectors', name) && definition.dimension > 0 && (
+        <Button icon={Plus} onClick={() => onOpen('add')}>
+          Add row
+        </Button>
+      )}
+    </div>
   );
 }
 

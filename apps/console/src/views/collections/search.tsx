@@ -1,18 +1,29 @@
 /** Searches like a row, by a vector or by text. The search is in the route, so a link repeats it. */
 import { ScanSearch, Search as SearchIcon } from 'lucide-preact';
 import { useState } from 'preact/hooks';
-import type { CallOptions, Collection, Embedding, Match } from '#client/index.ts';
-import { Button, Field, Segments, Select } from '../../parts/controls.tsx';
+import type { CallOptions, Collection, Embedding, Match, SearchRequest } from '#client/index.ts';
+import { Button, Field, Segments, Select, Tabs } from '../../parts/controls.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
 import { durationText, plural } from '../../parts/format.ts';
-import { Card } from '../../parts/layout.tsx';
+import { Card, classes } from '../../parts/layout.tsx';
 import { Table, type Column } from '../../parts/table.tsx';
 import { useLoad } from '../../state/load.ts';
 import { href, setQuery, useRoute } from '../../state/route.ts';
-import { client } from '../../state/session.ts';
+import { client, gatewayUrl, hasKey } from '../../state/session.ts';
 import { Picture } from './picture.tsx';
 import { useDraft } from './form.ts';
-import { captionOf, exampleVector, modelOptions, readEmbedding, readFilter } from './values.ts';
+import {
+  captionOf,
+  exampleVector,
+  modelOptions,
+  readEmbedding,
+  readFilter,
+  markedPieces,
+  passageOf,
+  textSourceOf,
+} from './values.ts';
+import { Command } from '../../parts/code.tsx';
+import { requestCode, type Sent } from './request-code.ts';
 
 interface Query {
   readonly by: string;
@@ -33,25 +44,25 @@ async function run(
 ) {
   const embedding = by === 'vector' ? (readEmbedding(q, definition) ?? undefined) : undefined;
   const origin = { embedding: embedding as Embedding | undefined, id: by === 'row' ? q : undefined };
+  const { column } = textSourceOf(definition);
+  const request: SearchRequest = {
+    ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: origin.embedding! }),
+    k: Number(k),
+    filter: readFilter(filter),
+    model: model || undefined,
+    fields: column !== undefined && definition.attached && by === 'text' ? [`$columns.${column}`] : undefined,
+  };
   const startedAt = performance.now();
-  const answer = await client.vectors.search(
-    name,
-    {
-      ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: origin.embedding! }),
-      k: Number(k),
-      filter: readFilter(filter),
-      model: model || undefined,
-      include: ['metadata', 'embedding'],
-      allowPartial: true,
-    },
-    options,
-  );
-  return { ...answer, origin, ms: performance.now() - startedAt };
+  // The picture needs the vectors.
+  const sent = { ...request, include: ['metadata', 'embedding'], allowPartial: true } as const;
+  const answer = await client.vectors.search(name, sent, options);
+  return { ...answer, request, origin, ms: performance.now() - startedAt };
 }
 
 export function Search({ collection }: { readonly collection: Collection }) {
   const { models } = collection.definition.conflicts;
-  const { by = 'row', q = '', k = '50', filter = '', model = models?.at(-1) ?? '' } = useRoute().query;
+  const usual = collection.definition.embedder ? 'text' : 'row';
+  const { by = usual, q = '', k = '50', filter = '', model = models?.at(-1) ?? '' } = useRoute().query;
   const query = { by, q, k, filter, model };
   const found = useLoad((options) => run(collection, query, options), [by, q, k, filter, model], {
     when: q !== '',
@@ -80,7 +91,7 @@ export function Search({ collection }: { readonly collection: Collection }) {
         </Card>
       ) : (
         <Loaded of={found} lines={8}>
-          {(answer) => <Found collection={collection} answer={answer} isText={by === 'text'} />}
+          {(answer) => <Found collection={collection} answer={answer} />}
         </Loaded>
       )}
     </>
@@ -113,9 +124,9 @@ function SearchForm({ collection: { definition }, query, onSubmit }: FormProps) 
   const change = (part: Partial<Query>): void => setDraft({ ...draft, ...part });
   const asked = {
     vector: { label: 'Vector to search near', placeholder: exampleVector(definition), mono: true },
-    text: { label: 'Words', placeholder: 'Some words, or a question' },
+    text: { label: definition.embedder ? 'Question' : 'Words', placeholder: 'Some words, or a question' },
   }[draft.by] ?? { label: 'Id of a row', placeholder: 'Id of a row', mono: true };
-  const lacksText = draft.by === 'text' && definition.textSearch === undefined;
+  const lacksText = draft.by === 'text' && (definition.embedder ?? definition.textSearch) === undefined;
   return (
     <form class="stack tight" role="search" onSubmit={(event) => (event.preventDefault(), onSubmit(draft))}>
       <div class="row search-bar">
@@ -154,8 +165,8 @@ function SearchForm({ collection: { definition }, query, onSubmit }: FormProps) 
         </Button>
       </div>
       {lacksText && (
-        <Notice title="This collection has no text search">
-          Under Details, change it and name the field that has the text.
+        <Notice title="This collection has no embedder and no text search">
+          Under Details, add an embedder to search by meaning, or a text search to search by words.
         </Notice>
       )}
     </form>
@@ -164,28 +175,62 @@ function SearchForm({ collection: { definition }, query, onSubmit }: FormProps) 
 
 const open = (row: string): void => setQuery({ row });
 
+const Passage = ({ caption, text, question = '' }: { caption: string; text: string; question?: string }) => (
+  <>
+    {!text.startsWith(caption) && <span class={classes('truncate', text === '' && 'muted')}>{caption}</span>}
+    {text !== '' && (
+      <p class="passage muted">
+        {markedPieces(text, question).map((piece, at) => (at % 2 === 0 ? piece : <mark>{piece}</mark>))}
+      </p>
+    )}
+  </>
+);
+
+function RequestCode({ collection, request }: Pick<Sent, 'collection' | 'request'>) {
+  const code = requestCode({ url: gatewayUrl, collection, request, needsKey: hasKey() });
+  const languages = Object.keys(code) as (keyof typeof code)[];
+  const [language, setLanguage] = useState(languages[0]!);
+  return (
+    <Card title="This search as code">
+      <Tabs label="Language" options={languages} value={language} onChange={setLanguage}>
+        <Command plain text={code[language]} />
+      </Tabs>
+    </Card>
+  );
+}
+
 function columnsOf(
   collection: Collection,
   matches: readonly Match[],
-  { isText, setActive }: { isText: boolean; setActive: (id: string | undefined) => void },
+  { question, setActive }: { question: string | undefined; setActive: (id: string | undefined) => void },
 ): Column<Match>[] {
+  const { definition } = collection;
+  const isRanked = question !== undefined && definition.textSearch !== undefined;
   return [
     { title: '#', kind: 'number', cell: (match) => <span class="muted">{matches.indexOf(match) + 1}</span> },
     {
       title: 'Row',
-      cell: ({ id, metadata }) => (
-        <div class="match" onPointerEnter={() => setActive(id)} onPointerLeave={() => setActive(undefined)}>
-          <button type="button" class="row-id truncate" onClick={() => open(id)}>
-            {id}
+      cell: (match) => (
+        <div
+          class="match"
+          onPointerEnter={() => setActive(match.id)}
+          onPointerLeave={() => setActive(undefined)}
+        >
+          <button type="button" class="row-id truncate" onClick={() => open(match.id)}>
+            {match.id}
           </button>
-          <span class="truncate muted">{captionOf(metadata)}</span>
+          <Passage
+            caption={captionOf(match.metadata)}
+            text={passageOf(definition, match)}
+            question={question}
+          />
         </div>
       ),
     },
     {
-      title: isText ? 'Relevance' : 'Distance',
+      title: isRanked ? 'Relevance' : 'Distance',
       kind: 'number',
-      cell: ({ score, distance }) => (distance ?? score).toFixed(4),
+      cell: ({ score, distance }) => (isRanked ? score : (distance ?? score)).toFixed(4),
     },
     {
       title: 'Actions',
@@ -203,20 +248,12 @@ function columnsOf(
   ];
 }
 
-function Found({
-  collection,
-  answer,
-  isText,
-}: {
-  collection: Collection;
-  answer: Awaited<ReturnType<typeof run>>;
-  isText: boolean;
-}) {
-  const { matches, origin, partial, shardsSearched, shardsTotal, ms } = answer;
+function Found({ collection, answer }: { collection: Collection; answer: Awaited<ReturnType<typeof run>> }) {
+  const { matches, request, origin, partial, shardsSearched, shardsTotal, ms } = answer;
   // A key without topology:read gets no names of nodes.
   const nodes = (answer.nodes as readonly string[] | undefined) ?? [];
   const [active, setActive] = useState<string>();
-  const columns = columnsOf(collection, matches, { isText, setActive });
+  const columns = columnsOf(collection, matches, { question: request.text, setActive });
   return (
     <>
       {partial && (
@@ -227,7 +264,7 @@ function Found({
       {matches.length === 0 ? (
         <Card>
           <Empty icon={SearchIcon} title="No row matches">
-            {isText
+            {request.text !== undefined && collection.definition.embedder === undefined
               ? 'No row has any of these words.'
               : 'Rows without a vector are found only by their text.'}
           </Empty>
@@ -258,6 +295,7 @@ function Found({
           </Card>
         </div>
       )}
+      <RequestCode collection={collection.name} request={request} />
     </>
   );
 }

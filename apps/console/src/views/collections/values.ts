@@ -2,7 +2,12 @@
 import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-json.ts';
 import { embeddingOf, fitted } from '../../../../../libs/files/embedding.ts';
 import { isObject, type Values } from '../../../../../libs/files/table.ts';
-import type { CollectionDefinition, CollectionSize, Embedding } from '../../../../../libs/client/index.ts';
+import type {
+  CollectionDefinition,
+  CollectionSize,
+  Embedding,
+  Match,
+} from '../../../../../libs/client/index.ts';
 import { countText } from '../../parts/format.ts';
 
 export const rowsText = (size: CollectionSize | undefined): string =>
@@ -68,6 +73,36 @@ export const captionOf = (metadata: unknown): string => {
   const texts = Object.values(others).filter((value) => typeof value === 'string');
   return valueText(title ?? name ?? texts.toSorted((a, b) => b.length - a.length)[0]).slice(0, 300);
 };
+
+/** Where the text is that a search by text reads. */
+export const textSourceOf = ({
+  embedder,
+  textSearch,
+}: CollectionDefinition): { field?: string; column?: string } => embedder ?? textSearch ?? {};
+
+/** The text of a match. Empty if the collection or the row has none. */
+export function passageOf(definition: CollectionDefinition, { metadata, columns }: Match): string {
+  const { field, column = '' } = textSourceOf(definition);
+  return valueText((field ? field.split('.').reduce(fieldOf, metadata) : fieldOf(columns, column)) ?? '');
+}
+
+const passageLengthMax = 320;
+
+/** A part of a passage that has the first word of the question. The pieces at odd places are such words. */
+export function markedPieces(passage: string, question: string): string[] {
+  // Short words are mostly articles and the like. The last letters of a long one may be an ending.
+  const stems = (question.match(/[\p{L}\p{N}]{4,}/gu) ?? []).map((word) =>
+    word.slice(0, Math.max(4, word.length - 2)),
+  );
+  const words = new RegExp(`(?<![\\p{L}\\p{N}])((?:${stems.join('|') || '(?!)'})\\p{L}*)`, 'iu');
+  const first = passage.search(words);
+  const from = first < passageLengthMax / 2 ? 0 : passage.indexOf(' ', first - 60) + 1;
+  const start = from > first ? Math.max(0, first) : from;
+  const end = start + passageLengthMax;
+  return `${start > 0 ? '… ' : ''}${passage.slice(start, end)}${end < passage.length ? ' …' : ''}`.split(
+    words,
+  );
+}
 
 export const embeddingText = (embedding: Embedding | null): string =>
   embedding === null ? '' : valueText(embedding).replaceAll(',', ', ');

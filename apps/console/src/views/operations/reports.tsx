@@ -25,6 +25,7 @@ const titles: Readonly<Record<string, string>> = {
   'verify-backup': 'Verify a backup',
   ddl: 'Alter a table',
   index: 'Build indexes',
+  reembed: 'Move to another model',
 };
 
 const argumentsOf = (job: Job) => (job.arguments ?? {}) as Readonly<Record<string, unknown>>;

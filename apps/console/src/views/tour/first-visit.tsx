@@ -1,6 +1,6 @@
 /** Greets the visitor of an empty cluster, with sample data and the tour. The Overview shows it at its top. */
 import './tour.css';
-import { Check, Compass, Database, Play, X } from 'lucide-preact';
+import { Check, Compass, Database, Play, Sparkles, X } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import { Button } from '../../parts/controls.tsx';
 import { Card } from '../../parts/layout.tsx';
@@ -8,10 +8,23 @@ import { useLoad } from '../../state/load.ts';
 import { href } from '../../state/route.ts';
 import { client } from '../../state/session.ts';
 import { useStore } from '../../state/store.ts';
-import { beginTour, loadSample, mayLoadSample, mayTour, tour, useEmbedded, writesName } from './progress.ts';
+import {
+  beginTour,
+  loadSample,
+  mayLoadSample,
+  mayTour,
+  tour,
+  useEmbedded,
+  writesName,
+  embedSample,
+  mayEmbedSample,
+  passagesName,
+} from './progress.ts';
 import { sampleName } from './sample.ts';
+import { Command } from '../../parts/code.tsx';
 
 const dismissedItem = 'pgquorum.welcomed';
+const ownNames = [sampleName, writesName, passagesName];
 
 export function FirstVisit() {
   const [wasDismissed, setDismissed] = useState(localStorage.getItem(dismissedItem) !== null);
@@ -20,8 +33,7 @@ export function FirstVisit() {
     when: mayLoadSample(),
   }).data?.map(({ name }) => name);
   const embedded = useEmbedded().data;
-  if (names === undefined || isTouring || names.some((name) => name !== sampleName && name !== writesName))
-    return null;
+  if (names === undefined || isTouring || names.some((name) => !ownNames.includes(name))) return null;
   const hasSample = names.includes(sampleName);
   // Another cluster may come to have this address, so an empty one always makes the offer.
   if (hasSample && wasDismissed) return null;
@@ -38,6 +50,7 @@ export function FirstVisit() {
     >
       <div class="columns">
         <SampleOffer hasSample={hasSample} onLoaded={() => setDismissed(false)} />
+        {mayEmbedSample() && <MeaningOffer />}
         {mayTour(embedded) && <TourOffer isNext={hasSample} />}
       </div>
     </Card>
@@ -68,6 +81,30 @@ const SampleOffer = ({ hasSample, onLoaded }: { hasSample: boolean; onLoaded: ()
     </div>
   </div>
 );
+
+function MeaningOffer() {
+  const endpoints = useLoad((options) => client.collections.embedders(options), []).data;
+  const withModel = endpoints?.filter(({ model }) => model !== undefined);
+  const endpoint = withModel?.find(({ name }) => name === 'local') ?? withModel?.[0];
+  return (
+    <div class="offer">
+      <span class="empty-icon">
+        <Sparkles />
+      </span>
+      <h3>Ask in your own words</h3>
+      <p class="muted">
+        pgquorum can embed texts itself, and finds them by their meaning.{' '}
+        {endpoint
+          ? `Let ${endpoint.model} embed the sample, and ask it a question.`
+          : 'To try that, start it with a small model of its own, which it downloads once.'}
+      </p>
+      <div class="row">
+        {endpoint && <Button onClick={() => embedSample(endpoint.name)}>Embed the sample</Button>}
+        {endpoints && !endpoint && <Command text="npm start -- --local-model" />}
+      </div>
+    </div>
+  );
+}
 
 const TourOffer = ({ isNext }: { readonly isNext: boolean }) => (
   <div class="offer">

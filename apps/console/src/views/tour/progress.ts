@@ -63,6 +63,22 @@ export async function loadSample(): Promise<void> {
   for (const result of results) if ('error' in result) throw new PgquorumError(result.error);
 }
 
+export const passagesName = 'sample_passages';
+const sampleQuestion = 'Which world is encircled by frozen bands?';
+export const mayEmbedSample = (): boolean => mayFill(passagesName);
+
+/** The same documents, with the embeddings of a real model. Then it asks a question. */
+export async function embedSample(endpoint: string): Promise<void> {
+  await client.collections.put(passagesName, { embedder: { endpoint, field: 'text' }, shards: 16 });
+  const rows = sampleRows().map(({ id, metadata }) => ({ id, metadata }));
+  const { results } = await client.vectors.upsert(passagesName, rows, {
+    timeoutMs: 120_000,
+    deadlineMs: 130_000,
+  });
+  for (const result of results) if ('error' in result) throw new PgquorumError(result.error);
+  navigate(['collections', passagesName], { tab: 'search', q: sampleQuestion, k: '10' });
+}
+
 async function startStopped(): Promise<void> {
   for (const { name, state } of await client.embedded.nodes())
     if (state === 'stopped') await client.embedded.start(name);
