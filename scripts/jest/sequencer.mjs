@@ -15,7 +15,7 @@ import { mistakes } from '../mistakes.mjs';
 const longest = `
   regions/control shards/sets guarantees/resizing shards/edges
   python/package schemas/applications containers/cluster servers/cases regions/idle simulation/leases console/operations
-  guarantees/sql-application merging/lifecycle
+  guarantees/sql-application merging/lifecycle embedding/lifecycle documents/ten-minutes-texts guarantees/embedding
   schemas/fuzz transactions/in-doubt leases/takeovers schemas/clashes console/collections transactions/recovery
   documents/whole-database upgrade/rolling backup/moments schemas/replay shards/filling attach/foreign-clients
   guarantees/failpoints-replication schemas/partitions transactions/backup transactions/topology cli/commands

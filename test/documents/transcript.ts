@@ -98,7 +98,9 @@ class Shell {
   async check({ command, expected }: Step): Promise<string> {
     const wanted = expected.some((line) => failure.test(line)) ? 1 : 0;
     const attempt = async (): Promise<string> => {
-      const { code, output } = await (command === 'pgquorum up' ? this.#startUp() : this.#run(command));
+      const { code, output } = await (/^pgquorum up\b/.test(command)
+        ? this.#startUp(command)
+        : this.#run(command));
       if (code === wanted && shows(output, expected)) return output;
       throw new Error(`$ ${command}\nended with ${code}:\n${output}\nThe page has:\n${expected.join('\n')}`);
     };
@@ -123,8 +125,8 @@ class Shell {
     return { code, ...printed };
   }
 
-  async #startUp(): Promise<{ code: number; output: string }> {
-    const { child, printed } = this.#spawn('exec pgquorum up');
+  async #startUp(command: string): Promise<{ code: number; output: string }> {
+    const { child, printed } = this.#spawn(`exec ${command}`);
     this.#up = child;
     await eventually(
       'up is ready',

@@ -1,0 +1,106 @@
+/** Follows docs/start/ten-minutes-texts.md with real paragraphs, in the terminal and the console. */
+import { spawn } from 'node:child_process';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { describe, expect, test } from '@jest/globals';
+import { machineCacheDir } from '#embedded/find-postgres.ts';
+import { localModelName, prepareLocalModel, type LocalModel } from '#embedded/local-model.ts';
+import { run } from '#embedded/process.ts';
+import { realEmbeddings } from '#testing/real-embeddings.ts';
+import { eventually } from '#testing/wait.ts';
+import { readClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
+import { describeInBrowser } from '../console/browser.ts';
+import { readerOf } from './transcript.ts';
+
+const real = await realEmbeddings();
+if (real.kind === 'unavailable') process.stderr.write(`skipped: the local model (${real.reason})\n`);
+
+const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
+
+(real.kind === 'available' ? describe : describe.skip)('with the local model', () => {
+  const texts = real.kind === 'available' ? real.texts : [];
+  const answer = { id: 'shutil.rmtree#0', module: 'shutil', text: 'Recursively delete a directory tree.' };
+  const csv = (rows: typeof texts): string =>
+    ['id,module,text', ...rows.map(({ id, module, text }) => [id, module, text].map(cell).join())].join('\n');
+
+  describeInBrowser('a new user', (open) => {
+    test('imports paragraphs, asks in the console, and finds a row of psql by its meaning', async () => {
+      await using reader = await readerOf('docs/start/ten-minutes-texts.md');
+      const others = texts.filter(({ text }) => !/director|folder|tree/i.test(text));
+      writeFileSync(join(reader.folder, 'paragraphs.csv'), csv([answer, ...others.slice(0, 400)]));
+      await reader.follow('pgquorum up');
+      const { http } = readClusterFile(join(reader.folder, '.pgquorum/cluster.json'))!;
+
+      const { page, checkLook } = await open(`${http}/`);
+      await page.getByRole('button', { name: 'Embed the sample' }).click();
+      const matches = page.getByRole('table', { name: 'Matches' }).locator('tbody tr');
+      await expect(matches.first().innerText()).resolves.toMatch(/Saturn is a giant planet whose rings/);
+
+      await reader.follow('pgquorum rows facets');
+      await page.goto(`${http}/#/collections/manual?tab=search`);
+      await page.getByRole('heading', { name: 'manual' }).waitFor();
+      await page.getByLabel('Question').fill(`Don't I just erase a whole directory?`);
+      await page.getByRole('button', { name: 'Search', exact: true }).click();
+      await matches
+        .first()
+        .filter({ hasText: answer.text })
+        .locator('mark', { hasText: 'directory' })
+        .waitFor();
+      await checkLook('passages');
+      const head = `document.querySelector('.found > .flush > .card-head')`;
+      expect(await page.evaluate(`${head}.scrollHeight - ${head}.clientHeight`)).toBe(0);
+      const curl = await page
+        .getByRole('region', { name: 'This search as code' })
+        .locator('code')
+        .innerText();
+      const { stdout } = await run('sh', ['-c', curl]);
+      expect((JSON.parse(stdout) as { matches: unknown[] }).matches[0]).toMatchObject({ id: answer.id });
+
+      await page.getByRole('button', { name: 'Import', exact: true }).click();
+      const buffer = Buffer.from(csv(others.slice(400, 800)).replace(',text', ',body'));
+      await page
+        .locator('input[type=file]')
+        .setInputFiles({ name: 'more.csv', mimeType: 'text/csv', buffer });
+      await page.getByRole('dialog').getByRole('table').waitFor();
+      await page.getByRole('dialog').getByRole('button', { name: 'Import', exact: true }).click();
+      // All these rows are written at once, at the end. The progress must not wait for that.
+      await page.getByText(/^([1-9]\d?|[1-3]\d\d) of 400 rows/).waitFor();
+      await page.getByText('Imported 400 rows from more.csv').waitFor();
+      await page.getByRole('tab', { name: 'Details' }).click();
+      await page.getByRole('table', { name: 'Embedding by node' }).waitFor();
+      await checkLook('embedder');
+      await page.getByRole('tab', { name: 'Rows' }).click();
+      await page.getByRole('button', { name: 'Count by value' }).click();
+      await page.getByRole('table', { name: 'Values' }).getByRole('link').first().waitFor();
+      await checkLook('facets');
+      await page.getByRole('table', { name: 'Values' }).getByRole('link').first().click();
+      await page.waitForURL(/filter=.*module/);
+      await page.close();
+      await reader.follow();
+    });
+  });
+
+  test('it is read from a folder, without the hub', async () => {
+    const print = (): void => undefined;
+    await expect(prepareLocalModel({ folder: '/', print })).rejects.toThrow('lacks config.json');
+    const answerOf = async ({ entry, args, endpoint }: LocalModel): Promise<unknown> => {
+      using _ = spawn(process.execPath, [entry, ...args], { stdio: 'inherit' });
+      const request = { method: 'POST', body: JSON.stringify({ model: localModelName, input: 'a text' }) };
+      return await (
+        await eventually('it answers', () => fetch(`${endpoint.url}/embeddings`, request))
+      ).json();
+    };
+    const ofHub = await answerOf(await prepareLocalModel({ print }));
+    expect(ofHub).toMatchObject({ data: [{ embedding: { length: 384 } }] });
+    const model = await prepareLocalModel({
+      folder: join(machineCacheDir(), 'models', localModelName),
+      print,
+    });
+    const offline = {
+      ...(JSON.parse(model.args[0]!) as object),
+      cacheDir: '/nowhere',
+      hub: 'http://127.0.0.1:1',
+    };
+    expect(await answerOf({ ...model, args: [JSON.stringify(offline)] })).toEqual(ofHub);
+  });
+});
