@@ -518,6 +518,16 @@ begin
         'Change the definition first, or detach the collection.');
     end if;
     entry := pgquorum.describe_collection(of_table, here.name, here.definition);
+    if here.definition ?| '{embedder,nextEmbedder}' and exists (
+      select from unnest(array['{attached,embedding}', '{dimension}', '{vectorType}', case when jsonb_path_exists(
+        here.definition, '$.* ? (exists(@.model)).field') then '{attached,metadata}' end]) p
+      where entry #> '{live,definition}' #> p::text[] <> here.definition #> p::text[]
+      union all select where here.definition ? 'nextEmbedder' and not exists (select from pg_attribute a
+        where a.attrelid = of_table and a.attname = here.definition #>> '{nextEmbedder,into}')
+    ) then
+      perform pgquorum.refuse_schema_change(format('the embedder of collection %s uses that column', here.name),
+        format('Remove it first, and add it again afterwards: pgquorum collections embed %s --off', here.name));
+    end if;
     return case when entry #> '{live,definition}' <> here.definition
       or entry #>> '{live,table,table}' <> here.table_name
       or jsonb_path_query_array(key, '$[*].name') <> to_jsonb(here.key_columns) then entry end;

@@ -164,22 +164,18 @@ export class Transport {
 
   async #send(request: Request, options: CallOptions): Promise<string> {
     const { deadlineMs, retries, signal: own } = { ...this.#options, ...options };
-    const deadline = new Deadline(deadlineMs ?? deadlineMsDefault);
+    const deadline = deadlineIn(deadlineMs ?? deadlineMsDefault, request);
     const signal = anyOf(deadline.signal, this.#options.signal, own);
     let last: PgquorumError | undefined;
-    try {
-      for (let attempt = 0; ; attempt++) {
-        const outcome = await this.#once(attempt === 0 ? request : markedAsRetry(request), signal, deadline);
-        if ('text' in outcome) return outcome.text;
-        // Keeps the last error of the gateway. It says more than a later retry that ended because the deadline passed.
-        if (last === undefined || outcome.error.status !== 0) last = outcome.error;
-        throwIfOver(signal, deadline.signal, last);
-        if (attempt >= (retries ?? retriesDefault) || !mayRepeat(request, outcome.error)) throw outcome.error;
-        await pause(Math.max(pauseMs(attempt), outcome.retryAfterMs), signal);
-        throwIfOver(signal, deadline.signal, last);
-      }
-    } finally {
-      deadline.end();
+    for (let attempt = 0; ; attempt++) {
+      const outcome = await this.#once(attempt === 0 ? request : markedAsRetry(request), signal, deadline);
+      if ('text' in outcome) return outcome.text;
+      // Keeps the last error of the gateway. It says more than a later retry that ended because the deadline passed.
+      if (last === undefined || outcome.error.status !== 0) last = outcome.error;
+      throwIfOver(signal, deadline.signal, last);
+      if (attempt >= (retries ?? retriesDefault) || !mayRepeat(request, outcome.error)) throw outcome.error;
+      await pause(Math.max(pauseMs(attempt), outcome.retryAfterMs), signal);
+      throwIfOver(signal, deadline.signal, last);
     }
   }
 
@@ -191,7 +187,7 @@ export class Transport {
       else
         for await (const line of linesOf(response.body!)) {
           text += `${line}\n`;
-          if (request.onLine(line)) deadline.restart();
+          if (request.onLine(line)) deadline.restart?.();
         }
       if (response.ok) {
         const error = request.failure?.(text) ?? null;
@@ -233,26 +229,21 @@ export class Transport {
   }
 }
 
-class Deadline {
-  readonly #over = new AbortController();
-  readonly signal = this.#over.signal;
-  readonly #ms: number;
-  #timer: ReturnType<typeof setTimeout> | undefined;
+interface Deadline {
+  readonly signal: AbortSignal;
+  readonly restart?: () => void;
+}
 
-  constructor(ms: number) {
-    // A timer with a longer time would fire at once.
-    this.#ms = Math.min(ms, 2 ** 31 - 1);
-    this.restart();
-  }
-
-  restart(): void {
-    this.end();
-    this.#timer = setTimeout(() => this.#over.abort(), this.#ms);
-  }
-
-  end(): void {
-    clearTimeout(this.#timer);
-  }
+function deadlineIn(ms: number, { onLine }: Request): Deadline {
+  if (onLine === undefined) return { signal: AbortSignal.timeout(ms) };
+  const over = new AbortController();
+  let newest: AbortSignal;
+  const restart = (): void => {
+    const timeout = (newest = AbortSignal.timeout(ms));
+    timeout.addEventListener('abort', () => timeout === newest && over.abort());
+  };
+  restart();
+  return { signal: over.signal, restart };
 }
 
 /** Aborts when one of the signals does. Some edge runtimes have no `AbortSignal.any`. */

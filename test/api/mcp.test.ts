@@ -78,6 +78,7 @@ describe.each([
     return { client, errors, text, call, offered };
   }
   const reading = [
+    'count_by_value',
     'count_rows',
     'get_collection',
     'get_rows',

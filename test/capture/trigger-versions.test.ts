@@ -221,9 +221,9 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     const ahead = BigInt(Date.now() + 3_600_000) << 16n;
     await sql(`update pgquorum.version_docs set hlc = ${ahead}`);
     await sql(`update docs set metadata = '{"n":1}'`);
-    expect((await version('a')).hlc).toBe(String(ahead + 1n));
+    expect((await version('a')).hlc).toBe(String(ahead + 16n));
     await sql(`delete from docs`);
-    expect((await version('a')).hlc).toBe(String(ahead + 2n));
+    expect((await version('a')).hlc).toBe(String(ahead + 32n));
     const horizon = BigInt(Date.now() + 7_200_000) << 16n;
     await cluster.query(0, 'insert into pgquorum.horizon (collection, shard, hlc) values ($1, 0, $2)', [
       name,

@@ -74,7 +74,8 @@ test('in an edge runtime it imports, searches, exports and follows changes', asy
   const program = `import { readFileSync } from 'node:fs';
     const edge = new (await import('${runtime}')).EdgeVM();
     edge.evaluate(readFileSync('bundle.js', 'utf8'));
-    console.log(await edge.context.work(process.env.GATEWAY_URL));`;
+    // The timers of deadlines would keep this runtime alive.
+    process.stdout.write(await edge.context.work(process.env.GATEWAY_URL), process.exit);`;
   expect(await printed(program)).toEqual(['undefined undefined a a,b a,b']);
 });
 

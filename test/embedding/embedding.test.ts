@@ -7,6 +7,7 @@ import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { attachTable, concurrently, openConflicts } from '../merging/tables.ts';
 import { embedded, queuesAreEmpty } from './rows.ts';
 import { query } from '#testing/query.pg.ts';
+import { followAdvice } from '../health/health-fixture.ts';
 
 let cluster: Cluster;
 let endpoint: EmbeddingEndpoint;
@@ -25,11 +26,6 @@ function hold(text: string) {
   endpoint.before = ({ input }) => (input.includes(text) ? (arrived.resolve(), gate.promise) : undefined);
   return { arrived: arrived.promise, release: gate.resolve };
 }
-
-const problem = (code: string) =>
-  eventually(`health reports ${code}`, async () =>
-    (await client.cluster.health()).problems.find((one) => one.code === code),
-  );
 
 beforeAll(async () => {
   endpoint = await EmbeddingEndpoint.start();
@@ -232,22 +228,57 @@ describe('rows of SQL', () => {
   test('health shows a text that is refused, and an endpoint that is down, which loses nothing', async () => {
     endpoint.before = ({ input }) => (input.includes('refused') ? { status: 413 } : undefined);
     await cluster.query(1, `${insert('bad', 'refused')}; ${insert('good', 'accepted')}`);
-    expect(JSON.stringify(await problem('embedding_failed'))).toMatch(/1 rows of docs.*bad.*answers 413/);
     await embedded(cluster, 'docs', { where: `id <> 'bad'` });
-    endpoint.before = () => ({ status: 503 });
-    await cluster.query(2, rewrite('bad', 'shorter'));
+    await followAdvice(cluster.gateway, { code: 'embedding_failed' }, async ({ why, says }) => {
+      expect(why).toMatch(/"bad".*answers 413/);
+      says(/change or remove their texts/);
+      endpoint.before = () => ({ status: 503 });
+      await cluster.query(2, rewrite('bad', 'shorter'));
+    });
     await cluster.caughtUp();
     await cluster.everywhere(`update pgquorum.embedding_queue set since = since - interval '1 minute'`);
-    expect(JSON.stringify(await problem('embedding_behind'))).toMatch(/answers 503/);
-    expect((await client.collections.get('docs')).embedding).toMatchObject(
-      Array(3).fill({ waiting: 1, failed: 0 }),
-    );
-    await expect(client.vectors.search('docs', { text: 'x' }, { retries: 0 })).rejects.toMatchObject({
-      code: 'embedder_unavailable',
+    await followAdvice(cluster.gateway, { code: 'embedding_behind' }, async ({ why, says }) => {
+      expect(why).toMatch(/answers 503/);
+      expect((await client.collections.get('docs')).embedding).toMatchObject(
+        Array(3).fill({ waiting: 1, failed: 0 }),
+      );
+      await expect(client.vectors.search('docs', { text: 'x' }, { retries: 0 })).rejects.toMatchObject({
+        code: 'embedder_unavailable',
+      });
+      says(/remove the cause/);
+      endpoint.before = () => undefined;
     });
-    endpoint.before = () => undefined;
     await embedded(cluster, 'docs');
     await cluster.healthy();
+  });
+
+  test('a row that the table refuses to update holds up no other', async () => {
+    await cluster.query(0, `insert into paper (id, title) select n, 'late' from generate_series(101, 110) n`);
+    await cluster.caughtUp();
+    await cluster.everywhere(
+      `alter table paper add constraint odd check (id <> 105 or vec is null) not valid`,
+    );
+    await cluster.query(0, `update paper set body = id where id > 100`);
+    await embedded(cluster, 'paper', { text: 'whole', column: 'vec::vector', where: 'id <> 105' });
+    await followAdvice(cluster.gateway, { code: 'embedding_failed' }, async ({ why }) => {
+      expect(why).toMatch(/"105".*constraint "odd"/);
+      await cluster.query(0, 'update paper set body = null where id = 105');
+    });
+  });
+
+  test('a deleted row that a resolution brings back with another text gets the embedding of that text', async () => {
+    await cluster.query(0, insert('back', 'at first'));
+    await embedded(cluster, 'docs');
+    await concurrently(
+      cluster,
+      `update docs set metadata = metadata || '{"n": 1}' where id = 'back'`,
+      `delete from docs where id = 'back'`,
+    );
+    await cluster.caughtUp();
+    const { items } = await client.conflicts.list({ collection: 'docs', key: 'back' });
+    await client.conflicts.resolve(items[0]!.id, { metadata: { text: 'resolved' } });
+    await embedded(cluster, 'docs');
+    expect(timesSent('resolved')).toBe(1);
   });
 });
 
@@ -256,6 +287,8 @@ test('one request moves a collection to another model', async () => {
   expect(await cluster.finished(job.id)).toMatchObject({ state: 'done', result: { column: 'embedding_2' } });
   await client.vectors.upsert('docs', [{ id: 'after', metadata: { text: 'after the move' } }], all);
   await cluster.query(1, rewrite('s2', 'by SQL after the move'));
+  const { items } = await client.conflicts.list({ collection: 'docs', key: 'open', state: 'open' });
+  await client.conflicts.restore(items[0]!.id);
   await embedded(cluster, 'docs', { column: 'embedding_2', model: 'second-6' });
   expect((await client.vectors.search('docs', { text: 'changed', k: 1 })).matches).toMatchObject([
     { id: 's0' },

@@ -51,7 +51,8 @@ describe('on three nodes with two gateways', () => {
   });
 
   test('during a move to another model no write is lost, and every search finds its row by the index', async () => {
-    await jsonOfCli(['collections', 'create', 'docs', '--embed', 'text', '--model', 'first-16'], options());
+    const model = ['--definition', '{"embedder": {"model": "first-16"}}'];
+    await jsonOfCli(['collections', 'create', 'docs', '--embed', 'text', ...model], options());
     await cluster.query(
       0,
       `insert into docs (id, metadata) select 'k' || n, jsonb_build_object('text', 'stable ' || n)
@@ -119,6 +120,43 @@ describe('on three nodes with two gateways', () => {
     await client.collections.detach('paper');
     await cluster.query(0, `update paper set body = 'detached'`);
     expect(await cluster.query(0, 'select from paper where better is null')).toEqual([]);
+  });
+
+  test('of two moves at once one fails, and late answers of a cancelled one are not stored', async () => {
+    await client.collections.put('twice', { embedder: { field: 'text' }, index: { type: 'none' } });
+    await client.vectors.upsert('twice', later(5, 'twice'));
+    await embedded(cluster, 'twice');
+    const gate = Promise.withResolvers<void>();
+    endpoint.before = ({ input }) => (input.includes('pgquorum') ? undefined : gate.promise);
+    const jobs = await Promise.all(
+      ['one-4', 'two-4'].map((model) => client.collections.reembed('twice', { model })),
+    );
+    const loser = await eventually('one job fails', async () =>
+      (await Promise.all(jobs.map(({ job }) => cluster.job(job.id)))).find(({ state }) => state === 'failed'),
+    );
+    expect(loser.error!.detail).toMatch(/another job has begun/);
+    await eventually('the other one embeds', () =>
+      endpoint.calls.some(({ model, input }) => /^(one|two)/.test(model) && input.length > 1),
+    );
+    const { job } = jobs.find((one) => one.job.id !== loser.id)!;
+    await client.jobs.cancel(job.id);
+    await cluster.finished(job.id);
+    const third = await eventually('it is undone', () =>
+      client.collections.reembed('twice', { model: 'three-4' }),
+    );
+    await eventually(
+      'the column is there again',
+      async () =>
+        (
+          await cluster.everywhere(
+            `select from pgquorum.collection where definition #>> '{nextEmbedder,model}' = 'three-4'`,
+          )
+        ).flat().length === 3,
+    );
+    gate.resolve();
+    await done(third);
+    await embedded(cluster, 'twice', { column: 'embedding_2', model: 'three-4' });
+    await client.collections.drop('twice');
   });
 
   test('shards, leased shards and tenants get their embeddings, each text once', async () => {
@@ -207,7 +245,33 @@ test('the table of an application keeps its embedder through migrations, and on 
   const moved = await cluster.client().collections.reembed('note', { model: 'second-6' });
   expect(await cluster.finished(moved.job.id)).toMatchObject({ state: 'done' });
   await migrate('alter table note drop column embedding');
-  await asApp(cluster, 2, `insert into note (id, body) values (21, 'after the move')`);
-  await embedded(cluster, 'note', { ...note, column: 'embedding_2', model: 'second-6' });
+  await expect(migrate('alter table note rename embedding_2 to embedding')).rejects.toThrow(
+    'the embedder of',
+  );
+  await migrate('alter table note rename to memo');
+  await asApp(cluster, 2, `insert into memo (id, body) values (21, 'after the move')`);
+  await asApp(cluster, 1, `update memo set body = 'renamed' where id = 1`);
+  await embedded(cluster, 'note', { ...note, table: 'memo', column: 'embedding_2', model: 'second-6' });
   await cluster.healthy();
+});
+
+test('a holder that cannot use the endpoint leaves the lease to one that can', async () => {
+  await using cluster = await startCluster({
+    replicators: 'each',
+    env: endpoint.env(),
+    replicatorEnv: endpoint.env({ key: 'wrong' }),
+  });
+  await cluster.insist('PUT', '/v1/collections/docs', { embedder: { field: 'text' } });
+  await cluster.client().vectors.upsert('docs', later(3), { consistency: 'all' });
+  const holder = await eventually('a holder has failed', async () => {
+    const found = await cluster.everywhere(
+      `select from pgquorum.embedding_scan where problem ~ 'refuses the key'`,
+    );
+    return cluster.places.find((place) => found[place]!.length > 0);
+  });
+  for (const other of cluster.replicators.filter((_, place) => place !== holder)) {
+    await other.stop();
+    await other.start(endpoint.env());
+  }
+  await embedded(cluster, 'docs');
 });

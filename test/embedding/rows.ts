@@ -5,6 +5,8 @@ import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
 
 interface Expected {
+  /** Default: the name of the collection. */
+  readonly table?: string;
   /** SQL. */
   readonly text?: string;
   readonly column?: string;
@@ -13,8 +15,9 @@ interface Expected {
 }
 
 /** Waits until no row of any node lacks its embedding. A row with a wrong one fails at once. */
-export async function embedded(cluster: Cluster, table: string, expected: Expected = {}): Promise<void> {
+export async function embedded(cluster: Cluster, name: string, expected: Expected = {}): Promise<void> {
   const { text = `metadata ->> 'text'`, column = 'embedding', model = 'first-4', where = 'true' } = expected;
+  const { table = name } = expected;
   const sql = `select ${text} as text, ${column}::real[] as vector from ${table} where ${where} and ${text} <> ''`;
   await cluster.caughtUp();
   const wrong = await eventually(`all rows of ${table} have an embedding`, async () => {
@@ -27,7 +30,7 @@ export async function embedded(cluster: Cluster, table: string, expected: Expect
     return rows.length > 0 && found;
   });
   expect(wrong).toEqual([]);
-  await cluster.converged(table);
+  await cluster.converged(name);
 }
 
 export const queuesAreEmpty = (cluster: Cluster): Promise<true> =>

@@ -29,7 +29,7 @@ import {
   type Given,
 } from '../options.ts';
 import { bytesText, counted, countText, fieldsText } from '../text.ts';
-import { embed, embedders, embeddingStatesText, modelOptions, reembed } from './embedders.ts';
+import { embed, embedders, embeddingStatesText, endpoint, reembed } from './embedders.ts';
 
 const metric = choice('The distance (default: cosine)', [
   'cosine',
@@ -175,7 +175,7 @@ const create = command({
   options: {
     dimension: integer('The length of the vectors (required without --embed)', 1),
     embed: text('field', 'A model makes the vectors from this field of the metadata'),
-    ...modelOptions,
+    endpoint,
     metric,
     vectorType: choice('The type of the vectors', ['vector', 'halfvec', 'sparsevec', 'bit']),
     shards: integer('The number of shards', 1),
@@ -183,19 +183,15 @@ const create = command({
     tenantField: text('field', 'Each row belongs to the tenant in this field of its metadata'),
     ...changeable,
   },
-  examples: [
-    'pgquorum collections create docs --dimension 768 --text-search title',
-    'pgquorum collections create articles --embed body',
-  ],
+  examples: ['pgquorum collections create docs --dimension 768 --text-search title'],
   run: async (given, cli) => {
     const rest = changeOf(given);
     const dimension = given.dimension ?? rest.dimension;
-    const { embed: field, endpoint, model } = given;
-    const embedder = field === undefined ? rest.embedder : { ...rest.embedder, field, endpoint, model };
+    const { embed: field, endpoint: at = rest.embedder?.endpoint } = given;
+    const embedder = field === undefined ? rest.embedder : { ...rest.embedder, field, endpoint: at };
     if ((dimension ?? embedder) === undefined)
       throw usageError('--dimension is missing', 'For a collection of texts, give --embed instead.');
-    if (field === undefined && (endpoint ?? model) !== undefined)
-      throw usageError('--endpoint and --model need --embed');
+    if (field === undefined && given.endpoint !== undefined) throw usageError('--endpoint needs --embed');
     const made = await cli.client.collections.put(given.name, {
       ...rest,
       dimension,

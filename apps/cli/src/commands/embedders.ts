@@ -6,15 +6,13 @@ import { command } from '../command.ts';
 import { usageError } from '../exit.ts';
 import { flag, integer, text } from '../options.ts';
 
-export const modelOptions = {
-  endpoint: text('name', 'A name in PGQUORUM_EMBEDDERS (default: the only one)'),
-  model: text('name', 'The model (default: that of the endpoint)'),
-};
+export const endpoint = text('name', 'A name in PGQUORUM_EMBEDDERS (default: the only one)');
 
 const embedderOptions = {
   field: text('field', 'The field of the metadata that has the text'),
   column: text('column', 'Instead: the column that has the text'),
-  ...modelOptions,
+  endpoint,
+  model: text('name', 'The model (default: that of the endpoint)'),
   passagePrefix: text('text', 'Is put before the text of a row'),
   queryPrefix: text('text', 'Is put before the text of a search'),
   dimensions: integer('Asks the endpoint for shortened vectors', 1),

@@ -311,7 +311,7 @@ class EmbedderUnavailable(PgquorumError):
 
 
 class TextRefused(PgquorumError):
-    """The endpoint refuses to embed this text. The text is probably longer than the model allows. Split it into
+    """The endpoint refuses to embed this text. The text is probably longer than the model allows. Divide it into
     several rows.
     """
 

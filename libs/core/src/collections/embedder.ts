@@ -95,6 +95,18 @@ export function unknownEndpoint(
   );
 }
 
+export const isMoving = ({ model }: NextEmbedder): PgquorumError =>
+  invalid(
+    `the collection is moving to ${model}; wait for that job, or cancel it. If there is no job any more, repeat that ` +
+      'move, or end it by removing the embedder',
+  );
+
+/** Each move to another model gives the column of the vectors the next number: `embedding`, `embedding_2`. */
+export function splitNumber(column: string): { stem: string; number: number } {
+  const [, stem, number = '1'] = /^(.*?)(?:_(\d{1,4}))?$/s.exec(column)!;
+  return { stem: stem!.slice(0, 50), number: Number(number) };
+}
+
 export const hasSameText = (a: TextSource, b: TextSource): boolean =>
   a.field === b.field && a.column === b.column;
 

@@ -36,6 +36,7 @@ import {
   givesSameVectors,
   type Embedder,
   type NextEmbedder,
+  isMoving,
 } from '../../collections/embedder.ts';
 
 const shardsMax = 4096;
@@ -300,6 +301,7 @@ export function parseChange(
     readOnly,
     nonHostWrites: _,
     embedder: __,
+    nextEmbedder: ___,
     ...kept
   } = before;
   const textSearch =
@@ -340,18 +342,16 @@ export function parseChange(
 function embedderAfter(
   wanted: Embedder | null | undefined,
   { embedder: before, nextEmbedder }: CollectionDefinition,
-): Pick<CollectionDefinition, 'embedder'> {
-  if (wanted !== undefined && nextEmbedder !== undefined)
-    throw invalid(
-      `embedder: the collection is moving to ${nextEmbedder.model}; wait for that job, or cancel it`,
-    );
+): Pick<CollectionDefinition, 'embedder' | 'nextEmbedder'> {
+  if (wanted === null) return {};
+  if (wanted && nextEmbedder) throw isMoving(nextEmbedder);
   if (wanted && before && !givesSameVectors(wanted, before))
     throw invalid(
       'embedder: the stored vectors would not fit it. For another model, use pgquorum collections reembed. For ' +
         'another text, first remove the embedder, and set the embeddings to null',
     );
-  const embedder = wanted === undefined ? before : wanted;
-  return embedder == null ? {} : { embedder };
+  const embedder = wanted ?? before;
+  return { ...(embedder && { embedder }), ...(nextEmbedder && { nextEmbedder }) };
 }
 
 function checkEmbeddable(definition: CollectionDefinition): void {

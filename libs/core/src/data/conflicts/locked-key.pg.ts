@@ -10,7 +10,7 @@
  */
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import type { CollectionTable } from '../../collections/definition.ts';
+import { type CollectionTable, embeddingColumn } from '../../collections/definition.ts';
 import {
   advanceDotSql,
   columnsSql,
@@ -29,6 +29,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
 import { modelOfRank } from '../../replica/models.ts';
 import { nameModel } from '../../replica/postgres/transaction.pg.ts';
+import { splitNumber } from '../../collections/embedder.ts';
 
 export type { RowTexts };
 
@@ -101,7 +102,8 @@ export class LockedKey {
   /**
    * Writes a whole row, whether one exists or not. Columns that are not named keep their value, or get their default.
    */
-  async put(row: RowTexts): Promise<void> {
+  async put(given: RowTexts): Promise<void> {
+    const row = Object.fromEntries(Object.entries(given).filter(([name]) => !this.#isOfOtherModel(name)));
     if (this.row !== null) return this.patch(row);
     const written = await this.client.query(insertRowSql(this.table, this.#named(row)), [
       JSON.stringify(row),
@@ -135,6 +137,16 @@ export class LockedKey {
   async #touchTombstone(): Promise<void> {
     await this.client.query(advanceDotSql(this.table), [this.#texts]);
     await this.client.query(touchTombstoneSql(this.table), [this.#texts]);
+  }
+
+  /** A row from before a move to another model has a column that was dropped. The embedder fills those that remain. */
+  #isOfOtherModel(name: string): boolean {
+    const present = embeddingColumn(this.table);
+    if (present === null || name === present) return false;
+    if (this.table.embedded?.columns.some((one) => one.name === name)) return true;
+    return (
+      splitNumber(name).stem === splitNumber(present).stem && !this.columns.some((one) => one.name === name)
+    );
   }
 
   #named(row: RowTexts): TableColumn[] {

@@ -114,6 +114,9 @@ async function write(
           'conflict_not_resolvable',
           'the key is deleted, so there is no row to change',
         );
-      return locked.put(withKey({ ...row.base, ...row.columns }));
+      if (table.embedded === undefined) return locked.put(withKey({ ...row.base, ...row.columns }));
+      // Only an update removes the embedding of another text.
+      await locked.put(withKey(row.base));
+      return locked.patch(row.columns);
   }
 }

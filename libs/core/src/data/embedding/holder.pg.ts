@@ -33,6 +33,7 @@ import {
   type WaitingRow,
 } from './queue.pg.ts';
 import { mayBeOfText } from './endpoint.ts';
+import { hasCondition, problemText } from '../../postgres/sqlstate.ts';
 
 export interface HolderOptions {
   readonly node: ClusterNode;
@@ -44,6 +45,8 @@ export interface HolderOptions {
 const pollMs = 200;
 /** After this time without work, the holder gives up the lease and its connections. */
 const idleMs = 60_000;
+/** If a share fails for this time, the holder gives up the lease. Another region may reach the endpoint. */
+const failingMsMax = 20_000;
 /** The pause after a failure of the endpoint or of a node. */
 const restMs = 3000;
 /** A row that was not written is tried again after this time. */
@@ -61,6 +64,8 @@ interface Share {
   readonly others: readonly string[];
 }
 
+const nameOfShare = ({ collection, node }: Share): string => `${collection.name} ${node}`;
+
 /** What has become of a row in a round. */
 interface Outcome {
   readonly row: WaitingRow;
@@ -75,6 +80,7 @@ export class Holder implements AsyncDisposable {
   readonly #restsUntilMs = new Map<string, number>();
   /** Each share has work of its own, so that a slow endpoint holds up no other collection. These never reject. */
   readonly #working = new Map<string, Promise<void>>();
+  readonly #failsSinceMs = new Map<string, number>();
   /** By model and text, the oldest first. */
   readonly #kept = new Map<string, Buffer>();
   #keptBytes = 0;
@@ -85,8 +91,8 @@ export class Holder implements AsyncDisposable {
     this.#sessions = new Sessions(options.nodes, { ...queueConnection, patience: 'brief' });
   }
 
-  /** Returns when the signal aborts, or when there was no work for a while. */
-  async run(schedule: Schedule): Promise<void> {
+  /** Returns when the signal aborts, when there was no work for a while, or when it has failed for a while. */
+  async run(schedule: Schedule): Promise<'failing' | 'done'> {
     const signal = AbortSignal.any([schedule.signal, this.#ended.signal]);
     let busyAtMs = monotonicMs();
     let known = { atMs: -Infinity, shares: [] as Share[] };
@@ -94,7 +100,7 @@ export class Holder implements AsyncDisposable {
       if (monotonicMs() > known.atMs + 5 * pollMs)
         known = { atMs: monotonicMs(), shares: await this.#shares() };
       for (const share of await this.#withWork(known.shares)) {
-        const name = `${share.collection.name} ${share.node}`;
+        const name = nameOfShare(share);
         if (!this.#working.has(name))
           this.#working.set(
             name,
@@ -104,6 +110,7 @@ export class Holder implements AsyncDisposable {
       if (this.#working.size > 0) busyAtMs = monotonicMs();
       else if (monotonicMs() > busyAtMs + idleMs) this.#ended.abort();
     });
+    return this.#ended.signal.reason === 'failing' ? 'failing' : 'done';
   }
 
   async #on(node: string): Promise<pg.Client> {
@@ -167,7 +174,11 @@ export class Holder implements AsyncDisposable {
       });
       if (problem === undefined || signal.aborted) return;
       await setProblem(client, collection.name, problem);
-      if (problem !== null) await pause(restMs, signal);
+      const sinceMs = this.#failsSinceMs.get(nameOfShare(share)) ?? monotonicMs();
+      if (problem === null) return void this.#failsSinceMs.delete(nameOfShare(share));
+      this.#failsSinceMs.set(nameOfShare(share), sinceMs);
+      if (monotonicMs() > sinceMs + failingMsMax) this.#ended.abort('failing');
+      await pause(restMs, signal);
     } catch (cause) {
       if (signal.aborted || isLockConflict(cause)) return;
       // If the node is lost, the next poll notices that.
@@ -190,7 +201,7 @@ export class Holder implements AsyncDisposable {
     const parts = columns.flatMap((column) => {
       const lacking = rows.filter(({ lacks }) => lacks.includes(column.name));
       return [...Map.groupBy(lacking, (_, at) => Math.floor(at / batchSize)).values()].map((batch) =>
-        this.#fill(share, column, batch, signal),
+        this.#fillOrDivide(share, column, batch, signal),
       );
     });
     const outcomes = (await settled(parts)).flat();
@@ -208,6 +219,24 @@ export class Holder implements AsyncDisposable {
     await postpone(client, table, [...unwritten.values()], againMs);
     const trouble = outcomes.find((one) => one.error !== undefined && !isOfText(one));
     return trouble?.error!.detail ?? (outcomes.length > 0 ? null : undefined);
+  }
+
+  /** The table may refuse any update of a row, as by a check that is not valid. That must not hold up the others. */
+  async #fillOrDivide(
+    share: Share,
+    column: EmbeddedColumn,
+    rows: readonly WaitingRow[],
+    signal: AbortSignal,
+  ): Promise<Outcome[]> {
+    try {
+      return await this.#fill(share, column, rows, signal);
+    } catch (cause) {
+      if (!hasCondition(cause, 'any_integrity_constraint_violation', 'any_plpgsql_error')) throw cause;
+      const error = new PgquorumError('text_refused', `the row cannot be updated: ${problemText(cause)}`);
+      if (rows.length === 1) return [{ row: rows[0]!, error }];
+      // The embeddings are kept, so the texts are not sent again.
+      return (await settled(rows.map((row) => this.#fillOrDivide(share, column, [row], signal)))).flat();
+    }
   }
 
   async #fill(share: Share, column: EmbeddedColumn, rows: readonly WaitingRow[], signal: AbortSignal) {
@@ -245,9 +274,9 @@ export class Holder implements AsyncDisposable {
   }
 
   async #embed(column: EmbeddedColumn, rows: readonly WaitingRow[], signal: AbortSignal) {
-    const { model, passagePrefix, dimensions } = column.embedder;
+    const { endpoint, model, passagePrefix, dimensions } = column.embedder;
     const nameOf = ({ digest }: WaitingRow): string =>
-      JSON.stringify([model, passagePrefix, dimensions, digest]);
+      JSON.stringify([endpoint, model, passagePrefix, dimensions, digest]);
     const known = rows.map((row) => (row.text === null ? tooLong : this.#kept.get(nameOf(row))));
     const texts = rows.filter((_, at) => known[at] === undefined).map(({ text }) => text!);
     const deadline = deadlineIn(embeddedWithinMs, signal);

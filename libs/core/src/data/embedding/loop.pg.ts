@@ -26,6 +26,7 @@ import {
   setProblem,
   unscannedSql,
 } from './queue.pg.ts';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 
 export const embedderLease = 'pgquorum:embedder';
 
@@ -34,10 +35,11 @@ export interface EmbedderOptions extends HolderOptions {
   readonly ttlMs: number;
 }
 
-/** A node that joins lacks rows, so it does not take the lease. */
+/** A node that joins lacks rows, and one that is not confirmed may not write embeddings. So they leave the lease. */
 const needsHolderSql = `(cardinality(${dueSql}) > 0
   and not exists (select from pgquorum.lease l where l.resource = '${embedderLease}')
-  and exists (select from pgquorum.node n where n.joining_since is null))`;
+  and exists (select from pgquorum.node n
+    where n.joining_since is null and n.former is null and ${confirmedSql}))`;
 
 /** Entries are checked when one has waited for some time, or has failed. */
 const doubtedSql = `array(select c.name from pgquorum.collection c where c.definition ?| '{embedder,nextEmbedder}'
@@ -79,7 +81,9 @@ function hold(options: EmbedderOptions, checks: WorkChecks, schedule: Schedule):
     });
     if (outcome?.kind !== 'granted') return;
     await using holder = new Holder(options);
-    await holder.run({ ...schedule, signal: AbortSignal.any([signal, outcome.lease.signal]) });
+    const ended = await holder.run({ ...schedule, signal: AbortSignal.any([signal, outcome.lease.signal]) });
+    // The others get the first chance.
+    return ended === 'failing' ? 5 * schedule.everyMs : undefined;
   });
 }
 

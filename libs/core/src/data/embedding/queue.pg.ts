@@ -148,15 +148,23 @@ export interface Embedded extends Pick<WaitingRow, 'key' | 'digest'> {
   readonly embedding: Buffer;
 }
 
+/** SQL: whether the column `$5` of the collection `$1` still has the embedder `$6`. */
+const hasEmbedderSql = `exists (select from pgquorum.collection c, lateral (select c.definition ->
+    case when c.definition #>> '{nextEmbedder,into}' = $5 then 'nextEmbedder' else 'embedder' end as embedder) e
+  where c.name = $1 and $5 = any (pgquorum.embedded_columns(c.definition))
+    and e.embedder - '{endpoint,queryPrefix,isFilled,into,dimension}'::text[]
+      = $6::jsonb - '{endpoint,queryPrefix,isFilled,into,dimension}'::text[])`;
+
 /**
- * Writes the embeddings of those rows that still have their text. It leaves out a row that somebody is writing. It
- * writes nothing on a node that may have been restored, because the dots of its versions may still change.
+ * Writes the embeddings of those rows that still have their text, if the column still has their model. It leaves out a
+ * row that somebody is writing. It writes nothing on a node that may have been restored, because the dots of its
+ * versions may still change.
  * `blocked` are the keys with an open conflict that this node has lost (model/versioning/derived.ts).
  */
 export async function writeEmbeddings(
   client: pg.Client,
   table: CollectionTable,
-  { name, vectorType }: EmbeddedColumn,
+  { name, vectorType, embedder }: EmbeddedColumn,
   embedded: readonly Embedded[],
 ): Promise<{ written: string[]; blocked: string[] }> {
   const column = quoteName(name);
@@ -170,7 +178,7 @@ export async function writeEmbeddings(
              and c.loser_counter > coalesce((v.clock ->> n.number::text)::bigint, 0)) as __is_blocked
          from ${rowsOf(table)} t where ${hasIdSql(table, 't', 'u.key')} and t.${column} is null
            and ${digestSql(textSql(table, 't'))} = u.digest offset 0) s
-       where ${confirmedSql} and n.former is null
+       where ${confirmedSql} and n.former is null and ${hasEmbedderSql}
      ), locked as materialized (
        select f.* from found f, lateral (select from ${rowsOf(table)} t
          where ${sameKeySql(table, 't', 'f')} and t.xmin = f.__xmin for no key update skip locked) l
@@ -184,6 +192,8 @@ export async function writeEmbeddings(
       embedded.map(({ key }) => key),
       embedded.map(({ digest }) => digest),
       embedded.map(({ embedding }) => textOfBytes(embedding)),
+      name,
+      JSON.stringify(embedder),
     ],
   );
   return rows[0]!;

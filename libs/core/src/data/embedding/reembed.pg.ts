@@ -3,7 +3,8 @@
  * When it is full and has its index, one change of the definition switches both the column and the model. So a gateway
  * that has not heard of the switch yet still has a column and a model that fit each other, and nothing has to stop.
  *
- * The definition says how far the move is. So a second job with the same model goes on with it.
+ * The definition says how far the move is. So a second job with the same model goes on with it. A job for another model
+ * may have the same name for its column, and must not take that move for its own.
  */
 import type pg from 'pg';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
@@ -31,6 +32,7 @@ import { checkEmbedder } from '../../schema/tables/embedder.pg.ts';
 import { switchedTo } from '../collections/definition-request.ts';
 import type { ReembedJob } from './reembed.ts';
 import { idSql } from '../../collections/row-address.ts';
+import { givesSameVectors, type NextEmbedder } from '../../collections/embedder.ts';
 
 /** At the switch, no row has waited longer for its embedding. */
 const freshMs = 3000;
@@ -64,7 +66,15 @@ class Move {
   }
 
   #isSwitched(definition: CollectionDefinition): boolean {
-    return embeddingColumn(definition) === this.#job.arguments.next.into;
+    const { next } = this.#job.arguments;
+    if (embeddingColumn(definition) !== next.into) return false;
+    if (definition.embedder === undefined || !givesSameVectors(definition.embedder, next)) throw overtaken();
+    return true;
+  }
+
+  #isOwn(found: NextEmbedder): boolean {
+    const { next } = this.#job.arguments;
+    return found.into === next.into && givesSameVectors(found, next);
   }
 
   async #live() {
@@ -78,6 +88,7 @@ class Move {
   async #switch(definition: CollectionDefinition): Promise<void> {
     const { next } = this.#job.arguments;
     if (definition.nextEmbedder === undefined) await this.#begin(definition);
+    else if (!this.#isOwn(definition.nextEmbedder)) throw overtaken();
     await this.#await((nodes, table) => this.#whyNotFilled(nodes, table));
     await this.#change((before) => ({ ...before, nextEmbedder: { ...next, isFilled: true } }));
     await this.#await(async (nodes, table) => {
@@ -106,8 +117,7 @@ class Move {
       await this.#alter('add', `add column if not exists ${quoteName(next.into)} public.${type}`);
     }
     const begun = (before: CollectionDefinition): CollectionDefinition => {
-      if (embeddingColumn(before) !== from || before.nextEmbedder !== undefined)
-        throw invalid('another job has begun to move the collection meanwhile');
+      if (embeddingColumn(before) !== from || before.nextEmbedder !== undefined) throw overtaken();
       return { ...before, nextEmbedder: next };
     };
     await changeCollection({ ...this.#request(), change: begun });
@@ -163,9 +173,9 @@ class Move {
 
   async #undo(definition: CollectionDefinition): Promise<void> {
     const { into } = this.#job.arguments.next;
-    if (this.#isSwitched(definition)) return;
-    if (definition.nextEmbedder?.into === into)
-      await this.#change(({ nextEmbedder: _, ...before }) => before);
+    const { nextEmbedder: begun } = definition;
+    if (embeddingColumn(definition) === into || (begun !== undefined && !this.#isOwn(begun))) return;
+    if (begun !== undefined) await this.#change(({ nextEmbedder: _, ...before }) => before);
     // Otherwise the next move would find vectors of this model there.
     if (this.#checkpoint.isAdded || definition.attached === undefined)
       await this.#alter('undo', `drop column if exists ${quoteName(into)}`);
@@ -180,7 +190,7 @@ class Move {
   #change(change: (before: CollectionDefinition) => CollectionDefinition): Promise<void> {
     const checked = (before: CollectionDefinition): CollectionDefinition => {
       if (this.#isSwitched(before)) return before;
-      if (before.nextEmbedder?.into !== this.#job.arguments.next.into) throw givenUp();
+      if (before.nextEmbedder === undefined || !this.#isOwn(before.nextEmbedder)) throw givenUp();
       return change(before);
     };
     return changeCollection({ ...this.#request(), change: checked });
@@ -237,7 +247,8 @@ class Move {
   }
 }
 
-const givenUp = (): PgquorumError => invalid('another job has cancelled the move to this model');
+const givenUp = (): PgquorumError => invalid('the move to this model was cancelled meanwhile');
+const overtaken = (): PgquorumError => invalid('another job has begun to move the collection meanwhile');
 
 /** Returns whether the table has the column. Throws if it cannot be used. */
 async function checkColumn(

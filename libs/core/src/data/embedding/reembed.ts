@@ -6,6 +6,8 @@ import {
   hasSameText,
   type Embedder,
   type NextEmbedder,
+  isMoving,
+  splitNumber,
 } from '../../collections/embedder.ts';
 import { defineJob } from '../../jobs/job.ts';
 import { invalid } from '../../platform/requests/fields.ts';
@@ -47,8 +49,7 @@ export function planReembed(
   { embedder, dimension, into }: Wanted,
 ): Pick<ReembedJob['arguments'], 'collection' | 'epoch' | 'from' | 'next'> {
   const { embedder: before, nextEmbedder: begun } = definition;
-  if (begun !== undefined && !givesSameVectors(begun, embedder))
-    throw invalid(`the collection is moving to ${begun.model}; wait for that job, or cancel it`);
+  if (begun !== undefined && !givesSameVectors(begun, embedder)) throw isMoving(begun);
   if (before !== undefined && givesSameVectors(before, embedder))
     throw invalid(`model: the collection has ${before.model} already`);
   if (before !== undefined && !hasSameText(before, embedder))
@@ -58,10 +59,10 @@ export function planReembed(
   const from = embeddingColumn(table) ?? '';
   if (into === from)
     throw invalid('into: must be a new column, because searches use this one until the switch');
-  const [, stem, number = '1'] = /^(.*?)(?:_(\d{1,4}))?$/s.exec(from)!;
+  const { stem, number } = splitNumber(from);
   const next = {
     ...embedder,
-    into: begun?.into ?? into ?? `${stem!.slice(0, 50)}_${Number(number) + 1}`,
+    into: begun?.into ?? into ?? `${stem}_${number + 1}`,
     dimension,
   };
   switchedTo(next, definition);

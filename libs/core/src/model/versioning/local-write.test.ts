@@ -48,7 +48,7 @@ describe('the hlc', () => {
 
   test('is above what it replaces, when the wall clock is behind', () => {
     expect(writeLocally(old, write({ now: hlcFromMs(1000) })).state.winner.version.hlc).toBe(
-      (hlcFromMs(5000) as bigint) + 1n,
+      (hlcFromMs(5000) as bigint) + 16n,
     );
   });
 

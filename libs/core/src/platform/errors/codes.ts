@@ -327,7 +327,7 @@ export const errorCodes = {
     'INVALID_ARGUMENT',
     false,
     'The endpoint refuses to embed this text',
-    'The text is probably longer than the model allows. Split it into several rows.',
+    'The text is probably longer than the model allows. Divide it into several rows.',
   ),
   models_not_extended: entry(
     409,

@@ -34,7 +34,11 @@ export function attachedDefinition(
   request: AttachRequest,
   known?: CollectionDefinition,
 ): CollectionDefinition {
-  const embedding = embeddingColumn(table, request.embedding);
+  // After a move to another model, the table may still have the old column, as its first one.
+  const embedding = embeddingColumn(
+    table,
+    request.embedding ?? (known?.embedder && known.attached?.embedding) ?? undefined,
+  );
   const vectorType = (embedding?.baseType ?? 'vector') as VectorType;
   const isKnown = known?.attached?.embedding === embedding?.name && known?.vectorType === vectorType;
   const index = isKnown ? known : embedding === null ? null : indexOf(table, embedding);
