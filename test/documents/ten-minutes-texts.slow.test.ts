@@ -57,7 +57,11 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
       expect((JSON.parse(stdout) as { matches: unknown[] }).matches[0]).toMatchObject({ id: answer.id });
 
       await page.getByRole('button', { name: 'Import', exact: true }).click();
-      const buffer = Buffer.from(csv(others.slice(400, 800)).replace(',text', ',body'));
+      // Long texts, so that a fast machine also needs several seconds.
+      const long = others
+        .slice(400, 800)
+        .map((one) => ({ ...one, text: one.text.padEnd(900, ` ${one.text}`) }));
+      const buffer = Buffer.from(csv(long).replace(',text', ',body'));
       await page
         .locator('input[type=file]')
         .setInputFiles({ name: 'more.csv', mimeType: 'text/csv', buffer });
