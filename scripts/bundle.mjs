@@ -85,6 +85,9 @@ await Promise.all(
       ...common,
       stdin: { contents: `export * from '${name}';`, resolveDir: root },
       outfile: join(root, 'dist', file),
+      // These have none of our code. Without their comments, the package is smaller.
+      minifyWhitespace: true,
+      lineLimit: 200,
       // The names that a CommonJS package exports are not known to `export *`.
       ...(mainFields && { mainFields }),
     }),

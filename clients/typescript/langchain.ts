@@ -19,7 +19,7 @@ export interface PgquorumStoreOptions {
   readonly create?: boolean | Api.CollectionRequest;
   /** A language of Postgres, such as `english`. Searches then look for the words of the query too. */
   readonly textSearch?: string;
-  /** The field of the metadata that has the text. Default: `page_content`. */
+  /** The field of the metadata that has the text. Default: that of the collection's embedder, or `page_content`. */
   readonly textField?: string;
   /** The level of writes. */
   readonly consistency?: Api.Consistency;
@@ -54,13 +54,16 @@ export const embedderOfCollection: EmbeddingsInterface = {
 /** A read sees the last write of the store. A greater score is better, and says how near the vectors are. */
 export class PgquorumVectorStore extends VectorStore {
   declare FilterType: Filter;
-  readonly #options: PgquorumStoreOptions & { readonly textField: string };
+  readonly #options: PgquorumStoreOptions;
+  /** Where the texts are. Undefined until the collection has said that. */
+  #text: Pick<Api.Embedder, 'field' | 'column'> | undefined;
   #written: { readonly token?: string | undefined; readonly untilMs: number } = { untilMs: 0 };
 
   constructor(embeddings: EmbeddingsInterface, options: PgquorumStoreOptions) {
     // LangChain may show its second argument in traces, and the client has the key.
     super(embeddings, {});
-    this.#options = { ...options, textField: options.textField ?? 'page_content' };
+    this.#options = options;
+    if (options.textField !== undefined) this.#text = { field: options.textField };
   }
 
   static override async fromDocuments(
@@ -94,10 +97,21 @@ export class PgquorumVectorStore extends VectorStore {
     return this.embeddings !== embedderOfCollection;
   }
 
+  get #textField(): string {
+    return this.#text?.field ?? 'page_content';
+  }
+
+  async #findText(): Promise<void> {
+    const { client, collection } = this.#options;
+    if (this.#text !== undefined || this.#hasModel) return;
+    const found = await this.#unlessMissing(() => client.collections.get(collection));
+    this.#text = found && (found.definition.embedder ?? {});
+  }
+
   /** A document replaces the one with its id. Returns the ids. */
   async addDocuments(documents: DocumentInterface[], options?: Ids): Promise<string[]> {
     // This comes first, so that a mistake costs no embeddings.
-    const rows = this.#rowsOf(documents, options);
+    const rows = await this.#rowsOf(documents, options);
     if (!this.#hasModel || rows.length === 0) return this.#add(rows);
     return this.#add(
       rows,
@@ -106,7 +120,7 @@ export class PgquorumVectorStore extends VectorStore {
   }
 
   async addVectors(vectors: number[][], documents: DocumentInterface[], options?: Ids): Promise<string[]> {
-    return this.#add(this.#rowsOf(documents, options), vectors);
+    return this.#add(await this.#rowsOf(documents, options), vectors);
   }
 
   /** Deletes the documents with these ids, or those that pass the filter. All of them need `all: true`. */
@@ -203,8 +217,12 @@ export class PgquorumVectorStore extends VectorStore {
     return answer?.matches ?? [];
   }
 
-  #rowsOf(documents: readonly DocumentInterface[], { ids }: Ids = {}): (Api.VectorItem & { id: string })[] {
-    const { textField } = this.#options;
+  async #rowsOf(
+    documents: readonly DocumentInterface[],
+    { ids }: Ids = {},
+  ): Promise<(Api.VectorItem & { id: string })[]> {
+    await this.#findText();
+    const textField = this.#textField;
     if (ids !== undefined && ids.length !== documents.length)
       throw invalidRequest(`there are ${documents.length} documents, but ${ids.length} ids`);
     return documents.map(({ id, pageContent, metadata = {} }, at) => {
@@ -214,8 +232,9 @@ export class PgquorumVectorStore extends VectorStore {
     });
   }
 
-  #documentOf({ id, metadata }: Pick<Api.Match, 'id' | 'metadata'>): DocumentInterface {
-    const { [this.#options.textField]: text, ...others } = (metadata ?? {}) as Record<string, unknown>;
+  #documentOf({ id, metadata, columns }: Pick<Api.Match, 'id' | 'metadata' | 'columns'>): DocumentInterface {
+    const fields = Object.assign({}, metadata, columns) as Record<string, unknown>;
+    const { [this.#text?.column ?? this.#textField]: text, ...others } = fields;
     return new Document({ id, pageContent: typeof text === 'string' ? text : '', metadata: others });
   }
 
@@ -242,7 +261,8 @@ export class PgquorumVectorStore extends VectorStore {
   }
 
   async #create(dimension: number | undefined): Promise<void> {
-    const { client, collection, create, textField: field, textSearch: language } = this.#options;
+    const { client, collection, create, textSearch: language } = this.#options;
+    const field = this.#textField;
     const given = typeof create === 'object' ? create : {};
     const definition = {
       dimension,
@@ -273,7 +293,8 @@ export class PgquorumVectorStore extends VectorStore {
     if (token != null) this.#written = { token, untilMs: Date.now() + tokenMs };
   }
 
-  #read<T>(read: (token: string | undefined) => Promise<T>): Promise<T | undefined> {
+  async #read<T>(read: (token: string | undefined) => Promise<T>): Promise<T | undefined> {
+    await this.#findText();
     const { token, untilMs } = this.#written;
     return this.#unlessMissing(() =>
       read(Date.now() < untilMs ? token : undefined).catch((cause: unknown) => {

@@ -666,7 +666,7 @@ export interface ListedVector {
   readonly id: string;
   readonly embedding?: Embedding | null;
   readonly metadata?: unknown;
-  /** The columns that `fields` names. */
+  /** The columns that `fields` names. Without it, a match has the column of the embedder. */
   readonly columns?: unknown;
   readonly crdt?: unknown;
   /** With the embedding, if the collection lists models. */
@@ -808,7 +808,7 @@ export interface Match {
   readonly group?: unknown;
   readonly embedding?: Embedding;
   readonly metadata?: unknown;
-  /** The columns that `fields` names. */
+  /** The columns that `fields` names. Without it, a match has the column of the embedder. */
   readonly columns?: unknown;
   readonly crdt?: unknown;
   readonly version?: Version | null;

@@ -187,6 +187,11 @@ function rolesOf(name: string, sample: readonly ReadRow[], choice: Choice): Role
   const taken = new Set([id, embedding, ...spread, pandasIndex]);
   const isMetadata = (one: string): boolean =>
     one === column || (choice.metadata?.includes(one) ?? !taken.has(one));
+  if (text !== null && text.field !== column && columns.includes(text.field) && isMetadata(text.field))
+    throw refuse(
+      `the texts of ${column} would replace its column ${text.field}, which is the field that the collection embeds`,
+      'Choose the columns of the metadata without that one.',
+    );
   return { columns, id, embedding, text, spread, isMetadata, idPrefix: choice.idPrefix ?? '' };
 }
 
@@ -258,7 +263,7 @@ function itemOf(row: ReadRow, roles: Roles & { number: number; shape: Shape | un
     return isObject(inner) ? Object.entries(inner) : [[column, value] as const];
   });
   const metadata = Object.fromEntries(fields.map(([name, value]) => [name, jsonValue(value)]));
-  if (roles.text !== null) return { id, metadata: withText(metadata, roles.text), ...own };
+  if (roles.text !== null) return { id, metadata: withText(row.values, metadata, roles.text), ...own };
   return {
     id,
     embedding: embeddingIn(row, roles.embedding!, roles),
@@ -268,10 +273,12 @@ function itemOf(row: ReadRow, roles: Roles & { number: number; shape: Shape | un
 }
 
 /** Moves the text from its column to the field of the collection, unless that is inside the column. */
-function withText(metadata: Values, { column, field }: NonNullable<Source['text']>): Values {
+function withText(values: Values, metadata: Values, { column, field }: NonNullable<Source['text']>): Values {
   const path = field.split('.');
-  if (column === path[0] || !Object.hasOwn(metadata, column)) return metadata;
-  const { [column]: text, ...others } = metadata;
+  if (column === 'metadata' || (column === path[0] && path.length > 1) || !(column in values))
+    return metadata;
+  // An empty cell gives a row without an embedding.
+  const { [column]: text = null, ...others } = metadata;
   const placed = (object: unknown, [name, ...below]: readonly string[]): Values => {
     const fields = isObject(object) ? object : {};
     return { ...fields, [name!]: below.length === 0 ? text : placed(fields[name!], below) };

@@ -17,6 +17,7 @@ export interface EmbeddingCall {
 export interface Refusal {
   readonly status: number;
   readonly headers?: Record<string, string>;
+  readonly body?: object;
 }
 
 export const endpointKey = 'key-of-the-endpoint';
@@ -60,8 +61,8 @@ export class EmbeddingEndpoint implements AsyncDisposable {
 
   async #answer(request: IncomingMessage, response: ServerResponse): Promise<void> {
     const call = (await json(request)) as EmbeddingCall;
-    const refuse = ({ status, headers }: Refusal, message: string): void =>
-      void response.writeHead(status, headers).end(JSON.stringify({ error: { message } }));
+    const refuse = ({ status, headers, body }: Refusal, message: string): void =>
+      void response.writeHead(status, headers).end(JSON.stringify(body ?? { error: { message } }));
     if (request.url !== '/v1/embeddings') return refuse({ status: 404 }, 'no such path');
     if (request.headers.authorization !== `Bearer ${endpointKey}`)
       return refuse({ status: 401 }, `wrong key: ${request.headers.authorization}`);

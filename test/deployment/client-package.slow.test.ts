@@ -87,7 +87,7 @@ test('the store for LangChain.js does what its guide says, and works with a mode
   const guide = await example('docs/guides/langchain.md', 0);
   expect(await printed(guide.code)).toEqual(guide.expected);
   const program = `import { PgquorumClient } from '@pgquorum/client';
-    import { PgquorumVectorStore } from '@pgquorum/client/langchain';
+    import { embedderOfCollection, PgquorumVectorStore } from '@pgquorum/client/langchain';
     const client = new PgquorumClient({ url: process.env.GATEWAY_URL, apiKey: 'a-secret-key' });
     const embedQuery = async (text) => [Math.cos(parseInt(text) / 500), Math.sin(parseInt(text) / 500)];
     const model = { embedQuery, embedDocuments: (texts) => Promise.all(texts.map(embedQuery)) };
@@ -108,6 +108,10 @@ test('the store for LangChain.js does what its guide says, and works with a mode
     show((await store.getByIds(['d0', 'd1', 'd3'])).map((one) => one.pageContent));
     const codeOf = (call) => call.catch(({ code }) => code);
     show(await codeOf(store.delete({})), await codeOf(store.addVectors([[1, 0], [1]], [1, 2].map(documentOf))));
+    await client.collections.put('filled', { embedder: { field: 'body' } });
+    await client.vectors.upsert('filled', [{ id: 'a', metadata: { body: 'apples' } }], { consistency: 'all' });
+    const filled = new PgquorumVectorStore(embedderOfCollection, { client, collection: 'filled' });
+    show((await filled.similaritySearch('apples'))[0].pageContent);
     show(JSON.stringify([store, store.lc_kwargs]).includes('secret'));`;
   expect((await printed(program)).map((line): unknown => JSON.parse(line))).toEqual([
     [[], 600],
@@ -116,6 +120,7 @@ test('the store for LangChain.js does what its guide says, and works with a mode
     ['d0,d99'],
     [['1 again']],
     ['invalid_request', 'dimension_mismatch'],
+    ['apples'],
     [false],
   ]);
 });

@@ -222,6 +222,9 @@ describe('rows of SQL', () => {
       fields: ['$columns.body', '$columns.views'],
     });
     expect(found.matches).toMatchObject([{ id: '1', columns: { body: 'new', views: 2 } }]);
+    expect((await client.vectors.search('paper', { text: 'title 3: body', k: 1 })).matches).toMatchObject([
+      { columns: { whole: 'title 3: body' } },
+    ]);
     expect([timesSent('title 2: body'), await openConflicts(cluster, 'paper')]).toEqual([1, []]);
   });
 

@@ -243,3 +243,28 @@ describe('embeddings', () => {
     expect(definitionFor(await openSource(file))).toEqual(definition);
   });
 });
+
+describe('a file without embeddings', () => {
+  const file = () =>
+    fileWith(
+      'texts.csv',
+      'id,text,summary\na,short,"one, two and three words"\nb,,\nc,x,four more words here',
+    );
+
+  test('has its texts in the column with the most words, and an empty cell is no mistake', async () => {
+    expect(definitionFor(await openSource(file()))).toEqual({ embedder: { field: 'summary' } });
+    expect((await linesOf(file())).slice(0, 2)).toEqual([
+      '{"id":"a","metadata":{"text":"short","summary":"one, two and three words"}}',
+      '{"id":"b","metadata":{"summary":null}}',
+    ]);
+  });
+
+  test('gives them to the field of the collection, but replaces no other column by that', async () => {
+    expect((await linesOf(file(), { text: 'summary', field: 'page.body', metadata: [] }))[2]).toBe(
+      '{"id":"c","metadata":{"page":{"body":"four more words here"}}}',
+    );
+    expect(await refusal(file(), { text: 'summary', field: 'text' })).toMatch(
+      /would replace its column text/,
+    );
+  });
+});

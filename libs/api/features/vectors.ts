@@ -138,7 +138,10 @@ export const fields = z
   .describe(
     'Returns only these fields of the metadata. `$columns.<name>` returns a column of an attached table.',
   );
-export const chosenColumns = z.unknown().optional().describe('The columns that `fields` names.');
+export const chosenColumns = z
+  .unknown()
+  .optional()
+  .describe('The columns that `fields` names. Without it, a match has the column of the embedder.');
 
 const match = shows<Match>()(
   z

@@ -18,6 +18,7 @@ const options = {
     'hamming',
     'jaccard',
   ]),
+  endpoint: text('name', 'With --create: the endpoint that embeds the texts (default: the only one)'),
   id: text('column', 'The column of the ids (default: id, _id or uuid, else row numbers)'),
   rowNumbers: flag('Use row numbers as ids, from 0 and through all files'),
   idPrefix: text('text', 'Put this before each id'),
@@ -56,7 +57,8 @@ export const importFiles = command({
     if (wish.text !== undefined && wish.embedding !== undefined)
       throw usageError('--embedding and --text exclude each other');
     if (wish.with !== undefined && wish.file.length > 1) throw usageError('--with belongs to a single file');
-    if (wish.metric !== undefined && !wish.create) throw usageError('--metric needs --create');
+    for (const name of ['metric', 'endpoint'] as const)
+      if (wish[name] !== undefined && !wish.create) throw usageError(`--${name} needs --create`);
     const { ColumnError, FileError } = await import('../../../../libs/files/table.ts');
     try {
       // A misspelled name is found before anything is written.
@@ -134,7 +136,7 @@ async function preview(wish: Wish, files: readonly DataFile[], cli: Cli): Promis
 }
 
 async function created(
-  { collection: name, create, metric }: Wish,
+  { collection: name, create, metric, endpoint }: Wish,
   source: Source,
   cli: Cli,
 ): Promise<Collection> {
@@ -143,7 +145,7 @@ async function created(
     throw new CommandError('collection_not_found', `collection ${name} does not exist`, {
       hint: 'Add --create to create it with the dimension of the file. pgquorum collections lists all.',
     });
-  const definition = { ...definitionFor(source), metric };
+  const definition = { ...definitionFor(source, { endpoint }), metric };
   checkFits(source, definition);
   const made = await cli.client.collections.put(name, definition);
   const { vectorType, dimension, metric: used, embedder } = made.definition;

@@ -295,24 +295,25 @@ class ResolverMissing(PgquorumError):
 
 
 class EmbedderMisfit(PgquorumError):
-    """The embedder does not fit the settings, its endpoint or the collection. Check the address and the key in
-    PGQUORUM_EMBEDDERS, and the name and the dimension of the model.
+    """The embedder does not fit the settings, its endpoint or the collection. Choose an endpoint that pgquorum
+    collections embedders lists, in a command with --endpoint. If it is listed, check the name of the model, and the
+    address and the key in PGQUORUM_EMBEDDERS.
     """
 
     code = "embedder_misfit"
 
 
 class EmbedderUnavailable(PgquorumError):
-    """The endpoint that embeds texts does not answer in time. Try again. A row that is written with `"embedding":
-    null` gets its embedding when the endpoint is back.
+    """The endpoint that embeds texts does not answer in time. Check the endpoint, and try again. A write need not
+    wait for it: a row with `"embedding": null` gets its embedding later.
     """
 
     code = "embedder_unavailable"
 
 
 class TextRefused(PgquorumError):
-    """The endpoint refuses to embed this text. The text is probably longer than the model allows. Divide it into
-    several rows.
+    """The endpoint refuses to embed this text. Read the answer of the endpoint in the message. If the text is too
+    long for the model, divide it into several rows.
     """
 
     code = "text_refused"
@@ -435,7 +436,8 @@ class VectorNotFound(PgquorumError):
 
 class InvalidVector(PgquorumError):
     """The vector is not valid. Send an array of finite numbers, or {"base64": little-endian float32}. A sparse
-    vector is {"indices", "values"}. A bit vector is a string of 0 and 1.
+    vector is {"indices", "values"}. A bit vector is a string of 0 and 1. With an embedder, put the text into the
+    field that it names.
     """
 
     code = "invalid_vector"

@@ -869,7 +869,7 @@ class ListedVector(TypedDict):
     embedding: NotRequired[Embedding | None]
     metadata: NotRequired[Any]
     columns: NotRequired[Any]
-    """The columns that `fields` names."""
+    """The columns that `fields` names. Without it, a match has the column of the embedder."""
     crdt: NotRequired[Any]
     model: NotRequired[str | None]
     """With the embedding, if the collection lists models."""
@@ -999,7 +999,7 @@ class Match(TypedDict):
     embedding: NotRequired[Embedding]
     metadata: NotRequired[Any]
     columns: NotRequired[Any]
-    """The columns that `fields` names."""
+    """The columns that `fields` names. Without it, a match has the column of the embedder."""
     crdt: NotRequired[Any]
     version: NotRequired[Version | None]
 

@@ -44,7 +44,8 @@ async function run(
 ) {
   const embedding = by === 'vector' ? (readEmbedding(q, definition) ?? undefined) : undefined;
   const origin = { embedding: embedding as Embedding | undefined, id: by === 'row' ? q : undefined };
-  const { column } = textSourceOf(definition);
+  // The column of an embedder comes by itself.
+  const { column } = definition.embedder ? {} : textSourceOf(definition);
   const request: SearchRequest = {
     ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: origin.embedding! }),
     k: Number(k),

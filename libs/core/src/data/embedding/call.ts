@@ -67,14 +67,23 @@ function vectorsOf(text: string, count: number): CallOutcome {
   const vectors = (answer?.data ?? [])
     .toSorted((a, b) => (a.index ?? 0) - (b.index ?? 0))
     .map(({ embedding }) => floatsOf(embedding));
-  return vectors.length === count && vectors.every(({ length }) => length > 0)
-    ? { kind: 'ok', vectors, tokens: answer?.usage?.total_tokens ?? 0 }
-    : { kind: 'misfit', why: 'does not answer with one embedding for each text' };
+  if (vectors.length !== count || vectors.some(({ length }) => length === 0))
+    return { kind: 'misfit', why: 'does not answer with one embedding for each text' };
+  // No search would find such a vector. JSON has null for NaN.
+  if (!vectors.every((one) => one.every(Number.isFinite) && one.some((value) => value !== 0)))
+    return {
+      kind: 'broken',
+      why: 'answers with a vector that has only zeros, or values that are no numbers',
+    };
+  return { kind: 'ok', vectors, tokens: answer?.usage?.total_tokens ?? 0 };
 }
 
 /** Some servers send numbers although they were asked for base64. */
 function floatsOf(embedding: unknown): Float32Array {
-  if (typeof embedding !== 'string') return Float32Array.from(Array.isArray(embedding) ? embedding : []);
+  if (typeof embedding !== 'string')
+    return Float32Array.from(Array.isArray(embedding) ? embedding : [], (one) =>
+      typeof one === 'number' ? one : NaN,
+    );
   const bytes = Uint8Array.from(Buffer.from(embedding, 'base64'));
   return bytes.length % 4 === 0 ? new Float32Array(bytes.buffer) : new Float32Array();
 }

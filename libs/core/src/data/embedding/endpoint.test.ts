@@ -59,6 +59,11 @@ test.each([
   expect(await open()(textsOf(4))).toEqual(expected);
 });
 
+test.each([[[0, 0]], [[1, null]]])('the vector %j is not taken', async (embedding) => {
+  server.before = () => ({ status: 200, body: { data: [{ embedding }] } });
+  expect(await open()(['a'])).toEqual([expect.stringMatching(/^embedder_unavailable: .* only zeros/)]);
+});
+
 test('a request ends at its deadline, and says what is wrong with the endpoint', async () => {
   server.before = () => ({ status: 429, headers: { 'retry-after': '30' } });
   const embed = open();

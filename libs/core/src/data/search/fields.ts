@@ -55,3 +55,14 @@ export function chosenColumnsSql(
   });
   return pairs.length === 0 ? null : `jsonb_build_object(${pairs.join(', ')})`;
 }
+
+/** Without `fields`, a match has its passage also if that is in a column of an attached table. */
+export function passageColumnOf({
+  columns,
+  definition,
+}: Pick<CollectionRow, 'columns' | 'definition'>): string[] {
+  const name = definition.embedder?.column;
+  return name !== undefined && columns !== undefined && Object.hasOwn(columns, name)
+    ? [columnPrefix + name]
+    : [];
+}

@@ -228,7 +228,7 @@ const textLengthMax = 10_000;
 function parseText(value: unknown): string | null {
   if (value === undefined) return null;
   if (typeof value !== 'string' || value.trim() === '' || value.length > textLengthMax)
-    throw invalid(`text: must be a string of at most ${textLengthMax} characters`);
+    throw invalid(`text: must be a string of at most ${textLengthMax} characters, and not empty`);
   if (value.includes('\0')) throw invalid('text: contains a character that Postgres cannot store');
   return value;
 }

@@ -34,7 +34,7 @@ import {
 import { isRow, rankedSql } from './words.ts';
 import { splitTenant } from './tenant-filter.ts';
 import { smallTenantSettings, smallTenantSql, tenantIndexSql } from './tenant-sql.ts';
-import { chosenColumnsSql, chosenMetadataSql } from './fields.ts';
+import { chosenColumnsSql, chosenMetadataSql, passageColumnOf } from './fields.ts';
 
 /** pgvector's default of 40 misses one in ten of the nearest rows in large tables. */
 export const efSearchLeast = 128;
@@ -333,7 +333,11 @@ function shownColumns(
     const metadata = metadataColumn(table) === null ? 'null' : chosenMetadataSql('n.metadata', fields, bind);
     columns.push(`${metadata}::text as metadata`);
   }
-  const chosen = chosenColumnsSql(collection, fields, bind);
+  const chosen = chosenColumnsSql(
+    collection,
+    fields ?? (include.includes('metadata') ? passageColumnOf(collection) : null),
+    bind,
+  );
   if (chosen !== null)
     columns.push(`(select ${chosen}::text from ${tableSql(table)} t where ${isRow(table, 'n')}) as columns`);
   if (include.includes('version'))

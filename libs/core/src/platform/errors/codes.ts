@@ -313,21 +313,24 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'The embedder does not fit the settings, its endpoint or the collection',
-    'Check the address and the key in PGQUORUM_EMBEDDERS, and the name and the dimension of the model.',
+    'Choose an endpoint that pgquorum collections embedders lists, in a command with --endpoint. If it is listed, ' +
+      'check the name of the model, and the address and the key in PGQUORUM_EMBEDDERS.',
   ),
   embedder_unavailable: entry(
     503,
     'UNAVAILABLE',
     true,
     'The endpoint that embeds texts does not answer in time',
-    'Try again. A row that is written with `"embedding": null` gets its embedding when the endpoint is back.',
+    'Check the endpoint, and try again. A write need not wait for it: a row with `"embedding": null` gets its ' +
+      'embedding later.',
   ),
   text_refused: entry(
     400,
     'INVALID_ARGUMENT',
     false,
     'The endpoint refuses to embed this text',
-    'The text is probably longer than the model allows. Divide it into several rows.',
+    'Read the answer of the endpoint in the message. If the text is too long for the model, divide it into several ' +
+      'rows.',
   ),
   models_not_extended: entry(
     409,
@@ -453,7 +456,7 @@ export const errorCodes = {
     false,
     'The vector is not valid',
     'Send an array of finite numbers, or {"base64": little-endian float32}. A sparse vector is {"indices", ' +
-      '"values"}. A bit vector is a string of 0 and 1.',
+      '"values"}. A bit vector is a string of 0 and 1. With an embedder, put the text into the field that it names.',
   ),
   dimension_mismatch: entry(
     400,
