@@ -7,7 +7,7 @@ import { dirname, join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { longFunctions } from './functions.ts';
-import { circlesOfFiles, circlesOfFolders } from './rooms.ts';
+import { circlesOfFiles, circlesOfFolders, rooms } from './rooms.ts';
 import { rules } from './rules.ts';
 import { importsOf, projectFiles, target, withoutComments } from './tree.ts';
 
@@ -226,6 +226,13 @@ describe('documents', () => {
     });
     expect(named.length).toBeGreaterThan(10);
     expect(named.filter(({ found }) => !found)).toEqual([]);
+  });
+
+  test('each room of the core has a README with its invariants', () => {
+    const lacking = rooms.filter(
+      (room) => !textOf(`libs/core/src/${room}/README.md`).includes('## Invariants'),
+    );
+    expect(lacking).toEqual([]);
   });
 
   test('documents that the code names exist', () => {
