@@ -132,7 +132,7 @@ export interface MeasuredCollection {
   readonly bytes: number;
   /** The index `async` on each node that answers. Absent with other indexes, and for tenants. */
   readonly vectorIndex?: readonly VectorIndexState[];
-  /** What each node that answers has left to embed. Absent without an embedder, and for tenants. */
+  /** The rows that wait for an embedding, by node. Absent without an embedder, and for tenants. */
   readonly embedding?: readonly EmbeddingState[];
 }
 

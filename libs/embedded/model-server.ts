@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { json } from 'node:stream/consumers';
 import type { ModelServerOptions } from './local-model.ts';
 
-/** What is used of `@huggingface/transformers`. */
+/** The parts of `@huggingface/transformers` that this server uses. */
 interface Transformers {
   readonly env: { cacheDir: string; remoteHost: string; allowRemoteModels: boolean };
   pipeline(task: 'feature-extraction', model: string, options: object): Promise<Extractor>;

@@ -101,7 +101,8 @@ describe('answers that fit a page', () => {
     const facets = async (name: string, request: FacetsRequest) =>
       (await client.vectors.facets(name, request)).facets.map(
         ({ values, hasMore }) =>
-          `${values.map(({ value, count }) => `${JSON.stringify(value)}: ${count}`).join(', ')}${hasMore ? ' …' : ''}`,
+          values.map(({ value, count }) => `${JSON.stringify(value)}: ${count}`).join(', ') +
+          (hasMore ? ' …' : ''),
       );
     expect(await facets('books', { fields: ['tags', 'author.name', 'missing'] })).toEqual([
       '"y": 3, "x": 1',

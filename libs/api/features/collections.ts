@@ -153,9 +153,7 @@ export const measuredCollection = z
     embedding: z
       .array(z.object(embeddingStateFields).meta({ id: 'EmbeddingState' }))
       .optional()
-      .describe(
-        'What each node that answers has left to embed. Absent without an embedder, and for tenants.',
-      ),
+      .describe('The rows that wait for an embedding, by node. Absent without an embedder, and for tenants.'),
   })
   .meta({ id: 'MeasuredCollection' });
 

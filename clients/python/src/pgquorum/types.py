@@ -241,7 +241,7 @@ class MeasuredCollection(TypedDict):
     vectorIndex: NotRequired[Sequence[VectorIndexState]]
     """The index `async` on each node that answers. Absent with other indexes, and for tenants."""
     embedding: NotRequired[Sequence[EmbeddingState]]
-    """What each node that answers has left to embed. Absent without an embedder, and for tenants."""
+    """The rows that wait for an embedding, by node. Absent without an embedder, and for tenants."""
 
 
 @final

@@ -55,7 +55,7 @@ export const embedderRequest = z.strictObject(embedderFields).meta({
 });
 export type EmbedderRequest = z.output<typeof embedderRequest>;
 
-/** What callers may know of an endpoint. */
+/** An endpoint without its address and key, which callers must not see. */
 export interface KnownEndpoint {
   readonly name: string;
   readonly model?: string | undefined;
@@ -95,7 +95,7 @@ export function unknownEndpoint(
   );
 }
 
-export const isMoving = ({ model }: NextEmbedder): PgquorumError =>
+export const stillMoving = ({ model }: NextEmbedder): PgquorumError =>
   invalid(
     `the collection is moving to ${model}; wait for that job, or cancel it. If there is no job any more, repeat that ` +
       'move, or end it by removing the embedder',

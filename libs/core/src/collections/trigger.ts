@@ -628,7 +628,7 @@ function derivedStatements(table: CollectionTable, { rules, ownRole }: TriggerOp
   else\n`;
 }
 
-/** What the indexes of a node need to know of a statement, also of one of replication. */
+/** Updates the vector index and the queue for embeddings. This also runs for the writes of replication. */
 function indexStatements(
   table: CollectionTable,
   event: TriggerEvent,

@@ -36,7 +36,7 @@ import {
   givesSameVectors,
   type Embedder,
   type NextEmbedder,
-  isMoving,
+  stillMoving,
 } from '../../collections/embedder.ts';
 
 const shardsMax = 4096;
@@ -344,7 +344,7 @@ function embedderAfter(
   { embedder: before, nextEmbedder }: CollectionDefinition,
 ): Pick<CollectionDefinition, 'embedder' | 'nextEmbedder'> {
   if (wanted === null) return {};
-  if (wanted && nextEmbedder) throw isMoving(nextEmbedder);
+  if (wanted && nextEmbedder) throw stillMoving(nextEmbedder);
   if (wanted && before && !givesSameVectors(wanted, before))
     throw invalid(
       'embedder: the stored vectors would not fit it. For another model, use pgquorum collections reembed. For ' +

@@ -66,7 +66,7 @@ interface Share {
 
 const nameOfShare = ({ collection, node }: Share): string => `${collection.name} ${node}`;
 
-/** What has become of a row in a round. */
+/** The result of one round for one row. */
 interface Outcome {
   readonly row: WaitingRow;
   readonly error?: PgquorumError;

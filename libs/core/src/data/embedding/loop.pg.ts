@@ -25,8 +25,8 @@ import {
   scanBatch,
   setProblem,
   unscannedSql,
+  mayDeriveSql,
 } from './queue.pg.ts';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 
 export const embedderLease = 'pgquorum:embedder';
 
@@ -39,7 +39,7 @@ export interface EmbedderOptions extends HolderOptions {
 const needsHolderSql = `(cardinality(${dueSql}) > 0
   and not exists (select from pgquorum.lease l where l.resource = '${embedderLease}')
   and exists (select from pgquorum.node n
-    where n.joining_since is null and n.former is null and ${confirmedSql}))`;
+    where n.joining_since is null and ${mayDeriveSql}))`;
 
 /** Entries are checked when one has waited for some time, or has failed. */
 const doubtedSql = `array(select c.name from pgquorum.collection c where c.definition ?| '{embedder,nextEmbedder}'

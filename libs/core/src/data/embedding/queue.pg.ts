@@ -148,6 +148,9 @@ export interface Embedded extends Pick<WaitingRow, 'key' | 'digest'> {
   readonly embedding: Buffer;
 }
 
+/** SQL: whether the node `n` may write embeddings. */
+export const mayDeriveSql = `${confirmedSql} and n.former is null`;
+
 /** SQL: whether the column `$5` of the collection `$1` still has the embedder `$6`. */
 const hasEmbedderSql = `exists (select from pgquorum.collection c, lateral (select c.definition ->
     case when c.definition #>> '{nextEmbedder,into}' = $5 then 'nextEmbedder' else 'embedder' end as embedder) e
@@ -178,7 +181,7 @@ export async function writeEmbeddings(
              and c.loser_counter > coalesce((v.clock ->> n.number::text)::bigint, 0)) as __is_blocked
          from ${rowsOf(table)} t where ${hasIdSql(table, 't', 'u.key')} and t.${column} is null
            and ${digestSql(textSql(table, 't'))} = u.digest offset 0) s
-       where ${confirmedSql} and n.former is null and ${hasEmbedderSql}
+       where ${mayDeriveSql} and ${hasEmbedderSql}
      ), locked as materialized (
        select f.* from found f, lateral (select from ${rowsOf(table)} t
          where ${sameKeySql(table, 't', 'f')} and t.xmin = f.__xmin for no key update skip locked) l

@@ -6,7 +6,7 @@ import {
   hasSameText,
   type Embedder,
   type NextEmbedder,
-  isMoving,
+  stillMoving,
   splitNumber,
 } from '../../collections/embedder.ts';
 import { defineJob } from '../../jobs/job.ts';
@@ -49,7 +49,7 @@ export function planReembed(
   { embedder, dimension, into }: Wanted,
 ): Pick<ReembedJob['arguments'], 'collection' | 'epoch' | 'from' | 'next'> {
   const { embedder: before, nextEmbedder: begun } = definition;
-  if (begun !== undefined && !givesSameVectors(begun, embedder)) throw isMoving(begun);
+  if (begun !== undefined && !givesSameVectors(begun, embedder)) throw stillMoving(begun);
   if (before !== undefined && givesSameVectors(before, embedder))
     throw invalid(`model: the collection has ${before.model} already`);
   if (before !== undefined && !hasSameText(before, embedder))
