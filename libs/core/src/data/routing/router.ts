@@ -168,11 +168,8 @@ export class Router<N extends RoutedNode = RoutedNode> {
       if (isElsewhere) return this.#route(items, route, { ...next, cause });
       if (isKind(cause, 'stale-definition')) this.directory.forget(state.collection.name);
       const use = { collection: state.collection.name, access: route.writes ? 'write' : 'read' } as const;
-      return route.failed(
-        items,
-        (hasCode(cause, 'timeout') ? node.locks.errorFor(use) : undefined) ?? cause,
-        node,
-      );
+      const lock = hasCode(cause, 'timeout') ? node.locks.errorFor(use) : undefined;
+      return route.failed(items, lock === undefined ? cause : (state.lock ?? lock), node);
     }
     if (left.length > 0) await this.#route(left, route, { ...next, isAnswered: true });
   }
