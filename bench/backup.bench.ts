@@ -13,7 +13,7 @@ import { restoreJob } from '#core/backup/restore/restore-job.ts';
 import { backupJob } from '#core/backup/take/backup-job.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { isFinished, type JobRequest } from '#core/jobs/job.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { until } from '#core/platform/loops.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { query } from '#testing/query.pg.ts';
@@ -48,7 +48,7 @@ const table = 'docs';
 
 async function startNode(): Promise<Servers> {
   const servers = await startBenchServers(1);
-  await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+  await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
   return servers;
 }
 

@@ -199,7 +199,7 @@ const valueOf = (key: Key, value: number): string =>
   `${value >= 100 ? whole(value) : value.toFixed(2)} ${figures[key].unit}`;
 
 async function measure(system: System): Promise<Result> {
-  const told = (key: Key, value: number): number => {
+  const reported = (key: Key, value: number): number => {
     say(`  ${figures[key].name}: ${valueOf(key, value)}`);
     return value;
   };
@@ -213,19 +213,19 @@ async function measure(system: System): Promise<Result> {
     () => next >= rows,
     () => write(Math.min(batch, rows - next)),
   );
-  const load = told('load', rate(rows, ms + (await untilFoundMs(system))));
+  const load = reported('load', rate(rows, ms + (await untilFoundMs(system))));
   await awaitIdle(system);
-  const cpu = told('cpu', (system.cpuMs() - cpuBefore) / rows);
+  const cpu = reported('cpu', (system.cpuMs() - cpuBefore) / rows);
   // The searches come before the single upserts, so that both systems have the same rows.
   let question = 0;
   const rateOf = async ({ effort }: { readonly effort: Effort }): Promise<number> =>
     (await run(8, isTimeUp, () => system.search(embeddings.question(question++), effort))).perSecond;
-  const usual = told('usual', await rateOf(await tune(system, [{}])));
+  const usual = reported('usual', await rateOf(await tune(system, [{}])));
   const tuned = await tune(system, system.efforts);
-  const [searches, { recall }] = [told('searches', await rateOf(tuned)), tuned];
-  const upserts = told('upserts', (await run(16, isTimeUp, () => write(1))).perSecond);
+  const [searches, { recall }] = [reported('searches', await rateOf(tuned)), tuned];
+  const upserts = reported('upserts', (await run(16, isTimeUp, () => write(1))).perSecond);
   await awaitIdle(system);
-  const upsert = told(
+  const upsert = reported(
     'upsert',
     (
       await run(

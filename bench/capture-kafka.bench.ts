@@ -18,7 +18,7 @@ import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { connectorName } from '#testing/kafka-jars.ts';
 import type { Servers } from '#testing/servers.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { Debezium, debeziumTopic } from './setup/debezium.ts';
@@ -129,7 +129,7 @@ async function startTheirs(broker: KafkaBroker): Promise<Side> {
 async function startOurs(broker: KafkaBroker): Promise<Side> {
   const servers = await startBenchServers(1);
   const [server] = servers.nodes;
-  await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'kafka' });
+  await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'kafka' });
   const client = await connect(server!, { application: 'bench' });
   for (const { table, shape } of Object.values(shapes))
     await makeCollection(servers.nodes, table, index, shape.dimension);

@@ -13,7 +13,7 @@ import { once } from 'node:events';
 import { readdirSync, readFileSync } from 'node:fs';
 import { chosen, finish, quantile, show, size, title, whole } from './setup/figures.ts';
 import { addresses, clusterName, startBenchServers } from './setup/servers.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { query } from '#testing/query.pg.ts';
@@ -25,7 +25,7 @@ const kills = size('KILLS', 50);
 
 await using servers = await startBenchServers(3);
 const nodes = addresses(servers.nodes);
-await foundCluster({ nodes, cluster: clusterName, log: 'wal' });
+await initCluster({ nodes, cluster: clusterName, log: 'wal' });
 
 const start = (name: string): ChildProcess =>
   fork(new URL('setup/control-member.js', import.meta.url), {

@@ -25,14 +25,14 @@ interface Shape {
 }
 
 const three = (counter: number) => ({ 1: counter, 2: counter, 3: counter });
-const life = {
+const incarnation = {
   '1.1': { ops: three(100), f: { likes: { g: three(50) }, stock: { p: { 1: [5, 2], 2: [1, 1] } } } },
 } as const;
 const withElements = (count: number): CrdtState => ({
   '1.1': {
-    ...life['1.1'],
+    ...incarnation['1.1'],
     f: {
-      ...life['1.1'].f,
+      ...incarnation['1.1'].f,
       tags: {
         s: Object.fromEntries(
           Array.from({ length: count }, (_, at) => [`"tag ${at}"`, { [1 + (at % 3)]: at + 2 }]),
@@ -43,7 +43,7 @@ const withElements = (count: number): CrdtState => ({
 });
 const withRequests = (count: number): CrdtState => ({
   '1.1': {
-    ...life['1.1'],
+    ...incarnation['1.1'],
     k: Object.fromEntries(
       Array.from({ length: count }, (_, at) => [requestId(at), { at: { 2: at + 2 }, d: { likes: 1 } }]),
     ),
@@ -52,7 +52,7 @@ const withRequests = (count: number): CrdtState => ({
 
 const increment = { likes: { increment: 1 } };
 const shapes: Readonly<Record<string, Shape>> = {
-  increment: { state: life, operations: () => increment },
+  increment: { state: incarnation, operations: () => increment },
   'four fields at once': {
     state: withElements(10),
     operations: (at) => ({

@@ -9,7 +9,7 @@
 import { spawn } from 'node:child_process';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { callEndpoint } from '#core/data/embedding/call.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import type { EmbedderEndpoint } from '#core/platform/config/settings.ts';
 import { prepareLocalModel } from '#embedded/local-model.ts';
 import { EmbeddingEndpoint, endpointKey } from '#testing/embedding-endpoint.ts';
@@ -72,7 +72,7 @@ const endpoints = { remote, local: model.endpoint };
 
 await using servers = await startBenchServers(3);
 const nodes = addresses(servers.nodes);
-await foundCluster({ nodes, cluster: clusterName, log: 'wal' });
+await initCluster({ nodes, cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, {
   PGQUORUM_LOG_LEVEL: 'silent',
   PGQUORUM_EMBEDDERS: JSON.stringify(Object.values(endpoints)),

@@ -12,7 +12,7 @@
  *     npx node dist/bench/far-copies.bench.js
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { Regions } from '#embedded/regions.ts';
 import type { Servers, TestServer } from '#testing/servers.pg.ts';
@@ -76,10 +76,10 @@ title(`${whole(rows)} rows over ${roundTripMs} ms and ${whole(bytesPerSecond / 1
 {
   await using servers = await startBenchServers(2);
   const near = servers.nodes[0]!;
-  await foundCluster({ nodes: addresses([near]), cluster: clusterName, log: 'wal' });
+  await initCluster({ nodes: addresses([near]), cluster: clusterName, log: 'wal' });
   await makeCollection([near], 'docs', index);
   await write(near, 'before');
-  await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+  await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
   await using regions = await Regions.of(addresses(servers.nodes));
   regions.shape({ roundTripMs, bytesPerSecond });
   await measure('joining', servers, regions, rows);

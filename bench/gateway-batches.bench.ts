@@ -13,7 +13,7 @@ import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { chosen, finish, median, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
@@ -64,7 +64,7 @@ const messageOf = (ids: readonly string[]): object => ({
 
 title(`batches of ${batch} rows of ${dimension} dimensions, one client`);
 await using servers = await startBenchServers(1);
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 await using _indexers = startIndexers(servers.nodes);
 await using bare = await BareServer.start(servers);

@@ -20,7 +20,7 @@ import { randomBytes, randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { query } from '#testing/query.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
@@ -138,7 +138,7 @@ async function load(
 labelPlainTables();
 title(`single upserts, ${dimension} dimensions, ${whole(rows)} rows, ${seconds} s each`);
 await using servers = await startBenchServers(3);
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using replicator = await ReplicatorProcess.start({
   pair: { servers },
   serves: servers.nodes.map(({ name }) => name),

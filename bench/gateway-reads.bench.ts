@@ -11,7 +11,7 @@
  */
 import { efSearchLeast } from '#core/data/search/statement.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { finish, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
@@ -32,7 +32,7 @@ const idOf = (at: number): string => `row ${at}`;
 
 title(`reads of ${whole(rows)} rows of ${dimension} dimensions, held by three nodes in parts (index: hnsw)`);
 await using servers = await startBenchServers(3);
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 await using guarded = await GatewayProcess.start(servers, {
   PGQUORUM_LOG_LEVEL: 'silent',

@@ -25,7 +25,7 @@ interface Session {
   readonly application: string;
 }
 
-interface Look {
+interface Sample {
   readonly atMs: number;
   /** Processor time in ms by part of the cluster. */
   readonly parts: ReadonlyMap<string, number>;
@@ -38,7 +38,7 @@ interface Look {
 const add = (sums: Map<string, number>, name: string, value: number) =>
   sums.set(name, (sums.get(name) ?? 0) + value);
 
-async function look(cluster: StartedCluster): Promise<Look> {
+async function sample(cluster: StartedCluster): Promise<Sample> {
   const applications = new Map<number, string>();
   let [commits, walBytes] = [0, 0];
   for (const node of cluster.addresses.nodes)
@@ -69,8 +69,8 @@ async function look(cluster: StartedCluster): Promise<Look> {
 
 /** Returns what each part took between two looks, in percent of one core. */
 function shares(
-  before: Look,
-  after: Look,
+  before: Sample,
+  after: Sample,
   of: 'parts' | 'sessions',
 ): { readonly name: string; readonly percent: number }[] {
   const names = new Set([...before[of].keys(), ...after[of].keys()]);
@@ -132,9 +132,9 @@ async function measure(cluster: StartedCluster): Promise<number> {
   await sleep(settleSeconds * 1000);
   const found: Idle[] = [];
   for (let round = 1; round <= rounds; round += 1) {
-    const before = await look(cluster);
+    const before = await sample(cluster);
     await sleep(seconds * 1000);
-    const after = await look(cluster);
+    const after = await sample(cluster);
     const parts = shares(before, after, 'parts');
     const percent = parts.reduce((sum, part) => sum + part.percent, 0);
     const perSecond = 1000 / (after.atMs - before.atMs);
@@ -155,13 +155,13 @@ async function measure(cluster: StartedCluster): Promise<number> {
 
 /** Makes all shards due, and reports what the cluster does beyond its idle work until they are verified. */
 async function measureVerification(cluster: StartedCluster, idle: Idle): Promise<void> {
-  const before = await look(cluster);
+  const before = await sample(cluster);
   for (const node of cluster.addresses.nodes)
     await withConnection(node, { application: 'bench' }, (client) =>
       client.query(`update pgquorum.verified set at = at - interval '1 day'`),
     );
   await until(() => isVerified(cluster), { everyMs: 10_000 });
-  const after = await look(cluster);
+  const after = await sample(cluster);
   const ms = after.atMs - before.atMs;
   const percent = shares(before, after, 'parts').reduce((sum, part) => sum + part.percent, 0);
   say(

@@ -8,7 +8,7 @@
 import http from 'node:http';
 import { createGzip, constants } from 'node:zlib';
 import { Readable } from 'node:stream';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { chosen, finish, median, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { startIndexers } from './setup/indexer.ts';
@@ -79,7 +79,7 @@ async function importAll(gateway: GatewayProcess, items: readonly string[], way:
 
 title(`${whole(rows)} rows of ${dimension} dimensions`);
 await using servers = await startBenchServers(3);
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 // Each dropped collection would write a line to the audit log.
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 await using _indexers = startIndexers(servers.nodes);

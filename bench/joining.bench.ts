@@ -12,7 +12,7 @@ import { ownTable } from '#core/collections/definition.ts';
 import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import type { Servers } from '#testing/servers.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { copyTable } from './setup/copy-table.ts';
 import {
   chosen,
@@ -71,7 +71,7 @@ interface Joined {
  */
 async function fill(servers: Servers, { shape, rows }: Variant): Promise<void> {
   const [from] = servers.nodes;
-  await foundCluster({ nodes: addresses([from!]), cluster: clusterName, log: 'wal' });
+  await initCluster({ nodes: addresses([from!]), cluster: clusterName, log: 'wal' });
   await withClient(from!.url, async (client) => {
     await makePlainTable(client, plain, noIndex, shape.dimension);
     await makeCollection([from!], collection, noIndex, shape.dimension);

@@ -12,7 +12,7 @@ import { randomBytes, randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore, type WriterLease } from '#core/cluster/leases/store.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { processCpuMs } from './setup/cpu.ts';
 import { chosen, finish, median, rate, show, size, title, whole } from './setup/figures.ts';
@@ -28,7 +28,7 @@ const idleSeconds = size('SECONDS', 30);
 
 await using servers = await startBenchServers(3);
 const nodes = addresses(servers.nodes);
-await foundCluster({ nodes, cluster: clusterName, log: 'wal' });
+await initCluster({ nodes, cluster: clusterName, log: 'wal' });
 await using _replicator = await ReplicatorProcess.start({
   pair: { servers },
   serves: nodes.map(({ name }) => name),

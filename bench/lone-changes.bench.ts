@@ -1,8 +1,8 @@
 /**
  * Measures the cost of a change that arrives alone. Decoded rows of 768 dimensions are in memory, and one session
  * applies each in its own transaction, as a lane does when changes arrive slowly. Reports the processor time, which can
- * be compared even on a busy machine, and the duration of a transaction. The short way (one flight) and the long way
- * take turns. A change takes the long way if its base is unknown. A prepared insert into a plain table is the least
+ * be compared even on a busy machine, and the duration of a transaction. The fast path (one pipeline) and the slow path
+ * take turns. A change takes the slow path if its base is unknown. A prepared insert into a plain table is the least
  * that a row can cost.
  *
  *     npx node dist/bench/lone-changes.bench.js
@@ -20,7 +20,7 @@ import { indexOnTable } from './setup/vector-index.ts';
 
 const index = indexOnTable();
 
-type Way = 'short' | 'long';
+type Path = 'fast' | 'slow';
 
 interface Cost {
   readonly applier: number;
@@ -38,27 +38,29 @@ const source = await RowSource.of(pair.atOrigin);
 
 const withoutBase = ({ base: _, ...change }: WriteChange): WriteChange => change;
 
-async function applyEach(session: ApplySession, batches: readonly LogBatch[], way: Way): Promise<number[]> {
+async function applyEach(session: ApplySession, batches: readonly LogBatch[], path: Path): Promise<number[]> {
   const took: number[] = [];
   for (const { changes: all, position, commitLsn } of batches) {
     const writes = all.filter((change) => change.kind === 'write');
     if (writes.length === 0 || position === null) continue;
-    const changes = way === 'long' ? writes.map(withoutBase) : writes;
-    const marks = [{ stream: 0, position, commitLsn, commitTimeMs: Date.now(), changes: changes.length }];
+    const changes = path === 'slow' ? writes.map(withoutBase) : writes;
+    const watermarks = [
+      { stream: 0, position, commitLsn, commitTimeMs: Date.now(), changes: changes.length },
+    ];
     const began = performance.now();
     const counts = await applyTransaction(session, {
       changes,
-      progress: { origin: origin.number, log: 'wal', marks },
+      progress: { origin: origin.number, log: 'wal', watermarks },
       lockTimeoutMs: 1000,
       flushedLater: true,
     });
     took.push(performance.now() - began);
-    if (counts.way !== way) throw new Error(`a change took the way "${counts.way}" instead of "${way}"`);
+    if (counts.path !== path) throw new Error(`a change took the path "${counts.path}" instead of "${path}"`);
   }
   return took;
 }
 
-async function measure(way: Way): Promise<Cost> {
+async function measure(path: Path): Promise<Cost> {
   await makeCollection(pair.servers.nodes, table, index);
   const start = await startOf(origin, target);
   for (const batch of source.batches(table, rows, 1)) await upsertMany(pair.atOrigin, table, batch);
@@ -71,7 +73,7 @@ async function measure(way: Way): Promise<Cost> {
   });
   const serverBefore = serverCpuMs(pair.servers.nodes[1]!);
   const applierBefore = processCpuMs(process.pid);
-  const took = await applyEach(session, batches, way);
+  const took = await applyEach(session, batches, path);
   const applier = ((processCpuMs(process.pid) - applierBefore) * 1000) / took.length;
   const server = ((serverCpuMs(pair.servers.nodes[1]!) - serverBefore) * 1000) / took.length;
   await session.close();
@@ -92,35 +94,35 @@ async function measurePlain(round: number): Promise<number> {
 await makePlainTable(pair.atPeer, 'plain', index);
 await pair.atPeer.query('set synchronous_commit = off');
 const plain: number[] = [];
-const found: Record<Way, Cost[]> = { short: [], long: [] };
+const found: Record<Path, Cost[]> = { fast: [], slow: [] };
 for (let round = 0; round < rounds; round += 1) {
   plain.push(await measurePlain(round));
-  for (const way of round % 2 === 0 ? (['long', 'short'] as const) : (['short', 'long'] as const)) {
-    const cost = await measure(way);
+  for (const path of round % 2 === 0 ? (['slow', 'fast'] as const) : (['fast', 'slow'] as const)) {
+    const cost = await measure(path);
     say(
-      `  round ${round + 1}, ${way} way: us of processor a change: ${whole(cost.applier)} in the applier, ` +
+      `  round ${round + 1}, ${path} path: us of processor a change: ${whole(cost.applier)} in the applier, ` +
         `${whole(cost.server)} at the target; p50 ${cost.p50.toFixed(2)} ms`,
     );
-    found[way].push(cost);
+    found[path].push(cost);
   }
 }
-const of = (way: Way, what: keyof Cost) => median(found[way].map((one) => one[what]));
-const both = (way: Way) => of(way, 'applier') + of(way, 'server');
-const ratio = both('short') / both('long');
-show({ name: 'processor time in the applier', value: `${whole(of('short', 'applier'))} us a change` });
-show({ name: 'processor time at the target', value: `${whole(of('short', 'server'))} us a change` });
+const of = (path: Path, what: keyof Cost) => median(found[path].map((one) => one[what]));
+const both = (path: Path) => of(path, 'applier') + of(path, 'server');
+const ratio = both('fast') / both('slow');
+show({ name: 'processor time in the applier', value: `${whole(of('fast', 'applier'))} us a change` });
+show({ name: 'processor time at the target', value: `${whole(of('fast', 'server'))} us a change` });
 show({
   name: 'processor time of both',
-  value: `${whole(both('short'))} us a change`,
+  value: `${whole(both('fast'))} us a change`,
   ratio,
-  against: 'the long way',
-  goal: { text: 'at most 0.5 of the long way', met: ratio <= 0.5 },
+  against: 'the slow path',
+  goal: { text: 'at most 0.5 of the slow path', met: ratio <= 0.5 },
 });
 show({
   name: 'a plain insert',
   value: `${whole(median(plain))} us a row`,
-  ratio: median(plain) / both('long'),
-  against: 'the long way',
+  ratio: median(plain) / both('slow'),
+  against: 'the slow path',
 });
-show({ name: 'time of a transaction', value: `p50 ${of('short', 'p50').toFixed(2)} ms` });
+show({ name: 'time of a transaction', value: `p50 ${of('fast', 'p50').toFixed(2)} ms` });
 finish();

@@ -7,7 +7,7 @@
  */
 import { readFileSync } from 'node:fs';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { indexedRowsMin } from '#core/schema/indexes/tail-plan.ts';
@@ -51,7 +51,7 @@ const metadataOf = ({ id, module }: RealRow, at: number): object => ({
 
 await using servers = await startBenchServers(1);
 const nodes = addresses(servers.nodes);
-await foundCluster({ nodes, cluster: clusterName, log: 'wal' });
+await initCluster({ nodes, cluster: clusterName, log: 'wal' });
 const client = await connect(servers.nodes[0]!, { application: 'bench' });
 await client.query('set synchronous_commit = off');
 const { pid } = (await client.query<{ pid: number }>('select pg_backend_pid() as pid')).rows[0]!;

@@ -9,7 +9,7 @@
  */
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { indexDimensionMax, type Quantization } from '#core/collections/definition.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { embeddingDimension, embeddingModel, realEmbeddings } from '#testing/real-embeddings.ts';
@@ -26,7 +26,7 @@ const questionsTotal = size('SEARCHES', 100);
 const batch = 200;
 
 await using servers = await startBenchServers(1);
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 const database = await connect(servers.nodes[0]!, { application: 'bench' });
 await database.query(`set maintenance_work_mem = '1GB'`);

@@ -5,7 +5,7 @@
  *
  *     npx node dist/bench/rows.bench.js
  */
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { until } from '#core/platform/loops.ts';
 import { query } from '#testing/query.pg.ts';
 import { PgquorumClient, type ChangedRows, type StartedJob } from '../libs/client/index.ts';
@@ -23,7 +23,7 @@ const patient = { timeoutMs: 300_000, deadlineMs: 24 * 3_600_000 };
 
 title(`${whole(rows)} rows by filter`);
 await using servers = await startBenchServers(size('NODES', 2));
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 const serves = servers.nodes.map(({ name }) => name);
 await using replicator = await ReplicatorProcess.start({ pair: { servers }, serves });

@@ -18,7 +18,7 @@
 import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { compareSearches, type Effort, type Searched } from './setup/equal-recall.ts';
 import { chosen, finish, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
@@ -52,7 +52,7 @@ const recallMargin = 0.01;
 const efOfWeaviate = [32, 64, 100, 150, 250, 400, 800];
 
 await using servers = await startBenchServers(1, { maintenance_work_mem: '1GB' });
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 const database = await connect(servers.nodes[0]!, { application: 'bench' });
 const sender = new HttpSender(gateway.port);

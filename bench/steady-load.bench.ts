@@ -19,7 +19,7 @@ import type pg from 'pg';
 import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { attachCollection } from '#core/schema/attach/attach.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import type { Servers, TestServer } from '#testing/servers.pg.ts';
@@ -35,7 +35,7 @@ import { index, labelPlainTables } from './setup/vector-index.ts';
 const rows = size('ROWS', 100_000);
 const collection = 'docs';
 const batchRows = 500;
-const lookEveryMs = 100;
+const pollMs = 100;
 const withinMs = 3_600_000;
 const costGrowthMax = 1.25;
 
@@ -59,7 +59,7 @@ async function watchTenths({ name, servers, pids, memory, done }: Load): Promise
     const now = { rows: Math.min(rows, await done()), at: performance.now(), cpuMs: cpuMs() };
     if (now.at - beganAt > withinMs) throw new Error(`${name}: ${now.rows} rows after ${withinMs} ms`);
     if (now.rows < rows && now.rows - last.rows < rows / 10) {
-      await delay(lookEveryMs);
+      await delay(pollMs);
       continue;
     }
     const added = now.rows - last.rows;
@@ -138,7 +138,7 @@ async function load(): Promise<void> {
   const [first, second, third] = servers.nodes as [TestServer, TestServer, TestServer];
   const pair: Servers = { ...servers, folder: servers.folder, nodes: [first, second] };
   const nodes = [first, second];
-  await foundCluster({ nodes: addresses(nodes), cluster: clusterName, log: 'wal' });
+  await initCluster({ nodes: addresses(nodes), cluster: clusterName, log: 'wal' });
   const start = (all: Servers): Promise<ReplicatorProcess> =>
     ReplicatorProcess.start({
       pair: { servers: all },
@@ -168,7 +168,7 @@ async function load(): Promise<void> {
     const memory = (): number => replicator.memory().now;
     await withClient(third.superUrl, async (client) => {
       const isMade = `select count(*) from pg_class where relname = 'version_${collection}'`;
-      while ((await numberOf(client, isMade)) === 0) await delay(lookEveryMs);
+      while ((await numberOf(client, isMade)) === 0) await delay(pollMs);
       await watchTenths({
         name: 'join',
         servers: servers.nodes,
@@ -178,7 +178,7 @@ async function load(): Promise<void> {
       });
       const beganAt = performance.now();
       while ((await numberOf(client, 'select count(*) from pgquorum.node where joining_since is null')) === 0)
-        await delay(lookEveryMs);
+        await delay(pollMs);
       say(`  the node had joined ${whole(performance.now() - beganAt)} ms later`);
     });
   }
@@ -216,7 +216,7 @@ async function resync(servers: Servers, start: () => Promise<ReplicatorProcess>)
 async function attach(): Promise<void> {
   await using servers = await startBenchServers(2, { autovacuum: 'on' });
   const nodes = addresses(servers.nodes);
-  await foundCluster({ nodes, cluster: clusterName, log: 'wal' });
+  await initCluster({ nodes, cluster: clusterName, log: 'wal' });
   await withClient(servers.nodes[0]!.url, async (client) => {
     await makePlainTable(client, collection, index, smallRows.dimension);
     const source = await RowSource.of(client, smallRows);

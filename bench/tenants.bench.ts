@@ -5,7 +5,7 @@
  *
  *     npx node dist/bench/tenants.bench.js
  */
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { finish, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
@@ -24,7 +24,7 @@ const total = sizes.reduce((sum, rows) => sum + rows, 0);
 
 title(`searches of one tenant among ${whole(tenants)}, in ${whole(total)} rows of ${dimension} dimensions`);
 await using servers = await startBenchServers(1, { maintenance_work_mem: '1GB' });
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 const database = await connect(servers.nodes[0]!, { application: 'bench' });
 const sender = new HttpSender(gateway.port);

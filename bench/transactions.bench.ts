@@ -9,7 +9,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import { readMap } from '#core/collections/shard-map.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { chosen, finish, median, rounds, show, size, title } from './setup/figures.ts';
@@ -25,7 +25,7 @@ const ways = chosen(['two-phases', 'one-node'] as const);
 
 title(`transactions, ${dimension} dimensions, ${rounds * pairs} of each`);
 await using servers = await startBenchServers(4);
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using _replicator = await ReplicatorProcess.start({
   pair: { servers },
   serves: servers.nodes.map(({ name }) => name),

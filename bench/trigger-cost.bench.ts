@@ -10,7 +10,7 @@
 import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { serverCpuMs } from './setup/cpu.ts';
 import { chosen, finish, full, median, rate, rounds, show, size, title, whole } from './setup/figures.ts';
 import {
@@ -132,7 +132,7 @@ async function run(workload: Workload): Promise<void> {
   title(`Upserts of 768-d rows, ${about}, ${rounds} rounds of ${blocks} blocks of ${whole(blockRows)} rows`);
   await using servers = await startBenchServers(1);
   const [node] = servers.nodes;
-  await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+  await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
   await makeCollection(servers.nodes, 'versioned', index);
   await makeCollection(servers.nodes, 'baseless', index);
   const clients = await Promise.all(

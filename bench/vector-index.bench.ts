@@ -14,7 +14,7 @@ import { readFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { graphTable, tailTable } from '#core/collections/vector-index.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { until } from '#core/platform/loops.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
@@ -52,7 +52,7 @@ await using servers = await startBenchServers(1, {
   max_wal_size: '2GB',
 });
 const node = servers.nodes[0]!;
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 const sender = new HttpSender(gateway.port);
 const database = await connect(node, { application: 'bench' });

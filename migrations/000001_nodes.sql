@@ -5,7 +5,7 @@
 --   1 nodes         who this node is, which other nodes there are, and the clocks by which writes are ordered
 --   2 collections   which tables are replicated, and how far their tombstones are purged
 --   3 shards        which parts of a collection this node holds
---   4 writes        what the triggers of a collection call, and which requests were carried out
+--   4 writes        what the triggers of a collection call, and which requests were executed
 --   5 conflicts     the rows that lost against a concurrent write
 --   6 crdt          fields that merge instead of losing, and (7) what callers use of them
 --   8 replication   how far the changes of other nodes are applied here, and what could not be applied
@@ -49,14 +49,14 @@ create table pgquorum.node (
   floors jsonb not null default '{}',
   members_index bigint not null default 0,
   edges_index bigint not null default -1,
-  founded_at timestamptz not null default clock_timestamp(),
+  initialized_at timestamptz not null default clock_timestamp(),
   constraint node_pkey primary key (only_row),
   constraint node_only_row check (only_row),
   constraint node_number check (number > 0 and (spare is null or spare > 0 and number <> spare)),
   constraint node_log check (log in ('wal', 'kafka'))
 );
 comment on table pgquorum.node is 'This node, in one row.';
-comment on column pgquorum.node.log is 'The change log that this cluster was founded with.';
+comment on column pgquorum.node.log is 'The change log that this cluster was initialized with.';
 comment on column pgquorum.node.number is 'The origin of the writes that are made here.';
 comment on column pgquorum.node.spare is
   'The number that the node takes next, when it finds that it was restored, cloned or promoted. Null until it has one.';

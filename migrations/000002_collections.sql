@@ -432,8 +432,8 @@ create function pgquorum.correct_sequences()
   language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = 100 set row_security = off as $$
 declare
   -- Tables are searched only if rows have been written since the last call of this session.
-  mark text := concat((select last_value from pgquorum.dot), ' ', (select sum(changes) from pgquorum.progress));
-  has_new_rows boolean := mark is distinct from current_setting('pgquorum.sequences_mark', true);
+  fingerprint text := concat((select last_value from pgquorum.dot), ' ', (select sum(changes) from pgquorum.progress));
+  has_new_rows boolean := fingerprint is distinct from current_setting('pgquorum.sequences_fingerprint', true);
   problems jsonb := '{}';
   one record;
 begin
@@ -458,15 +458,15 @@ begin
     exception
       when lock_not_available or undefined_table or undefined_column or syntax_error then
         -- It is being changed, or was dropped.
-        mark := '';
+        fingerprint := '';
         problems := problems || coalesce((select jsonb_build_object(p.sequence, p.problem)
           from pgquorum.sequence_problem p where p.sequence = correct_sequences.sequence), '{}');
       when insufficient_privilege or numeric_value_out_of_range or sequence_generator_limit_exceeded then
-        mark := '';
+        fingerprint := '';
         problems := problems || jsonb_build_object(sequence, case when sqlstate not like '22%' then sqlerrm end);
     end;
   end loop;
-  perform set_config('pgquorum.sequences_mark', mark, false);
+  perform set_config('pgquorum.sequences_fingerprint', fingerprint, false);
   delete from pgquorum.sequence_problem p
     where problems -> p.sequence is distinct from coalesce(to_jsonb(p.problem), 'null');
   insert into pgquorum.sequence_problem (sequence, problem)

@@ -73,7 +73,7 @@ create function pgquorum.lock_sessions(lock_key bigint)
 comment on function pgquorum.lock_sessions(bigint) is
   'The other sessions that hold this advisory lock or wait for it. `ours`: sessions of pgquorum''s own role.';
 
-create function pgquorum.share_turn(lock_key bigint) returns void
+create function pgquorum.share_lock(lock_key bigint) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
   while not pg_try_advisory_xact_lock_shared(lock_key) loop
@@ -82,7 +82,7 @@ begin
   end loop;
 end
 $$;
-comment on function pgquorum.share_turn(bigint) is
+comment on function pgquorum.share_lock(bigint) is
   'For writers: waits while a change of pgquorum has this lock alone, or waits for it.';
 
 create function pgquorum.take_shard_lock(lock_key bigint) returns void
@@ -102,7 +102,7 @@ comment on function pgquorum.take_shard_lock(bigint) is
 create function pgquorum.hold_shards(of_collection text, wanted integer[]) returns table (shard integer, role text)
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
-  perform pgquorum.share_turn(k.lock_key) from (
+  perform pgquorum.share_lock(k.lock_key) from (
     select distinct pgquorum.shard_lock_key(of_collection, w.wanted_shard) as lock_key
     from unnest(wanted) w(wanted_shard) order by lock_key
   ) k;

@@ -1,4 +1,4 @@
--- Writes: what the triggers of a collection call before they version a row, and which requests were carried out.
+-- Writes: what the triggers of a collection call before they version a row, and which requests were executed.
 
 -- Reasons to refuse a write
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -142,7 +142,7 @@ create table pgquorum.request (
   counter bigint not null,
   hlc bigint not null,
   clock jsonb,
-  came_beaten boolean not null default false,
+  came_superseded boolean not null default false,
   at timestamptz not null default clock_timestamp(),
   constraint request_pkey primary key (collection, key, request, origin, counter)
 );
@@ -157,7 +157,7 @@ comment on table pgquorum.request is
 comment on column pgquorum.request.hlc is 'The time of the write; 0 for operations on CRDT fields.';
 comment on column pgquorum.request.clock is
   'What the write had seen, in collections with CRDT fields. Null for operations on such fields.';
-comment on column pgquorum.request.came_beaten is
+comment on column pgquorum.request.came_superseded is
   'When the write came to this node, a write that had not seen it was the winner here. Not replicated.';
 
 create sequence pgquorum.request_horizon as bigint minvalue 0 start 0 cache 1;
@@ -308,11 +308,11 @@ comment on function pgquorum.merge_patch(jsonb, jsonb) is
 
 create function pgquorum.partitions_of(of_table oid) returns jsonb
   language sql stable set search_path = pg_catalog, pg_temp as $$
-  with recursive tree (oid, mark) as (
+  with recursive tree (oid, fingerprint) as (
     select p.partrelid, p.partrelid::text from pg_partitioned_table p where p.partrelid = of_table
-    union all select i.inhrelid, t.mark || ' ' || i.xmin from tree t join pg_inherits i on i.inhparent = t.oid
+    union all select i.inhrelid, t.fingerprint || ' ' || i.xmin from tree t join pg_inherits i on i.inhparent = t.oid
     where not i.inhdetachpending
-  ) select coalesce(jsonb_object_agg(t.oid, t.mark), '{}') from tree t where t.oid <> of_table
+  ) select coalesce(jsonb_object_agg(t.oid, t.fingerprint), '{}') from tree t where t.oid <> of_table
 $$;
 comment on function pgquorum.partitions_of(oid) is
   'The oids of the partitions on all levels, each with a text that changes if it is attached again. Takes no lock.';

@@ -111,15 +111,15 @@ declare
 begin
   if type = 'g-counter' then
     select sum(c.value::numeric) into cells
-      from jsonb_each(state) life, jsonb_each(life.value -> 'f' -> field -> 'g') c;
+      from jsonb_each(state) incarnation, jsonb_each(incarnation.value -> 'f' -> field -> 'g') c;
   else
     select sum((c.value ->> 0)::numeric - (c.value ->> 1)::numeric) into cells
-      from jsonb_each(state) life, jsonb_each(life.value -> 'f' -> field -> 'p') c;
+      from jsonb_each(state) incarnation, jsonb_each(incarnation.value -> 'f' -> field -> 'p') c;
   end if;
   if jsonb_path_exists(state, '$.*.k') then
     select sum(one.amount) into requests from (
       select max((k.value -> 'd' ->> field)::numeric) as amount
-      from jsonb_each(state) life, jsonb_each(life.value -> 'k') k group by k.key
+      from jsonb_each(state) incarnation, jsonb_each(incarnation.value -> 'k') k group by k.key
     ) one where type <> 'g-counter' or one.amount > 0;
   end if;
   return coalesce(cells, 0) + coalesce(requests, 0);
@@ -135,8 +135,8 @@ begin
     when 'lww-register' then
       return coalesce((
         select one.register -> 0
-        from jsonb_each(state) life,
-          lateral (select life.value -> 'f' -> field -> 'r' as register offset 0) one
+        from jsonb_each(state) incarnation,
+          lateral (select incarnation.value -> 'f' -> field -> 'r' as register offset 0) one
         where one.register is not null
         order by (one.register ->> 1)::numeric desc, (one.register ->> 2)::numeric desc,
           (one.register ->> 3)::numeric desc limit 1
@@ -149,7 +149,7 @@ begin
           (one.element #>> '{}') collate "C")
         from (
           select distinct s.key::jsonb as element
-          from jsonb_each(state) life, jsonb_each(life.value -> 'f' -> field -> 's') s
+          from jsonb_each(state) incarnation, jsonb_each(incarnation.value -> 'f' -> field -> 's') s
         ) one
       ), '[]');
     else
@@ -233,9 +233,9 @@ create function pgquorum.crdt_apply(
 ) returns jsonb
   language plpgsql immutable parallel safe set search_path = pg_catalog, pg_temp as $$
 declare
-  lives jsonb := coalesce(state, '{"0.0": {}}');
+  incarnations jsonb := coalesce(state, '{"0.0": {}}');
   node text := origin::text;
-  life text;
+  incarnation text;
   other text;
   one record;
   place text[];
@@ -245,68 +245,70 @@ declare
   amounts jsonb := '{}';
 begin
   perform pgquorum.crdt_check(fields, operations);
-  if request is not null and exists (select from jsonb_each(lives) l where l.value -> 'k' ? request::text) then
+  if request is not null and exists (select from jsonb_each(incarnations) l where l.value -> 'k' ? request::text) then
     return state;
   end if;
-  select l into life from jsonb_object_keys(lives) l
+  select l into incarnation from jsonb_object_keys(incarnations) l
     order by split_part(l, '.', 2)::bigint desc, split_part(l, '.', 1)::bigint desc limit 1;
   for one in
     select o.key as field, fields ->> o.key as type, v.key as verb, v.value
     from jsonb_each(operations) o, jsonb_each(o.value) v order by o.key collate "C"
   loop
-    place := array[life, 'f', one.field];
+    place := array[incarnation, 'f', one.field];
     case one.verb
       when 'increment', 'decrement' then
         amount := trunc(one.value::numeric) * case one.verb when 'increment' then 1 else -1 end;
         place := place || case one.type when 'g-counter' then array['g', node] else array['p', node] end;
         cell := abs(amount) + case
           when request is not null then 0
-          when one.type = 'g-counter' then coalesce((lives #>> place)::numeric, 0)
-          else coalesce((lives #> place ->> case when amount > 0 then 0 else 1 end)::numeric, 0) end;
+          when one.type = 'g-counter' then coalesce((incarnations #>> place)::numeric, 0)
+          else coalesce((incarnations #> place ->> case when amount > 0 then 0 else 1 end)::numeric, 0) end;
         if cell > 9007199254740991
-          or sign(amount) * (pgquorum.crdt_total(lives, one.field, one.type) + amount) > 9007199254740991 then
+          or sign(amount) * (pgquorum.crdt_total(incarnations, one.field, one.type) + amount) > 9007199254740991 then
           raise exception 'crdt.%: the counter would exceed 9007199254740991', one.field
             using errcode = 'PQ006', column = one.field;
         end if;
         if request is not null then
           amounts := amounts || jsonb_build_object(one.field, amount);
         elsif one.type = 'g-counter' then
-          lives := pgquorum.crdt_put(lives, place, to_jsonb(cell));
+          incarnations := pgquorum.crdt_put(incarnations, place, to_jsonb(cell));
         elsif amount > 0 then
-          lives := pgquorum.crdt_put(lives, place, jsonb_build_array(cell, coalesce(lives #> place -> 1, '0')));
+          incarnations := pgquorum.crdt_put(incarnations, place,
+            jsonb_build_array(cell, coalesce(incarnations #> place -> 1, '0')));
         else
-          lives := pgquorum.crdt_put(lives, place, jsonb_build_array(coalesce(lives #> place -> 0, '0'), cell));
+          incarnations := pgquorum.crdt_put(incarnations, place,
+            jsonb_build_array(coalesce(incarnations #> place -> 0, '0'), cell));
         end if;
       when 'set' then
-        lives := pgquorum.crdt_put(lives, place || 'r'::text, jsonb_build_array(
+        incarnations := pgquorum.crdt_put(incarnations, place || 'r'::text, jsonb_build_array(
           pgquorum.crdt_plain(one.value),
           (
             select greatest(crdt_apply.hlc, max((l.value -> 'f' -> one.field -> 'r' ->> 1)::bigint) + 1)::text
-            from jsonb_each(lives) l
+            from jsonb_each(incarnations) l
           ), origin, counter));
       when 'add' then
         place := place || array['s', pgquorum.crdt_element(one.value)];
-        if lives #> place is null
-          and (select count(*) from jsonb_object_keys(lives #> trim_array(place, 1))) >= 10000 then
+        if incarnations #> place is null
+          and (select count(*) from jsonb_object_keys(incarnations #> trim_array(place, 1))) >= 10000 then
           raise exception 'crdt.%: the set would have more than 10000 elements', one.field
             using errcode = 'PQ006', column = one.field;
         end if;
-        lives := pgquorum.crdt_put(lives, place, jsonb_build_object(node, counter));
+        incarnations := pgquorum.crdt_put(incarnations, place, jsonb_build_object(node, counter));
       when 'remove' then
         element := pgquorum.crdt_element(one.value);
         for other in
-          select l.key from jsonb_each(lives) l where l.value -> 'f' -> one.field -> 's' ? element
+          select l.key from jsonb_each(incarnations) l where l.value -> 'f' -> one.field -> 's' ? element
         loop
-          lives := pgquorum.crdt_cut(lives, array[other, 'f', one.field, 's', element]);
+          incarnations := pgquorum.crdt_cut(incarnations, array[other, 'f', one.field, 's', element]);
         end loop;
     end case;
   end loop;
-  lives := pgquorum.crdt_put(lives, array[life, 'ops', node], to_jsonb(counter));
+  incarnations := pgquorum.crdt_put(incarnations, array[incarnation, 'ops', node], to_jsonb(counter));
   if amounts <> '{}' then
-    lives := pgquorum.crdt_put(lives, array[life, 'k', request::text],
+    incarnations := pgquorum.crdt_put(incarnations, array[incarnation, 'k', request::text],
       jsonb_build_object('at', jsonb_build_object(node, counter), 'd', amounts));
   end if;
-  return lives;
+  return incarnations;
 end
 $$;
 comment on function pgquorum.crdt_apply(jsonb, jsonb, jsonb, integer, bigint, bigint, uuid) is
@@ -320,9 +322,9 @@ create function pgquorum.crdt_assigned(
 ) returns jsonb
   language plpgsql immutable parallel safe set search_path = pg_catalog, pg_temp as $$
 declare
-  lives jsonb := coalesce(state, '{"0.0": {}}');
+  incarnations jsonb := coalesce(state, '{"0.0": {}}');
   node text := origin::text;
-  life text;
+  incarnation text;
   other text;
   field text;
   value jsonb;
@@ -336,7 +338,7 @@ begin
   if jsonb_typeof(wanted) is distinct from 'object' then
     raise exception 'crdt: must be an object that maps field names to values' using errcode = 'PQ005';
   end if;
-  select l into life from jsonb_object_keys(lives) l
+  select l into incarnation from jsonb_object_keys(incarnations) l
     order by split_part(l, '.', 2)::bigint desc, split_part(l, '.', 1)::bigint desc limit 1;
   for field, value in select w.key, w.value from jsonb_each(wanted) w order by w.key collate "C" loop
     type := fields ->> field;
@@ -347,7 +349,7 @@ begin
     if type <> 'lww-register' and jsonb_typeof(value) <> (case type when 'or-set' then 'array' else 'number' end) then
       raise exception 'crdt.%: must be a valid value of a %', field, type using errcode = 'PQ005', column = field;
     end if;
-    now := pgquorum.crdt_value(lives, field, type);
+    now := pgquorum.crdt_value(incarnations, field, type);
     if type = 'lww-register' then
       if pgquorum.crdt_plain(value) <> now then
         operations := operations || jsonb_build_object(field, jsonb_build_object('set', value));
@@ -362,19 +364,19 @@ begin
         raise exception 'crdt.%: the set would have more than 10000 elements', field
           using errcode = 'PQ006', column = field;
       end if;
-      for other in select l.key from jsonb_each(lives) l where l.value -> 'f' -> field ? 's' loop
+      for other in select l.key from jsonb_each(incarnations) l where l.value -> 'f' -> field ? 's' loop
         place := array[other, 'f', field, 's'];
-        lives := jsonb_set(lives, place, (lives #> place)
-          - array(select jsonb_object_keys(lives #> place) except select unnest(elements)));
-        if lives #> place = '{}' then lives := pgquorum.crdt_cut(lives, place); end if;
+        incarnations := jsonb_set(incarnations, place, (incarnations #> place)
+          - array(select jsonb_object_keys(incarnations #> place) except select unnest(elements)));
+        if incarnations #> place = '{}' then incarnations := pgquorum.crdt_cut(incarnations, place); end if;
       end loop;
       elements := array(
         select unnest(elements)
-        except select s from jsonb_each(lives) l, jsonb_object_keys(l.value -> 'f' -> field -> 's') s
+        except select s from jsonb_each(incarnations) l, jsonb_object_keys(l.value -> 'f' -> field -> 's') s
       );
       if elements <> '{}' then
-        place := array[life, 'f', field, 's'];
-        lives := pgquorum.crdt_put(lives, place, coalesce(lives #> place, '{}')
+        place := array[incarnation, 'f', field, 's'];
+        incarnations := pgquorum.crdt_put(incarnations, place, coalesce(incarnations #> place, '{}')
           || (select jsonb_object_agg(e, jsonb_build_object(node, counter)) from unnest(elements) e));
       end if;
     else
@@ -386,9 +388,9 @@ begin
     end if;
   end loop;
   if operations <> '{}' then
-    return pgquorum.crdt_apply(lives, fields, operations, origin, counter, hlc, request);
+    return pgquorum.crdt_apply(incarnations, fields, operations, origin, counter, hlc, request);
   end if;
-  return pgquorum.crdt_put(lives, array[life, 'ops', node], to_jsonb(counter));
+  return pgquorum.crdt_put(incarnations, array[incarnation, 'ops', node], to_jsonb(counter));
 end
 $$;
 comment on function pgquorum.crdt_assigned(jsonb, jsonb, jsonb, integer, bigint, bigint, uuid) is

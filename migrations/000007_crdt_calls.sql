@@ -54,7 +54,7 @@ comment on function pgquorum.crdt_target(text, text, boolean) is
   'Checks the caller''s rights, and returns where a key of a collection is found, as parts of SQL.';
 revoke execute on function pgquorum.crdt_target(text, text, boolean) from public;
 
-create function pgquorum.crdt_carry_out(
+create function pgquorum.crdt_execute(
   collection text, key text, operations jsonb, wanted jsonb, request uuid,
   out origin smallint, out counter bigint, out hlc bigint, out repeated boolean, out crdt jsonb
 ) language plpgsql volatile set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
@@ -68,89 +68,89 @@ declare
   last_own bigint;
   changed jsonb;
 begin
-  target := pgquorum.crdt_target(crdt_carry_out.collection, crdt_carry_out.key, true);
+  target := pgquorum.crdt_target(crdt_execute.collection, crdt_execute.key, true);
   -- First the row, then its version: users' statements and replicators lock them in the same order.
   execute format('select %s from %s k where %s for no key update', target.key_sql, target.rows, target.matches)
     into canonical using target.texts;
   perform pgquorum.refuse_read_only(c.name) from pgquorum.collection c
-    where c.name = crdt_carry_out.collection and c.definition ? 'readOnly';
+    where c.name = crdt_execute.collection and c.definition ? 'readOnly';
   if canonical is null then
-    raise exception 'collection % has no row with this key', crdt_carry_out.collection using errcode = 'PQ002';
+    raise exception 'collection % has no row with this key', crdt_execute.collection using errcode = 'PQ002';
   end if;
   execute format(
     'select k.origin, k.counter, coalesce(k.seen, k.clock) as seen, k.crdt, k.shard from %s k'
       ' where %s and not k.deleted for no key update', target.versions, target.version_matches
   ) into version using target.texts;
   if version.seen is null then
-    raise exception 'the row of collection % has no version', crdt_carry_out.collection using errcode = 'PQ007',
+    raise exception 'the row of collection % has no version', crdt_execute.collection using errcode = 'PQ007',
       hint = 'The row was written with triggers disabled. Any update of the row gives it a version.';
   end if;
   perform pgquorum.write_shards(c.name, array[version.shard]) from pgquorum.collection c
-    where c.name = crdt_carry_out.collection and c.definition ->> 'writes' = 'leased';
+    where c.name = crdt_execute.collection and c.definition ->> 'writes' = 'leased';
   select n.number into strict me from pgquorum.identity n;
-  if crdt_carry_out.request is not null then
+  if crdt_execute.request is not null then
     -- A request may both write the row and operate on its fields. Operations have hlc 0: they order nothing.
-    select r.origin, r.counter into crdt_carry_out.origin, crdt_carry_out.counter from pgquorum.request r
-      where r.collection = crdt_carry_out.collection and r.key = canonical
-        and r.request = crdt_carry_out.request and r.hlc = 0
+    select r.origin, r.counter into crdt_execute.origin, crdt_execute.counter from pgquorum.request r
+      where r.collection = crdt_execute.collection and r.key = canonical
+        and r.request = crdt_execute.request and r.hlc = 0
       order by r.origin = me desc, r.counter desc limit 1;
     if not found then
-      select a.key::smallint, a.value::bigint into crdt_carry_out.origin, crdt_carry_out.counter
+      select a.key::smallint, a.value::bigint into crdt_execute.origin, crdt_execute.counter
         from jsonb_each(version.crdt) l,
-          jsonb_each_text(l.value -> 'k' -> crdt_carry_out.request::text -> 'at') a
+          jsonb_each_text(l.value -> 'k' -> crdt_execute.request::text -> 'at') a
         order by a.key::integer limit 1;
     end if;
     if found then
-      crdt_carry_out.repeated := true;
-      crdt_carry_out.crdt := pgquorum.crdt_values(version.crdt, target.fields);
+      crdt_execute.repeated := true;
+      crdt_execute.crdt := pgquorum.crdt_values(version.crdt, target.fields);
       return;
     end if;
   end if;
-  crdt_carry_out.origin := me;
-  crdt_carry_out.counter := nextval('pgquorum.dot');
+  crdt_execute.origin := me;
+  crdt_execute.counter := nextval('pgquorum.dot');
   last_own := coalesce((version.seen ->> me::text)::bigint, 0);
-  if crdt_carry_out.counter <= last_own then
+  if crdt_execute.counter <= last_own then
     -- The sequence has gone back.
     perform pgquorum.advance_dot(last_own);
-    crdt_carry_out.counter := nextval('pgquorum.dot');
+    crdt_execute.counter := nextval('pgquorum.dot');
   end if;
-  crdt_carry_out.hlc := pgquorum.now_hlc();
-  crdt_carry_out.repeated := false;
+  crdt_execute.hlc := pgquorum.now_hlc();
+  crdt_execute.repeated := false;
   if wanted is null then
     changed := pgquorum.crdt_apply(version.crdt, target.fields, operations,
-      me, crdt_carry_out.counter, crdt_carry_out.hlc, crdt_carry_out.request);
+      me, crdt_execute.counter, crdt_execute.hlc, crdt_execute.request);
   else
     changed := pgquorum.crdt_assigned(version.crdt, target.fields, wanted,
-      me, crdt_carry_out.counter, crdt_carry_out.hlc, crdt_carry_out.request);
+      me, crdt_execute.counter, crdt_execute.hlc, crdt_execute.request);
   end if;
   -- If the key has no open conflicts, other nodes can apply this operation before the earlier ones of other nodes.
   execute format('update %s k set crdt = $2, seen = $3, unopposed = $4, applied = false where %s',
     target.versions, target.version_matches
-  ) using target.texts, changed, version.seen || jsonb_build_object(me, crdt_carry_out.counter),
+  ) using target.texts, changed, version.seen || jsonb_build_object(me, crdt_execute.counter),
     case when not exists (select from pgquorum.conflict c
-      where c.collection = crdt_carry_out.collection and c.key = canonical and c.state = 'open'
-    ) then crdt_carry_out.counter end;
-  if crdt_carry_out.request is not null then
+      where c.collection = crdt_execute.collection and c.key = canonical and c.state = 'open'
+    ) then crdt_execute.counter end;
+  if crdt_execute.request is not null then
     insert into pgquorum.request (collection, key, request, origin, counter, hlc)
-      values (crdt_carry_out.collection, canonical, crdt_carry_out.request, me, crdt_carry_out.counter, 0);
-    if exists (select from jsonb_each(changed) l where l.value -> 'k' ? crdt_carry_out.request::text) then
-      insert into pgquorum.unfolded (collection, key) values (crdt_carry_out.collection, canonical)
+      values (crdt_execute.collection, canonical, crdt_execute.request, me, crdt_execute.counter, 0);
+    if exists (select from jsonb_each(changed) l where l.value -> 'k' ? crdt_execute.request::text) then
+      insert into pgquorum.unfolded (collection, key) values (crdt_execute.collection, canonical)
         on conflict do nothing;
     end if;
   end if;
-  crdt_carry_out.crdt := pgquorum.crdt_values(changed, target.fields);
+  crdt_execute.crdt := pgquorum.crdt_values(changed, target.fields);
 end
 $$;
-comment on function pgquorum.crdt_carry_out(text, text, jsonb, jsonb, uuid) is
+comment on function pgquorum.crdt_execute(text, text, jsonb, jsonb, uuid) is
   'Does operations on the fields of a row, or sets the fields to the wanted values: all or none, each request once.';
-revoke execute on function pgquorum.crdt_carry_out(text, text, jsonb, jsonb, uuid) from public;
+revoke execute on function pgquorum.crdt_execute(text, text, jsonb, jsonb, uuid) from public;
 
 create function pgquorum.crdt_change(
   collection text, key text, operations jsonb, request uuid default null,
   out origin smallint, out counter bigint, out hlc bigint, out repeated boolean, out crdt jsonb
 ) language plpgsql volatile security definer set search_path = pg_catalog, pg_temp as $$
 begin
-  select c.* into origin, counter, hlc, repeated, crdt from pgquorum.crdt_carry_out(
+  select c.* into origin, counter, hlc, repeated, crdt from pgquorum.crdt_execute(
     crdt_change.collection, crdt_change.key, crdt_change.operations, null, crdt_change.request
   ) c;
 end
@@ -165,7 +165,7 @@ create function pgquorum.crdt_assign(
   out origin smallint, out counter bigint, out hlc bigint, out repeated boolean, out crdt jsonb
 ) language plpgsql volatile security definer set search_path = pg_catalog, pg_temp as $$
 begin
-  select c.* into origin, counter, hlc, repeated, crdt from pgquorum.crdt_carry_out(
+  select c.* into origin, counter, hlc, repeated, crdt from pgquorum.crdt_execute(
     crdt_assign.collection, crdt_assign.key, null, coalesce(crdt_assign."values", 'null'), crdt_assign.request
   ) c;
 end

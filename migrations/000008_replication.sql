@@ -312,13 +312,13 @@ comment on table pgquorum.change_anchor is
   ' of it. The first stream makes the slot; it is dropped when no stream was open for long.';
 comment on column pgquorum.change_anchor.generation is 'Positions are valid only for the slot with this generation.';
 
--- Applying changes in one flight
+-- Applying changes in one pipeline
 --
 -- The applier sends the usual batch together with its commit, without reading first. Its statements check that no merge
 -- is needed, and call these functions.
 -- ---------------------------------------------------------------------------------------------------------------------
 
-create function pgquorum.columns_mark(of_table oid) returns text
+create function pgquorum.columns_fingerprint(of_table oid) returns text
   language plpgsql stable set search_path = pg_catalog, pg_temp as $$
 begin
   return (
@@ -328,17 +328,17 @@ begin
   );
 end
 $$;
-comment on function pgquorum.columns_mark(oid) is
+comment on function pgquorum.columns_fingerprint(oid) is
   'A text that changes when a column of the table is added, dropped, renamed or gets another type.';
 
-create function pgquorum.is_plain(of_table regclass, columns_mark text) returns boolean
+create function pgquorum.is_plain(of_table regclass, columns_fingerprint text) returns boolean
   language plpgsql volatile set search_path = pg_catalog, pg_temp as $$
 declare
   fires "char" := case current_setting('session_replication_role') when 'replica' then 'R' else 'O' end;
 begin
   return exists (
     select from pg_class r where r.oid = of_table and r.relkind = 'r' and not r.relhassubclass
-      and (is_plain.columns_mark is null or pgquorum.columns_mark(r.oid) = is_plain.columns_mark)
+      and (is_plain.columns_fingerprint is null or pgquorum.columns_fingerprint(r.oid) = is_plain.columns_fingerprint)
       and not exists (
         select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
           and g.tgname not like 'pgquorum\_%' and g.tgname not in ('!pgquorum_guard', '~pgquorum_text')
@@ -351,7 +351,7 @@ $$;
 comment on function pgquorum.is_plain(regclass, text) is
   'Whether the table has these columns and no deferrable unique constraint, and a write of this session fires no'
   ' foreign key, no rule and no trigger of a user. It is volatile, so it sees what was committed while the statement'
-  ' waited for its lock on the table. A null mark accepts any columns.';
+  ' waited for its lock on the table. A null fingerprint accepts any columns.';
 
 create function pgquorum.refuse_duplicate(constraint_name text) returns integer
   language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -362,10 +362,10 @@ $$;
 comment on function pgquorum.refuse_duplicate(text) is
   'Raises the error of a deferrable unique constraint, which Postgres does not check in the role of a replica.';
 
-create function pgquorum.is_planned_plain(of_table regclass, columns_mark text) returns boolean
+create function pgquorum.is_planned_plain(of_table regclass, columns_fingerprint text) returns boolean
   language plpgsql immutable set search_path = pg_catalog, pg_temp as $$
 begin
-  return pgquorum.is_plain(of_table, columns_mark);
+  return pgquorum.is_plain(of_table, columns_fingerprint);
 end
 $$;
 comment on function pgquorum.is_planned_plain(regclass, text) is

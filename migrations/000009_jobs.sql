@@ -183,11 +183,12 @@ create trigger conflict_advanced after update on pgquorum.conflict
 create function pgquorum.pause_event() returns trigger
   language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 declare
-  told pgquorum.pause := coalesce(new, old);
+  reported pgquorum.pause := coalesce(new, old);
 begin
   insert into pgquorum.event (type, body) select 'pause', jsonb_build_object(
     'happened', case when tg_op = 'DELETE' then 'ended' else 'paused' end,
-    'collection', told.collection, 'from', told.origin, 'to', n.number, 'code', told.code, 'reason', told.reason)
+    'collection', reported.collection, 'from', reported.origin, 'to', n.number,
+    'code', reported.code, 'reason', reported.reason)
   from pgquorum.node n;
   return null;
 end

@@ -6,7 +6,7 @@ create table pgquorum.raft (
   member integer not null,
   server_started timestamptz not null,
   lineage text collate "C",
-  mark uuid,
+  nonce uuid,
   waits_for text collate "C",
   resume_asked timestamptz,
   term bigint not null default 0,
@@ -34,8 +34,8 @@ comment on column pgquorum.raft.server_started is
   'The start of the server on which the member last took part. After another start, its last votes may be missing.';
 comment on column pgquorum.raft.lineage is
   'System identifier and timeline on which the member last took part. Null if it is known to have lost writes since.';
-comment on column pgquorum.raft.mark is
-  'Each write draws a new one. A replicator that finds its last mark after a start knows that nothing was lost.';
+comment on column pgquorum.raft.nonce is
+  'Each write draws a new one. A replicator that finds its last nonce after a start knows that nothing was lost.';
 comment on column pgquorum.raft.waits_for is 'Why the member took no part when it last waited after a start.';
 comment on column pgquorum.raft.resume_asked is
   'A start of the server after which an operator has allowed the member to resume unconfirmed.';

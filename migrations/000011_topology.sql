@@ -13,7 +13,7 @@ create table pgquorum.topology (
   placed bigint not null default 0,
   reconciled bigint not null default 0,
   lease_index bigint not null default 0,
-  lease_lines bigint not null default 0,
+  lease_generations bigint not null default 0,
   transaction_index bigint not null default 0,
   current_since timestamptz,
   term bigint not null default 0,
@@ -31,7 +31,7 @@ comment on column pgquorum.topology.index is 'The place in the log of the last c
 comment on column pgquorum.topology.placed is 'The members, edges and shard maps here follow this index.';
 comment on column pgquorum.topology.reconciled is 'A replicator has found everything up to this index done here.';
 comment on column pgquorum.topology.lease_index is 'The place in the log of the last command in pgquorum.lease.';
-comment on column pgquorum.topology.lease_lines is 'Counts the takeovers of shards in leased collections.';
+comment on column pgquorum.topology.lease_generations is 'Counts the takeovers of shards in leased collections.';
 comment on column pgquorum.topology.transaction_index is
   'The place in the log of the last command in pgquorum.transaction_decision.';
 comment on column pgquorum.topology.current_since is

@@ -27,16 +27,17 @@ comment on column pgquorum.lease_session.id is 'The key of the advisory lock tha
 -- Fences
 --
 -- A transaction checks its leases twice: at once, and again when it commits. From the second check until the end of the
--- commit it shares a turn. A change of holder takes that turn alone. So nothing commits under an old epoch after this
--- node has the new one, and a transaction that stays open does not delay the next holder.
+-- commit it holds a shared advisory lock, which a change of holder takes exclusively. So nothing commits under an old
+-- epoch after this node has the new one, and a transaction that stays open does not delay the next holder.
 -- ---------------------------------------------------------------------------------------------------------------------
 
-create function pgquorum.lease_turn_key() returns bigint
+create function pgquorum.lease_lock_key() returns bigint
   language sql immutable parallel safe
   return hashtextextended('pgquorum leases', 0);
-comment on function pgquorum.lease_turn_key() is 'The key of the advisory lock that is the turn.';
+comment on function pgquorum.lease_lock_key() is
+  'The key of the advisory lock that orders commits and changes of holder.';
 
-create function pgquorum.take_turn(lock_key bigint, within_ms integer) returns boolean
+create function pgquorum.take_lock(lock_key bigint, within_ms integer) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = 0 as $$
 begin
   perform set_config('lock_timeout', within_ms::text, true);
@@ -46,23 +47,23 @@ exception when lock_not_available then
   return false;
 end
 $$;
-comment on function pgquorum.take_turn(bigint, integer) is
+comment on function pgquorum.take_lock(bigint, integer) is
   'Waits for those that share this advisory lock, and makes later ones wait. False if that takes too long.';
 
-create function pgquorum.take_lease_turn() returns boolean
+create function pgquorum.take_lease_lock() returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
-  failed_at timestamptz := nullif(current_setting('pgquorum.turn_failed_at', true), '');
-  -- Any role can keep the turn. That must not cost the Raft member a second for each command.
+  failed_at timestamptz := nullif(current_setting('pgquorum.lock_failed_at', true), '');
+  -- Any role can keep the lock. That must not cost the Raft member a second for each command.
   is_kept boolean := coalesce(failed_at > clock_timestamp() - interval '1 minute', false);
 begin
-  if not pgquorum.take_turn(pgquorum.lease_turn_key(), case when is_kept then 20 else 1000 end) then
-    perform set_config('pgquorum.turn_failed_at', clock_timestamp()::text, false);
+  if not pgquorum.take_lock(pgquorum.lease_lock_key(), case when is_kept then 20 else 1000 end) then
+    perform set_config('pgquorum.lock_failed_at', clock_timestamp()::text, false);
   end if;
   return true;
 end
 $$;
-comment on function pgquorum.take_lease_turn() is 'For a change of holder. Continues without the turn after a second.';
+comment on function pgquorum.take_lease_lock() is 'For a change of holder. Continues without the lock after a second.';
 
 create function pgquorum.check_leases(resources text[], epochs bigint[]) returns bigint
   language plpgsql set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan as $$
@@ -120,7 +121,7 @@ comment on table pgquorum.fenced is
 create function pgquorum.fence_commit() returns trigger
   language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 begin
-  perform pgquorum.share_turn(pgquorum.lease_turn_key());
+  perform pgquorum.share_lock(pgquorum.lease_lock_key());
   if new.index is distinct from (select t.lease_index from pgquorum.topology t) then
     perform pgquorum.check_leases(new.resources, new.epochs);
   end if;
@@ -169,7 +170,7 @@ create unlogged table pgquorum.shard_writer (
   shard integer not null,
   resource text collate "C" not null,
   epoch bigint not null,
-  line bigint not null,
+  generation bigint not null,
   version_epoch bigint not null,
   started timestamptz not null default pg_postmaster_start_time(),
   constraint shard_writer_pkey primary key (collection, shard)
@@ -178,13 +179,13 @@ comment on table pgquorum.shard_writer is
   'The shards of leased collections that are open for writes on this node. A row counts only while the node has the'
   ' lease with this epoch, and until the server stops.';
 comment on column pgquorum.shard_writer.collection is 'A leased collection, or a group of transaction leases.';
-comment on column pgquorum.shard_writer.line is 'The epoch since which the shard was only handed over in order.';
+comment on column pgquorum.shard_writer.generation is 'The epoch since which the shard was only handed over in order.';
 comment on column pgquorum.shard_writer.version_epoch is 'The epoch that versions get when they are written here.';
 
-create function pgquorum.writer_turn_key(of_collection text) returns bigint
+create function pgquorum.writer_lock_key(of_collection text) returns bigint
   language sql immutable strict parallel safe
   return hashtextextended('pgquorum writers of ' || of_collection, 0);
-comment on function pgquorum.writer_turn_key(text) is
+comment on function pgquorum.writer_lock_key(text) is
   'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
 
 -- The triggers turn sequential scans off. Reading pgquorum.topology then looks so costly that it would be compiled.
@@ -223,7 +224,7 @@ declare
   open record;
 begin
   if wanted is null then return '{}'; end if;
-  perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
+  perform pgquorum.share_lock(pgquorum.writer_lock_key(of_collection));
   select array_agg(o.resource) as resources, array_agg(o.epoch) as epochs,
       jsonb_object_agg(w.shard, o.version_epoch) as version_epochs,
       min(w.shard) filter (where o.epoch is null) as elsewhere
@@ -250,13 +251,14 @@ comment on function pgquorum.write_shards(text, integer[]) is
   ' the commit. Returns the epoch for the new versions of each shard.';
 revoke execute on function pgquorum.write_shards(text, integer[]) from public;
 
-create function pgquorum.check_writer(of_collection text, wanted integer[], lines bigint[]) returns void
+create function pgquorum.check_writer(of_collection text, wanted integer[], generations bigint[]) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
-  perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
+  perform pgquorum.share_lock(pgquorum.writer_lock_key(of_collection));
   if exists (
-    select from unnest(wanted, lines) w(shard, line) where not exists (
-      select from pgquorum.shard_writer o where o.collection = of_collection and o.shard = w.shard and o.line = w.line
+    select from unnest(wanted, generations) w(shard, generation) where not exists (
+      select from pgquorum.shard_writer o
+      where o.collection = of_collection and o.shard = w.shard and o.generation = w.generation
         and o.started = pg_postmaster_start_time() offset 0
     )
   ) then

@@ -6,7 +6,7 @@ create table pgquorum.archive (
   place text collate "C" not null,
   number smallint not null,
   tables jsonb,
-  marks jsonb,
+  fingerprints jsonb,
   first_position bigint,
   first_at timestamptz,
   position bigint,
@@ -26,7 +26,7 @@ comment on table pgquorum.archive is
   'The archives that read the WAL of this node. A row stays until the archive of a later backup has taken over.';
 comment on column pgquorum.archive.number is 'The number that this node had when the archive began.';
 comment on column pgquorum.archive.tables is 'The archived tables and their columns. Null until the slot exists.';
-comment on column pgquorum.archive.marks is 'Texts that change when these tables are altered or not published.';
+comment on column pgquorum.archive.fingerprints is 'Texts that change when these tables are altered or not published.';
 comment on column pgquorum.archive.position is 'The target has all commits up to here. The slot is never further.';
 comment on column pgquorum.archive.last_position is
   'Set when a table was altered: the last position at which it was known to be as in the backup.';

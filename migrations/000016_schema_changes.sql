@@ -72,10 +72,10 @@ create unlogged table pgquorum.just_made (
 comment on table pgquorum.just_made is
   'The tables (attnum 0) and columns that a transaction has made. No other node can have written to them yet.';
 
--- Quiet: the other nodes are closed to writes, and all their writes have arrived
+-- Quiesced: the other nodes are closed to writes, and all their writes have arrived
 -- ---------------------------------------------------------------------------------------------------------------------
 
-create table pgquorum.quiet (
+create table pgquorum.quiesce (
   id uuid not null,
   state text collate "C" not null,
   holder integer,
@@ -85,18 +85,19 @@ create table pgquorum.quiet (
   merge text collate "C",
   positions jsonb,
   highest jsonb,
-  constraint quiet_pkey primary key (id),
-  constraint quiet_state check (state in ('closing', 'quiet', 'closed'))
+  constraint quiesce_pkey primary key (id),
+  constraint quiesce_state check (state in ('closing', 'quiesced', 'closed'))
 );
-create unique index quiet_one_permit on pgquorum.quiet ((true)) where state <> 'closed';
-comment on table pgquorum.quiet is
-  'The runs of "pgquorum migrate". The schema node has closing and then quiet. The other nodes have closed.';
-comment on column pgquorum.quiet.holder is 'On the schema node: the server process of the command, which renews this.';
+create unique index quiesce_one_permit on pgquorum.quiesce ((true)) where state <> 'closed';
+comment on table pgquorum.quiesce is
+  'The runs of "pgquorum migrate". The schema node has closing and then quiesced. The other nodes have closed.';
+comment on column pgquorum.quiesce.holder is
+  'On the schema node: the server process of the command, which renews this.';
 
-comment on column pgquorum.quiet.absent is 'On the schema node: the nodes that are down, and so are not closed.';
-comment on column pgquorum.quiet.merge is 'On the schema node: the option --merge of the command.';
-comment on column pgquorum.quiet.positions is 'On the schema node: where each sequence stood when the command began.';
-comment on column pgquorum.quiet.highest is 'Like positions, with the highest position that any node had.';
+comment on column pgquorum.quiesce.absent is 'On the schema node: the nodes that are down, and so are not closed.';
+comment on column pgquorum.quiesce.merge is 'On the schema node: the option --merge of the command.';
+comment on column pgquorum.quiesce.positions is 'On the schema node: where each sequence stood when the command began.';
+comment on column pgquorum.quiesce.highest is 'Like positions, with the highest position that any node had.';
 
 create table pgquorum.keyless_table (
   permit uuid not null,
@@ -173,18 +174,18 @@ $$;
 comment on function pgquorum.place_wait_triggers() is
   'Puts wait_while_closed on the collections of replicated schemas, and on no other table.';
 
-create function pgquorum.require_quiet(reason text) returns void
+create function pgquorum.require_quiesced(reason text) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
   -- The other nodes open only after the row is deleted, which waits for this transaction.
-  perform from pgquorum.quiet q where q.state = 'quiet' for key share;
+  perform from pgquorum.quiesce q where q.state = 'quiesced' for key share;
   if found then return; end if;
   raise exception 'this schema change needs "pgquorum migrate", because %', reason using errcode = 'PQ064',
     detail = 'Other nodes may be writing rows that do not fit it.',
     hint = 'Run your tool like this: pgquorum migrate -- <command>';
 end
 $$;
-comment on function pgquorum.require_quiet(text) is 'Raises an error unless the other nodes are closed and drained.';
+comment on function pgquorum.require_quiesced(text) is 'Raises an error unless the other nodes are closed and drained.';
 
 -- What a table is like
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -604,7 +605,7 @@ begin
     select from jsonb_array_elements(event -> 'objects') o join pg_type t on t.oid = (o ->> 'id')::oid
     where t.typtype = 'e' and concat(event ->> 'query', event ->> 'context') !~* '[[:<:]]rename[[:>:]]'
   ) then
-    perform pgquorum.require_quiet('it changes a type');
+    perform pgquorum.require_quiesced('it changes a type');
   end if;
 end
 $$;
@@ -627,7 +628,7 @@ declare
   sent text := lower(concat(event ->> 'query', ';', event ->> 'context'));
   before jsonb := coalesce(event -> 'sequences' -> s.seqrelid::text, to_jsonb(s));
   changed regclass := s.seqrelid;
-  permit pgquorum.quiet;
+  permit pgquorum.quiesce;
   first numeric;
 begin
   if sent !~ 'alter[[:space:]][^;]*[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]' then
@@ -641,8 +642,8 @@ begin
       format('a node that was removed may have drawn any numbers from %s', changed),
       'Create another sequence that starts above the numbers in use, or call setval under pgquorum migrate.');
   end if;
-  perform pgquorum.require_quiet(format('it gives each node other numbers of %s', changed));
-  select * into permit from pgquorum.quiet q where q.state = 'quiet';
+  perform pgquorum.require_quiesced(format('it gives each node other numbers of %s', changed));
+  select * into permit from pgquorum.quiesce q where q.state = 'quiesced';
   if permit.absent is not null then
     perform pgquorum.refuse_schema_change(
       format('node %s is down, and may have drawn any numbers from %s', permit.absent, changed),
@@ -747,7 +748,7 @@ $$;
 comment on function pgquorum.has_made_values(oid, integer) is
   'Whether the default of a column may give another value on another node.';
 
-create function pgquorum.why_quiet(of_table oid, event jsonb) returns text
+create function pgquorum.why_quiesce(of_table oid, event jsonb) returns text
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   before jsonb := event -> 'before' -> of_table::text;
@@ -792,7 +793,7 @@ begin
   ) found (reason));
 end
 $$;
-comment on function pgquorum.why_quiet(oid, jsonb) is
+comment on function pgquorum.why_quiesce(oid, jsonb) is
   'Why a row that another node has written before this change might not fit the table after it. Null if it only adds.';
 
 create function pgquorum.has_rows(of_table regclass) returns boolean
@@ -850,7 +851,7 @@ begin
     perform pgquorum.refuse_schema_change(format('an alias stands for collection %s', here.name), 'Remove the alias.');
   end if;
   if not pgquorum.is_just_made(here.relation, 0) then
-    perform pgquorum.require_quiet(reason);
+    perform pgquorum.require_quiesced(reason);
   end if;
   return jsonb_build_object('name', here.name, 'live', null, 'epoch', 1 + greatest(
     (select o.epoch from pgquorum.reconciled o where o.collection = here.name),
@@ -863,10 +864,10 @@ comment on function pgquorum.ended_collection(pgquorum.collection, text) is
 create function pgquorum.require_all_nodes(of_table regclass) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
-  perform pgquorum.require_quiet(format('it changes the primary key of %s, which has rows', of_table));
+  perform pgquorum.require_quiesced(format('it changes the primary key of %s, which has rows', of_table));
   perform pgquorum.refuse_schema_change(
     format('it changes the primary key of %s, of which node %s may have rows, and is down', of_table, q.absent),
-    'Start the node or remove it, and repeat the command.') from pgquorum.quiet q where q.absent is not null;
+    'Start the node or remove it, and repeat the command.') from pgquorum.quiesce q where q.absent is not null;
 end
 $$;
 comment on function pgquorum.require_all_nodes(regclass) is 'Raises an error unless all other nodes are closed.';
@@ -874,7 +875,7 @@ comment on function pgquorum.require_all_nodes(regclass) is 'Raises an error unl
 create function pgquorum.has_copies(of_table oid) returns boolean
   language sql set search_path = pg_catalog, pg_temp as $$
   select pgquorum.is_just_made(of_table, 0) or exists (select from pgquorum.keyless_table k
-    join pgquorum.quiet q on q.id = k.permit where k.relation = of_table and k.filled_on is null)
+    join pgquorum.quiesce q on q.id = k.permit where k.relation = of_table and k.filled_on is null)
 $$;
 comment on function pgquorum.has_copies(oid) is
   'Whether the rows that other nodes have of a table that is no collection are only copies of rows of this node.';
@@ -893,7 +894,7 @@ begin
       format('the losing rows of the open conflicts of collection %s would be lost with its primary key', here.name),
       'First run: pgquorum conflicts resolve --collection ' || here.name);
   end if;
-  insert into pgquorum.keyless_table select q.id, here.relation from pgquorum.quiet q where q.state = 'quiet'
+  insert into pgquorum.keyless_table select q.id, here.relation from pgquorum.quiesce q where q.state = 'quiesced'
     on conflict (permit, relation) do update set filled_on = null;
 end
 $$;
@@ -909,7 +910,7 @@ declare
   wanted text;
 begin
   select k.filled_on, q.merge into others, wanted
-    from pgquorum.keyless_table k join pgquorum.quiet q on q.id = k.permit where k.relation = of_table;
+    from pgquorum.keyless_table k join pgquorum.quiesce q on q.id = k.permit where k.relation = of_table;
   if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
   -- If they are copies of each other, a new key may make several rows of each.
   if cardinality(others) + has_rows::integer > 1 and wanted is null then
@@ -1067,8 +1068,8 @@ begin
   if here.name is not null then entry := pgquorum.changed_collection(here, event); end if;
   -- Nothing is under way for a table that is no collection. If it is empty here, a tool is still building it.
   if whole is not null or not exists_now or pgquorum.has_rows(of_table) then
-    reason := pgquorum.why_quiet(of_table, event);
-    if reason is not null then perform pgquorum.require_quiet('it ' || reason); end if;
+    reason := pgquorum.why_quiesce(of_table, event);
+    if reason is not null then perform pgquorum.require_quiesced('it ' || reason); end if;
   end if;
   if entry is not null then
     perform pgquorum.follow_collection(entry);
@@ -1102,12 +1103,12 @@ declare
   one regclass;
 begin
   if exists (select from unnest(went) p where not pgquorum.is_just_made(p, 0)) then
-    perform pgquorum.require_quiet(format('it takes a partition from %s', here.relation));
+    perform pgquorum.require_quiesced(format('it takes a partition from %s', here.relation));
   end if;
   if exists (select from pg_inherits i join pg_partitioned_table p on p.partrelid = i.inhparent
     where i.inhrelid = any (came) and here.partitions ? p.partdefid::text and not pgquorum.is_just_made(p.partdefid, 0)
   ) then
-    perform pgquorum.require_quiet(format('the default partition of %s may get rows of the new one', here.relation));
+    perform pgquorum.require_quiesced(format('the default partition of %s may get rows of the new one', here.relation));
   end if;
   -- The other nodes delete the rows that move before they run the statement, and get them again afterwards.
   if went <> '{}' then perform pgquorum.delete_vanished(here, false); end if;
@@ -1319,7 +1320,7 @@ begin
     where s.seqrelid = n.relation and s.seqincrement > 1);
   moved := array(select n.relation from pgquorum.new_sequence n
     where (select pgquorum.used_number(s) >= s.seqstart from pg_sequence s where s.seqrelid = n.relation));
-  if moved = '{}' or exists (select from pgquorum.quiet q where q.state = 'quiet') then return; end if;
+  if moved = '{}' or exists (select from pgquorum.quiesce q where q.state = 'quiesced') then return; end if;
   if pg_try_advisory_xact_lock(hashtextextended('pgquorum collections', 0)) and not pgquorum.is_joining() then
     perform pgquorum.send_sequences(moved);
   end if;
@@ -1338,7 +1339,7 @@ begin
   -- A schema change takes this lock before it locks the permit.
   perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
   delete from pgquorum.keyless_table k where k.permit = of_id;
-  delete from pgquorum.quiet q where q.id = of_id returning q.positions into before;
+  delete from pgquorum.quiesce q where q.id = of_id returning q.positions into before;
   if before is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
   perform pgquorum.send_sequences(array(
     select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
@@ -1436,7 +1437,7 @@ $$;
 comment on function pgquorum.run_schema_change(jsonb, text) is
   'Runs the statement of another node''s schema change as the migration role. Returns false if it has run here before.';
 
-revoke execute on function pgquorum.place_wait_triggers, pgquorum.require_quiet, pgquorum.has_rows,
+revoke execute on function pgquorum.place_wait_triggers, pgquorum.require_quiesced, pgquorum.has_rows,
   pgquorum.open_range, pgquorum.renew_sequence,
   pgquorum.step_sequences, pgquorum.new_sequences, pgquorum.place_moved_triggers, pgquorum.repartition,
   pgquorum.follow_rename, pgquorum.follow_collection, pgquorum.finish_schema_change, pgquorum.follow_table,

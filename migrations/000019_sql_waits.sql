@@ -24,7 +24,7 @@ comment on table pgquorum.wait_problem is 'Why a node did not count for this tic
 -- What a node has of an origin
 -- -----------------------------------------------------------------------------
 
--- Only a node that has carried out the origin's edges can know that a thin edge, or none at all, is enough. A retired
+-- Only a node that has reconciled the origin's edges can know that a thin edge, or none at all, is enough. A retired
 -- number may have writes that were lost, so it needs an edge.
 create function pgquorum.applied_position(of_origin bigint, edges_index bigint) returns bigint
   language plpgsql stable set search_path = pg_catalog, pg_temp as $$

@@ -65,14 +65,14 @@ $$;
 comment on function pgquorum.changes_between(jsonb, jsonb, text[]) is
   'One pair for columns_after. A trigger uses this slower way until it is renewed for the columns that its table has.';
 
-create function pgquorum.planned_columns_mark(of_table regclass) returns text
+create function pgquorum.planned_columns_fingerprint(of_table regclass) returns text
   language plpgsql immutable set search_path = pg_catalog, pg_temp as $$
 begin
-  return pgquorum.columns_mark(of_table);
+  return pgquorum.columns_fingerprint(of_table);
 end
 $$;
-comment on function pgquorum.planned_columns_mark(regclass) is
-  'Like columns_mark, but costs nothing once a statement is planned. Postgres plans again when the table is altered.';
+comment on function pgquorum.planned_columns_fingerprint(regclass) is
+  'Like columns_fingerprint, but free once a statement is planned. Postgres plans again when the table is altered.';
 
 create function pgquorum.renumbered_columns(
   crdt jsonb, origin smallint, counter bigint, numbers smallint[], unconfirmed_dot bigint, since_hlc bigint,
@@ -172,7 +172,7 @@ begin
 end
 $$;
 comment on function pgquorum.planned_ties(regclass) is
-  'The columns that must change as one. It costs nothing once a statement is planned, like planned_columns_mark.';
+  'The columns that must change as one. Free once a statement is planned, like planned_columns_fingerprint.';
 
 create function pgquorum.why_no_counter(of_table oid, name text) returns text
   language sql stable set search_path = pg_catalog, pg_temp as $$
@@ -260,7 +260,7 @@ begin
       hint = format('Use pgquorum collections change %s with --counters or --merge-columns.', here.name);
   end if;
   -- Only the schema node has the permit. Whoever ends it renews the triggers there, before the other nodes open.
-  perform pgquorum.require_quiet(format('it changes how %s merges', of_table));
+  perform pgquorum.require_quiesced(format('it changes how %s merges', of_table));
   change := pgquorum.next_schema_change('SET MERGE');
   change.collections := jsonb_build_array(
     pgquorum.describe_collection(of_table, here.name, here.definition || jsonb_build_object('conflicts', rules)));

@@ -38,7 +38,7 @@ comment on column pgquorum.embedding_scan.problem is 'Why the last attempt to em
 create function pgquorum.embedding_source(c pgquorum.collection) returns text
   language sql stable
   return md5(concat_ws(' ', c.relation::oid, extract(epoch from c.unversioned_at), c.partitions,
-    pgquorum.columns_mark(c.relation), pgquorum.embedded_columns(c.definition)));
+    pgquorum.columns_fingerprint(c.relation), pgquorum.embedded_columns(c.definition)));
 comment on function pgquorum.embedding_source(pgquorum.collection) is
   'A text that changes when rows may have begun to wait for an embedding without a trigger.';
 

@@ -792,7 +792,7 @@ begin
     select from jsonb_array_elements(event -> 'objects') o join pg_type t on t.oid = (o ->> 'id')::oid
     where t.typtype = 'e' and concat(event ->> 'query', event ->> 'context') !~* '[[:<:]]rename[[:>:]]'
   ) then
-    perform pgquorum.require_quiet('it changes a type');
+    perform pgquorum.require_quiesced('it changes a type');
   end if;
 end
 $$;
@@ -807,15 +807,16 @@ COMMENT ON FUNCTION pgquorum.check_statement(event jsonb, made jsonb) IS 'The re
 -- Name: check_writer(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.check_writer(of_collection text, wanted integer[], lines bigint[]) RETURNS void
+CREATE FUNCTION pgquorum.check_writer(of_collection text, wanted integer[], generations bigint[]) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
+  perform pgquorum.share_lock(pgquorum.writer_lock_key(of_collection));
   if exists (
-    select from unnest(wanted, lines) w(shard, line) where not exists (
-      select from pgquorum.shard_writer o where o.collection = of_collection and o.shard = w.shard and o.line = w.line
+    select from unnest(wanted, generations) w(shard, generation) where not exists (
+      select from pgquorum.shard_writer o
+      where o.collection = of_collection and o.shard = w.shard and o.generation = w.generation
         and o.started = pg_postmaster_start_time() offset 0
     )
   ) then
@@ -825,10 +826,10 @@ end
 $$;
 
 --
--- Name: FUNCTION check_writer(of_collection text, wanted integer[], lines bigint[]); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION check_writer(of_collection text, wanted integer[], generations bigint[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.check_writer(of_collection text, wanted integer[], lines bigint[]) IS 'For the gateway, before it reads or writes a row of a leased collection.';
+COMMENT ON FUNCTION pgquorum.check_writer(of_collection text, wanted integer[], generations bigint[]) IS 'For the gateway, before it reads or writes a row of a leased collection.';
 
 --
 -- Name: claim_requests(uuid[], text[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -952,10 +953,10 @@ $$;
 COMMENT ON FUNCTION pgquorum.columns_after(crdt jsonb, origin smallint, counter bigint, hlc bigint, changes jsonb, me smallint, drawn bigint, new_hlc bigint, assigns boolean, unconfirmed_dot bigint) IS 'The column crdt of a version after an update. changes has a pair for each time that the statement has updated the row: the changed columns, and the differences of the counters. With assigns, counters are set like other columns.';
 
 --
--- Name: columns_mark(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: columns_fingerprint(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.columns_mark(of_table oid) RETURNS text
+CREATE FUNCTION pgquorum.columns_fingerprint(of_table oid) RETURNS text
     LANGUAGE plpgsql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
@@ -969,10 +970,10 @@ end
 $$;
 
 --
--- Name: FUNCTION columns_mark(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION columns_fingerprint(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.columns_mark(of_table oid) IS 'A text that changes when a column of the table is added, dropped, renamed or gets another type.';
+COMMENT ON FUNCTION pgquorum.columns_fingerprint(of_table oid) IS 'A text that changes when a column of the table is added, dropped, renamed or gets another type.';
 
 --
 -- Name: comparable(text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1142,8 +1143,8 @@ CREATE FUNCTION pgquorum.correct_sequences() RETURNS TABLE(sequence text, stood_
     AS $$
 declare
   -- Tables are searched only if rows have been written since the last call of this session.
-  mark text := concat((select last_value from pgquorum.dot), ' ', (select sum(changes) from pgquorum.progress));
-  has_new_rows boolean := mark is distinct from current_setting('pgquorum.sequences_mark', true);
+  fingerprint text := concat((select last_value from pgquorum.dot), ' ', (select sum(changes) from pgquorum.progress));
+  has_new_rows boolean := fingerprint is distinct from current_setting('pgquorum.sequences_fingerprint', true);
   problems jsonb := '{}';
   one record;
 begin
@@ -1168,15 +1169,15 @@ begin
     exception
       when lock_not_available or undefined_table or undefined_column or syntax_error then
         -- It is being changed, or was dropped.
-        mark := '';
+        fingerprint := '';
         problems := problems || coalesce((select jsonb_build_object(p.sequence, p.problem)
           from pgquorum.sequence_problem p where p.sequence = correct_sequences.sequence), '{}');
       when insufficient_privilege or numeric_value_out_of_range or sequence_generator_limit_exceeded then
-        mark := '';
+        fingerprint := '';
         problems := problems || jsonb_build_object(sequence, case when sqlstate not like '22%' then sqlerrm end);
     end;
   end loop;
-  perform set_config('pgquorum.sequences_mark', mark, false);
+  perform set_config('pgquorum.sequences_fingerprint', fingerprint, false);
   delete from pgquorum.sequence_problem p
     where problems -> p.sequence is distinct from coalesce(to_jsonb(p.problem), 'null');
   insert into pgquorum.sequence_problem (sequence, problem)
@@ -1199,7 +1200,7 @@ CREATE FUNCTION pgquorum.crdt_change(collection text, key text, operations jsonb
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  select c.* into origin, counter, hlc, repeated, crdt from pgquorum.crdt_carry_out(
+  select c.* into origin, counter, hlc, repeated, crdt from pgquorum.crdt_execute(
     crdt_change.collection, crdt_change.key, crdt_change.operations, null, crdt_change.request
   ) c;
 end
@@ -1242,9 +1243,9 @@ CREATE FUNCTION pgquorum.crdt_apply(state jsonb, fields jsonb, operations jsonb,
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
-  lives jsonb := coalesce(state, '{"0.0": {}}');
+  incarnations jsonb := coalesce(state, '{"0.0": {}}');
   node text := origin::text;
-  life text;
+  incarnation text;
   other text;
   one record;
   place text[];
@@ -1254,68 +1255,70 @@ declare
   amounts jsonb := '{}';
 begin
   perform pgquorum.crdt_check(fields, operations);
-  if request is not null and exists (select from jsonb_each(lives) l where l.value -> 'k' ? request::text) then
+  if request is not null and exists (select from jsonb_each(incarnations) l where l.value -> 'k' ? request::text) then
     return state;
   end if;
-  select l into life from jsonb_object_keys(lives) l
+  select l into incarnation from jsonb_object_keys(incarnations) l
     order by split_part(l, '.', 2)::bigint desc, split_part(l, '.', 1)::bigint desc limit 1;
   for one in
     select o.key as field, fields ->> o.key as type, v.key as verb, v.value
     from jsonb_each(operations) o, jsonb_each(o.value) v order by o.key collate "C"
   loop
-    place := array[life, 'f', one.field];
+    place := array[incarnation, 'f', one.field];
     case one.verb
       when 'increment', 'decrement' then
         amount := trunc(one.value::numeric) * case one.verb when 'increment' then 1 else -1 end;
         place := place || case one.type when 'g-counter' then array['g', node] else array['p', node] end;
         cell := abs(amount) + case
           when request is not null then 0
-          when one.type = 'g-counter' then coalesce((lives #>> place)::numeric, 0)
-          else coalesce((lives #> place ->> case when amount > 0 then 0 else 1 end)::numeric, 0) end;
+          when one.type = 'g-counter' then coalesce((incarnations #>> place)::numeric, 0)
+          else coalesce((incarnations #> place ->> case when amount > 0 then 0 else 1 end)::numeric, 0) end;
         if cell > 9007199254740991
-          or sign(amount) * (pgquorum.crdt_total(lives, one.field, one.type) + amount) > 9007199254740991 then
+          or sign(amount) * (pgquorum.crdt_total(incarnations, one.field, one.type) + amount) > 9007199254740991 then
           raise exception 'crdt.%: the counter would exceed 9007199254740991', one.field
             using errcode = 'PQ006', column = one.field;
         end if;
         if request is not null then
           amounts := amounts || jsonb_build_object(one.field, amount);
         elsif one.type = 'g-counter' then
-          lives := pgquorum.crdt_put(lives, place, to_jsonb(cell));
+          incarnations := pgquorum.crdt_put(incarnations, place, to_jsonb(cell));
         elsif amount > 0 then
-          lives := pgquorum.crdt_put(lives, place, jsonb_build_array(cell, coalesce(lives #> place -> 1, '0')));
+          incarnations := pgquorum.crdt_put(incarnations, place,
+            jsonb_build_array(cell, coalesce(incarnations #> place -> 1, '0')));
         else
-          lives := pgquorum.crdt_put(lives, place, jsonb_build_array(coalesce(lives #> place -> 0, '0'), cell));
+          incarnations := pgquorum.crdt_put(incarnations, place,
+            jsonb_build_array(coalesce(incarnations #> place -> 0, '0'), cell));
         end if;
       when 'set' then
-        lives := pgquorum.crdt_put(lives, place || 'r'::text, jsonb_build_array(
+        incarnations := pgquorum.crdt_put(incarnations, place || 'r'::text, jsonb_build_array(
           pgquorum.crdt_plain(one.value),
           (
             select greatest(crdt_apply.hlc, max((l.value -> 'f' -> one.field -> 'r' ->> 1)::bigint) + 1)::text
-            from jsonb_each(lives) l
+            from jsonb_each(incarnations) l
           ), origin, counter));
       when 'add' then
         place := place || array['s', pgquorum.crdt_element(one.value)];
-        if lives #> place is null
-          and (select count(*) from jsonb_object_keys(lives #> trim_array(place, 1))) >= 10000 then
+        if incarnations #> place is null
+          and (select count(*) from jsonb_object_keys(incarnations #> trim_array(place, 1))) >= 10000 then
           raise exception 'crdt.%: the set would have more than 10000 elements', one.field
             using errcode = 'PQ006', column = one.field;
         end if;
-        lives := pgquorum.crdt_put(lives, place, jsonb_build_object(node, counter));
+        incarnations := pgquorum.crdt_put(incarnations, place, jsonb_build_object(node, counter));
       when 'remove' then
         element := pgquorum.crdt_element(one.value);
         for other in
-          select l.key from jsonb_each(lives) l where l.value -> 'f' -> one.field -> 's' ? element
+          select l.key from jsonb_each(incarnations) l where l.value -> 'f' -> one.field -> 's' ? element
         loop
-          lives := pgquorum.crdt_cut(lives, array[other, 'f', one.field, 's', element]);
+          incarnations := pgquorum.crdt_cut(incarnations, array[other, 'f', one.field, 's', element]);
         end loop;
     end case;
   end loop;
-  lives := pgquorum.crdt_put(lives, array[life, 'ops', node], to_jsonb(counter));
+  incarnations := pgquorum.crdt_put(incarnations, array[incarnation, 'ops', node], to_jsonb(counter));
   if amounts <> '{}' then
-    lives := pgquorum.crdt_put(lives, array[life, 'k', request::text],
+    incarnations := pgquorum.crdt_put(incarnations, array[incarnation, 'k', request::text],
       jsonb_build_object('at', jsonb_build_object(node, counter), 'd', amounts));
   end if;
-  return lives;
+  return incarnations;
 end
 $$;
 
@@ -1334,7 +1337,7 @@ CREATE FUNCTION pgquorum.crdt_assign(collection text, key text, "values" jsonb, 
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  select c.* into origin, counter, hlc, repeated, crdt from pgquorum.crdt_carry_out(
+  select c.* into origin, counter, hlc, repeated, crdt from pgquorum.crdt_execute(
     crdt_assign.collection, crdt_assign.key, null, coalesce(crdt_assign."values", 'null'), crdt_assign.request
   ) c;
 end
@@ -1355,9 +1358,9 @@ CREATE FUNCTION pgquorum.crdt_assigned(state jsonb, fields jsonb, wanted jsonb, 
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
-  lives jsonb := coalesce(state, '{"0.0": {}}');
+  incarnations jsonb := coalesce(state, '{"0.0": {}}');
   node text := origin::text;
-  life text;
+  incarnation text;
   other text;
   field text;
   value jsonb;
@@ -1371,7 +1374,7 @@ begin
   if jsonb_typeof(wanted) is distinct from 'object' then
     raise exception 'crdt: must be an object that maps field names to values' using errcode = 'PQ005';
   end if;
-  select l into life from jsonb_object_keys(lives) l
+  select l into incarnation from jsonb_object_keys(incarnations) l
     order by split_part(l, '.', 2)::bigint desc, split_part(l, '.', 1)::bigint desc limit 1;
   for field, value in select w.key, w.value from jsonb_each(wanted) w order by w.key collate "C" loop
     type := fields ->> field;
@@ -1382,7 +1385,7 @@ begin
     if type <> 'lww-register' and jsonb_typeof(value) <> (case type when 'or-set' then 'array' else 'number' end) then
       raise exception 'crdt.%: must be a valid value of a %', field, type using errcode = 'PQ005', column = field;
     end if;
-    now := pgquorum.crdt_value(lives, field, type);
+    now := pgquorum.crdt_value(incarnations, field, type);
     if type = 'lww-register' then
       if pgquorum.crdt_plain(value) <> now then
         operations := operations || jsonb_build_object(field, jsonb_build_object('set', value));
@@ -1397,19 +1400,19 @@ begin
         raise exception 'crdt.%: the set would have more than 10000 elements', field
           using errcode = 'PQ006', column = field;
       end if;
-      for other in select l.key from jsonb_each(lives) l where l.value -> 'f' -> field ? 's' loop
+      for other in select l.key from jsonb_each(incarnations) l where l.value -> 'f' -> field ? 's' loop
         place := array[other, 'f', field, 's'];
-        lives := jsonb_set(lives, place, (lives #> place)
-          - array(select jsonb_object_keys(lives #> place) except select unnest(elements)));
-        if lives #> place = '{}' then lives := pgquorum.crdt_cut(lives, place); end if;
+        incarnations := jsonb_set(incarnations, place, (incarnations #> place)
+          - array(select jsonb_object_keys(incarnations #> place) except select unnest(elements)));
+        if incarnations #> place = '{}' then incarnations := pgquorum.crdt_cut(incarnations, place); end if;
       end loop;
       elements := array(
         select unnest(elements)
-        except select s from jsonb_each(lives) l, jsonb_object_keys(l.value -> 'f' -> field -> 's') s
+        except select s from jsonb_each(incarnations) l, jsonb_object_keys(l.value -> 'f' -> field -> 's') s
       );
       if elements <> '{}' then
-        place := array[life, 'f', field, 's'];
-        lives := pgquorum.crdt_put(lives, place, coalesce(lives #> place, '{}')
+        place := array[incarnation, 'f', field, 's'];
+        incarnations := pgquorum.crdt_put(incarnations, place, coalesce(incarnations #> place, '{}')
           || (select jsonb_object_agg(e, jsonb_build_object(node, counter)) from unnest(elements) e));
       end if;
     else
@@ -1421,9 +1424,9 @@ begin
     end if;
   end loop;
   if operations <> '{}' then
-    return pgquorum.crdt_apply(lives, fields, operations, origin, counter, hlc, request);
+    return pgquorum.crdt_apply(incarnations, fields, operations, origin, counter, hlc, request);
   end if;
-  return pgquorum.crdt_put(lives, array[life, 'ops', node], to_jsonb(counter));
+  return pgquorum.crdt_put(incarnations, array[incarnation, 'ops', node], to_jsonb(counter));
 end
 $$;
 
@@ -1432,106 +1435,6 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.crdt_assigned(state jsonb, fields jsonb, wanted jsonb, origin integer, counter bigint, hlc bigint, request uuid) IS 'The state in which the fields have the wanted values, as one operation of the node `origin`. A g-counter that is already higher stays as it is.';
-
---
--- Name: crdt_carry_out(text, text, jsonb, jsonb, uuid); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.crdt_carry_out(collection text, key text, operations jsonb, wanted jsonb, request uuid, OUT origin smallint, OUT counter bigint, OUT hlc bigint, OUT repeated boolean, OUT crdt jsonb) RETURNS record
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET plan_cache_mode TO 'force_generic_plan'
-    SET "DateStyle" TO 'ISO, YMD'
-    SET bytea_output TO 'hex'
-    AS $_$
-#variable_conflict use_column
-declare
-  target record;
-  version record;
-  canonical text;
-  me smallint;
-  last_own bigint;
-  changed jsonb;
-begin
-  target := pgquorum.crdt_target(crdt_carry_out.collection, crdt_carry_out.key, true);
-  -- First the row, then its version: users' statements and replicators lock them in the same order.
-  execute format('select %s from %s k where %s for no key update', target.key_sql, target.rows, target.matches)
-    into canonical using target.texts;
-  perform pgquorum.refuse_read_only(c.name) from pgquorum.collection c
-    where c.name = crdt_carry_out.collection and c.definition ? 'readOnly';
-  if canonical is null then
-    raise exception 'collection % has no row with this key', crdt_carry_out.collection using errcode = 'PQ002';
-  end if;
-  execute format(
-    'select k.origin, k.counter, coalesce(k.seen, k.clock) as seen, k.crdt, k.shard from %s k'
-      ' where %s and not k.deleted for no key update', target.versions, target.version_matches
-  ) into version using target.texts;
-  if version.seen is null then
-    raise exception 'the row of collection % has no version', crdt_carry_out.collection using errcode = 'PQ007',
-      hint = 'The row was written with triggers disabled. Any update of the row gives it a version.';
-  end if;
-  perform pgquorum.write_shards(c.name, array[version.shard]) from pgquorum.collection c
-    where c.name = crdt_carry_out.collection and c.definition ->> 'writes' = 'leased';
-  select n.number into strict me from pgquorum.identity n;
-  if crdt_carry_out.request is not null then
-    -- A request may both write the row and operate on its fields. Operations have hlc 0: they order nothing.
-    select r.origin, r.counter into crdt_carry_out.origin, crdt_carry_out.counter from pgquorum.request r
-      where r.collection = crdt_carry_out.collection and r.key = canonical
-        and r.request = crdt_carry_out.request and r.hlc = 0
-      order by r.origin = me desc, r.counter desc limit 1;
-    if not found then
-      select a.key::smallint, a.value::bigint into crdt_carry_out.origin, crdt_carry_out.counter
-        from jsonb_each(version.crdt) l,
-          jsonb_each_text(l.value -> 'k' -> crdt_carry_out.request::text -> 'at') a
-        order by a.key::integer limit 1;
-    end if;
-    if found then
-      crdt_carry_out.repeated := true;
-      crdt_carry_out.crdt := pgquorum.crdt_values(version.crdt, target.fields);
-      return;
-    end if;
-  end if;
-  crdt_carry_out.origin := me;
-  crdt_carry_out.counter := nextval('pgquorum.dot');
-  last_own := coalesce((version.seen ->> me::text)::bigint, 0);
-  if crdt_carry_out.counter <= last_own then
-    -- The sequence has gone back.
-    perform pgquorum.advance_dot(last_own);
-    crdt_carry_out.counter := nextval('pgquorum.dot');
-  end if;
-  crdt_carry_out.hlc := pgquorum.now_hlc();
-  crdt_carry_out.repeated := false;
-  if wanted is null then
-    changed := pgquorum.crdt_apply(version.crdt, target.fields, operations,
-      me, crdt_carry_out.counter, crdt_carry_out.hlc, crdt_carry_out.request);
-  else
-    changed := pgquorum.crdt_assigned(version.crdt, target.fields, wanted,
-      me, crdt_carry_out.counter, crdt_carry_out.hlc, crdt_carry_out.request);
-  end if;
-  -- If the key has no open conflicts, other nodes can apply this operation before the earlier ones of other nodes.
-  execute format('update %s k set crdt = $2, seen = $3, unopposed = $4, applied = false where %s',
-    target.versions, target.version_matches
-  ) using target.texts, changed, version.seen || jsonb_build_object(me, crdt_carry_out.counter),
-    case when not exists (select from pgquorum.conflict c
-      where c.collection = crdt_carry_out.collection and c.key = canonical and c.state = 'open'
-    ) then crdt_carry_out.counter end;
-  if crdt_carry_out.request is not null then
-    insert into pgquorum.request (collection, key, request, origin, counter, hlc)
-      values (crdt_carry_out.collection, canonical, crdt_carry_out.request, me, crdt_carry_out.counter, 0);
-    if exists (select from jsonb_each(changed) l where l.value -> 'k' ? crdt_carry_out.request::text) then
-      insert into pgquorum.unfolded (collection, key) values (crdt_carry_out.collection, canonical)
-        on conflict do nothing;
-    end if;
-  end if;
-  crdt_carry_out.crdt := pgquorum.crdt_values(changed, target.fields);
-end
-$_$;
-
---
--- Name: FUNCTION crdt_carry_out(collection text, key text, operations jsonb, wanted jsonb, request uuid, OUT origin smallint, OUT counter bigint, OUT hlc bigint, OUT repeated boolean, OUT crdt jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.crdt_carry_out(collection text, key text, operations jsonb, wanted jsonb, request uuid, OUT origin smallint, OUT counter bigint, OUT hlc bigint, OUT repeated boolean, OUT crdt jsonb) IS 'Does operations on the fields of a row, or sets the fields to the wanted values: all or none, each request once.';
 
 --
 -- Name: crdt_check(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1633,6 +1536,106 @@ CREATE FUNCTION pgquorum.crdt_element(value jsonb) RETURNS text
 --
 
 COMMENT ON FUNCTION pgquorum.crdt_element(value jsonb) IS 'The text under which an or-set keeps an element. Null when the value cannot be an element.';
+
+--
+-- Name: crdt_execute(text, text, jsonb, jsonb, uuid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.crdt_execute(collection text, key text, operations jsonb, wanted jsonb, request uuid, OUT origin smallint, OUT counter bigint, OUT hlc bigint, OUT repeated boolean, OUT crdt jsonb) RETURNS record
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET plan_cache_mode TO 'force_generic_plan'
+    SET "DateStyle" TO 'ISO, YMD'
+    SET bytea_output TO 'hex'
+    AS $_$
+#variable_conflict use_column
+declare
+  target record;
+  version record;
+  canonical text;
+  me smallint;
+  last_own bigint;
+  changed jsonb;
+begin
+  target := pgquorum.crdt_target(crdt_execute.collection, crdt_execute.key, true);
+  -- First the row, then its version: users' statements and replicators lock them in the same order.
+  execute format('select %s from %s k where %s for no key update', target.key_sql, target.rows, target.matches)
+    into canonical using target.texts;
+  perform pgquorum.refuse_read_only(c.name) from pgquorum.collection c
+    where c.name = crdt_execute.collection and c.definition ? 'readOnly';
+  if canonical is null then
+    raise exception 'collection % has no row with this key', crdt_execute.collection using errcode = 'PQ002';
+  end if;
+  execute format(
+    'select k.origin, k.counter, coalesce(k.seen, k.clock) as seen, k.crdt, k.shard from %s k'
+      ' where %s and not k.deleted for no key update', target.versions, target.version_matches
+  ) into version using target.texts;
+  if version.seen is null then
+    raise exception 'the row of collection % has no version', crdt_execute.collection using errcode = 'PQ007',
+      hint = 'The row was written with triggers disabled. Any update of the row gives it a version.';
+  end if;
+  perform pgquorum.write_shards(c.name, array[version.shard]) from pgquorum.collection c
+    where c.name = crdt_execute.collection and c.definition ->> 'writes' = 'leased';
+  select n.number into strict me from pgquorum.identity n;
+  if crdt_execute.request is not null then
+    -- A request may both write the row and operate on its fields. Operations have hlc 0: they order nothing.
+    select r.origin, r.counter into crdt_execute.origin, crdt_execute.counter from pgquorum.request r
+      where r.collection = crdt_execute.collection and r.key = canonical
+        and r.request = crdt_execute.request and r.hlc = 0
+      order by r.origin = me desc, r.counter desc limit 1;
+    if not found then
+      select a.key::smallint, a.value::bigint into crdt_execute.origin, crdt_execute.counter
+        from jsonb_each(version.crdt) l,
+          jsonb_each_text(l.value -> 'k' -> crdt_execute.request::text -> 'at') a
+        order by a.key::integer limit 1;
+    end if;
+    if found then
+      crdt_execute.repeated := true;
+      crdt_execute.crdt := pgquorum.crdt_values(version.crdt, target.fields);
+      return;
+    end if;
+  end if;
+  crdt_execute.origin := me;
+  crdt_execute.counter := nextval('pgquorum.dot');
+  last_own := coalesce((version.seen ->> me::text)::bigint, 0);
+  if crdt_execute.counter <= last_own then
+    -- The sequence has gone back.
+    perform pgquorum.advance_dot(last_own);
+    crdt_execute.counter := nextval('pgquorum.dot');
+  end if;
+  crdt_execute.hlc := pgquorum.now_hlc();
+  crdt_execute.repeated := false;
+  if wanted is null then
+    changed := pgquorum.crdt_apply(version.crdt, target.fields, operations,
+      me, crdt_execute.counter, crdt_execute.hlc, crdt_execute.request);
+  else
+    changed := pgquorum.crdt_assigned(version.crdt, target.fields, wanted,
+      me, crdt_execute.counter, crdt_execute.hlc, crdt_execute.request);
+  end if;
+  -- If the key has no open conflicts, other nodes can apply this operation before the earlier ones of other nodes.
+  execute format('update %s k set crdt = $2, seen = $3, unopposed = $4, applied = false where %s',
+    target.versions, target.version_matches
+  ) using target.texts, changed, version.seen || jsonb_build_object(me, crdt_execute.counter),
+    case when not exists (select from pgquorum.conflict c
+      where c.collection = crdt_execute.collection and c.key = canonical and c.state = 'open'
+    ) then crdt_execute.counter end;
+  if crdt_execute.request is not null then
+    insert into pgquorum.request (collection, key, request, origin, counter, hlc)
+      values (crdt_execute.collection, canonical, crdt_execute.request, me, crdt_execute.counter, 0);
+    if exists (select from jsonb_each(changed) l where l.value -> 'k' ? crdt_execute.request::text) then
+      insert into pgquorum.unfolded (collection, key) values (crdt_execute.collection, canonical)
+        on conflict do nothing;
+    end if;
+  end if;
+  crdt_execute.crdt := pgquorum.crdt_values(changed, target.fields);
+end
+$_$;
+
+--
+-- Name: FUNCTION crdt_execute(collection text, key text, operations jsonb, wanted jsonb, request uuid, OUT origin smallint, OUT counter bigint, OUT hlc bigint, OUT repeated boolean, OUT crdt jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.crdt_execute(collection text, key text, operations jsonb, wanted jsonb, request uuid, OUT origin smallint, OUT counter bigint, OUT hlc bigint, OUT repeated boolean, OUT crdt jsonb) IS 'Does operations on the fields of a row, or sets the fields to the wanted values: all or none, each request once.';
 
 --
 -- Name: crdt_get(text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1787,15 +1790,15 @@ declare
 begin
   if type = 'g-counter' then
     select sum(c.value::numeric) into cells
-      from jsonb_each(state) life, jsonb_each(life.value -> 'f' -> field -> 'g') c;
+      from jsonb_each(state) incarnation, jsonb_each(incarnation.value -> 'f' -> field -> 'g') c;
   else
     select sum((c.value ->> 0)::numeric - (c.value ->> 1)::numeric) into cells
-      from jsonb_each(state) life, jsonb_each(life.value -> 'f' -> field -> 'p') c;
+      from jsonb_each(state) incarnation, jsonb_each(incarnation.value -> 'f' -> field -> 'p') c;
   end if;
   if jsonb_path_exists(state, '$.*.k') then
     select sum(one.amount) into requests from (
       select max((k.value -> 'd' ->> field)::numeric) as amount
-      from jsonb_each(state) life, jsonb_each(life.value -> 'k') k group by k.key
+      from jsonb_each(state) incarnation, jsonb_each(incarnation.value -> 'k') k group by k.key
     ) one where type <> 'g-counter' or one.amount > 0;
   end if;
   return coalesce(cells, 0) + coalesce(requests, 0);
@@ -1821,8 +1824,8 @@ begin
     when 'lww-register' then
       return coalesce((
         select one.register -> 0
-        from jsonb_each(state) life,
-          lateral (select life.value -> 'f' -> field -> 'r' as register offset 0) one
+        from jsonb_each(state) incarnation,
+          lateral (select incarnation.value -> 'f' -> field -> 'r' as register offset 0) one
         where one.register is not null
         order by (one.register ->> 1)::numeric desc, (one.register ->> 2)::numeric desc,
           (one.register ->> 3)::numeric desc limit 1
@@ -1835,7 +1838,7 @@ begin
           (one.element #>> '{}') collate "C")
         from (
           select distinct s.key::jsonb as element
-          from jsonb_each(state) life, jsonb_each(life.value -> 'f' -> field -> 's') s
+          from jsonb_each(state) incarnation, jsonb_each(incarnation.value -> 'f' -> field -> 's') s
         ) one
       ), '[]');
     else
@@ -2201,7 +2204,7 @@ COMMENT ON FUNCTION pgquorum.embedded_columns(definition jsonb) IS 'The columns 
 
 CREATE FUNCTION pgquorum.embedding_source(c pgquorum.collection) RETURNS text
     LANGUAGE sql STABLE
-    RETURN md5(concat_ws(' '::text, ((c).relation)::oid, EXTRACT(epoch FROM (c).unversioned_at), (c).partitions, pgquorum.columns_mark(((c).relation)::oid), pgquorum.embedded_columns((c).definition)));
+    RETURN md5(concat_ws(' '::text, ((c).relation)::oid, EXTRACT(epoch FROM (c).unversioned_at), (c).partitions, pgquorum.columns_fingerprint(((c).relation)::oid), pgquorum.embedded_columns((c).definition)));
 
 --
 -- Name: FUNCTION embedding_source(c pgquorum.collection); Type: COMMENT; Schema: pgquorum; Owner: -
@@ -2243,7 +2246,7 @@ begin
   -- A schema change takes this lock before it locks the permit.
   perform pg_advisory_xact_lock(hashtextextended('pgquorum collections', 0));
   delete from pgquorum.keyless_table k where k.permit = of_id;
-  delete from pgquorum.quiet q where q.id = of_id returning q.positions into before;
+  delete from pgquorum.quiesce q where q.id = of_id returning q.positions into before;
   if before is null or to_regnamespace('pgquorum_ddl') is null then return; end if;
   perform pgquorum.send_sequences(array(
     select s.seqrelid from jsonb_each_text(pgquorum.sequence_positions()) p
@@ -2272,7 +2275,7 @@ begin
     perform pgquorum.refuse_schema_change(format('an alias stands for collection %s', here.name), 'Remove the alias.');
   end if;
   if not pgquorum.is_just_made(here.relation, 0) then
-    perform pgquorum.require_quiet(reason);
+    perform pgquorum.require_quiesced(reason);
   end if;
   return jsonb_build_object('name', here.name, 'live', null, 'epoch', 1 + greatest(
     (select o.epoch from pgquorum.reconciled o where o.collection = here.name),
@@ -2378,7 +2381,7 @@ CREATE FUNCTION pgquorum.fence_commit() RETURNS trigger
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  perform pgquorum.share_turn(pgquorum.lease_turn_key());
+  perform pgquorum.share_lock(pgquorum.lease_lock_key());
   if new.index is distinct from (select t.lease_index from pgquorum.topology t) then
     perform pgquorum.check_leases(new.resources, new.epochs);
   end if;
@@ -2708,8 +2711,8 @@ begin
   if here.name is not null then entry := pgquorum.changed_collection(here, event); end if;
   -- Nothing is under way for a table that is no collection. If it is empty here, a tool is still building it.
   if whole is not null or not exists_now or pgquorum.has_rows(of_table) then
-    reason := pgquorum.why_quiet(of_table, event);
-    if reason is not null then perform pgquorum.require_quiet('it ' || reason); end if;
+    reason := pgquorum.why_quiesce(of_table, event);
+    if reason is not null then perform pgquorum.require_quiesced('it ' || reason); end if;
   end if;
   if entry is not null then
     perform pgquorum.follow_collection(entry);
@@ -2770,7 +2773,7 @@ declare
   wanted text;
 begin
   select k.filled_on, q.merge into others, wanted
-    from pgquorum.keyless_table k join pgquorum.quiet q on q.id = k.permit where k.relation = of_table;
+    from pgquorum.keyless_table k join pgquorum.quiesce q on q.id = k.permit where k.relation = of_table;
   if has_rows and not pgquorum.is_just_made(of_table, 0) then perform pgquorum.require_all_nodes(of_table); end if;
   -- If they are copies of each other, a new key may make several rows of each.
   if cardinality(others) + has_rows::integer > 1 and wanted is null then
@@ -2826,7 +2829,7 @@ CREATE FUNCTION pgquorum.has_copies(of_table oid) RETURNS boolean
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
   select pgquorum.is_just_made(of_table, 0) or exists (select from pgquorum.keyless_table k
-    join pgquorum.quiet q on q.id = k.permit where k.relation = of_table and k.filled_on is null)
+    join pgquorum.quiesce q on q.id = k.permit where k.relation = of_table and k.filled_on is null)
 $$;
 
 --
@@ -2954,7 +2957,7 @@ CREATE FUNCTION pgquorum.hold_shards(of_collection text, wanted integer[]) RETUR
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  perform pgquorum.share_turn(k.lock_key) from (
+  perform pgquorum.share_lock(k.lock_key) from (
     select distinct pgquorum.shard_lock_key(of_collection, w.wanted_shard) as lock_key
     from unnest(wanted) w(wanted_shard) order by lock_key
   ) k;
@@ -3038,7 +3041,7 @@ COMMENT ON FUNCTION pgquorum.is_just_made(of_table oid, attnum integer) IS 'Whet
 -- Name: is_plain(regclass, text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.is_plain(of_table regclass, columns_mark text) RETURNS boolean
+CREATE FUNCTION pgquorum.is_plain(of_table regclass, columns_fingerprint text) RETURNS boolean
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
@@ -3047,7 +3050,7 @@ declare
 begin
   return exists (
     select from pg_class r where r.oid = of_table and r.relkind = 'r' and not r.relhassubclass
-      and (is_plain.columns_mark is null or pgquorum.columns_mark(r.oid) = is_plain.columns_mark)
+      and (is_plain.columns_fingerprint is null or pgquorum.columns_fingerprint(r.oid) = is_plain.columns_fingerprint)
       and not exists (
         select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
           and g.tgname not like 'pgquorum\_%' and g.tgname not in ('!pgquorum_guard', '~pgquorum_text')
@@ -3059,29 +3062,29 @@ end
 $$;
 
 --
--- Name: FUNCTION is_plain(of_table regclass, columns_mark text); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION is_plain(of_table regclass, columns_fingerprint text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.is_plain(of_table regclass, columns_mark text) IS 'Whether the table has these columns and no deferrable unique constraint, and a write of this session fires no foreign key, no rule and no trigger of a user. It is volatile, so it sees what was committed while the statement waited for its lock on the table. A null mark accepts any columns.';
+COMMENT ON FUNCTION pgquorum.is_plain(of_table regclass, columns_fingerprint text) IS 'Whether the table has these columns and no deferrable unique constraint, and a write of this session fires no foreign key, no rule and no trigger of a user. It is volatile, so it sees what was committed while the statement waited for its lock on the table. A null fingerprint accepts any columns.';
 
 --
 -- Name: is_planned_plain(regclass, text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.is_planned_plain(of_table regclass, columns_mark text) RETURNS boolean
+CREATE FUNCTION pgquorum.is_planned_plain(of_table regclass, columns_fingerprint text) RETURNS boolean
     LANGUAGE plpgsql IMMUTABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  return pgquorum.is_plain(of_table, columns_mark);
+  return pgquorum.is_plain(of_table, columns_fingerprint);
 end
 $$;
 
 --
--- Name: FUNCTION is_planned_plain(of_table regclass, columns_mark text); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION is_planned_plain(of_table regclass, columns_fingerprint text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.is_planned_plain(of_table regclass, columns_mark text) IS 'Like is_plain, but costs nothing once a statement is planned. Postgres plans again whenever the table is altered.';
+COMMENT ON FUNCTION pgquorum.is_planned_plain(of_table regclass, columns_fingerprint text) IS 'Like is_plain, but costs nothing once a statement is planned. Postgres plans again whenever the table is altered.';
 
 --
 -- Name: keep_floor(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3199,18 +3202,18 @@ $$;
 COMMENT ON FUNCTION pgquorum.largest_elements(sparse anyelement, count integer) IS 'Leaves a sparse vector only as many elements as an HNSW index takes.';
 
 --
--- Name: lease_turn_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: lease_lock_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.lease_turn_key() RETURNS bigint
+CREATE FUNCTION pgquorum.lease_lock_key() RETURNS bigint
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN hashtextextended('pgquorum leases'::text, (0)::bigint);
 
 --
--- Name: FUNCTION lease_turn_key(); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION lease_lock_key(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.lease_turn_key() IS 'The key of the advisory lock that is the turn.';
+COMMENT ON FUNCTION pgquorum.lease_lock_key() IS 'The key of the advisory lock that orders commits and changes of holder.';
 
 --
 -- Name: lock_keys(text, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3343,7 +3346,7 @@ begin
       format('the losing rows of the open conflicts of collection %s would be lost with its primary key', here.name),
       'First run: pgquorum conflicts resolve --collection ' || here.name);
   end if;
-  insert into pgquorum.keyless_table select q.id, here.relation from pgquorum.quiet q where q.state = 'quiet'
+  insert into pgquorum.keyless_table select q.id, here.relation from pgquorum.quiesce q where q.state = 'quiesced'
     on conflict (permit, relation) do update set filled_on = null;
 end
 $$;
@@ -3708,7 +3711,7 @@ CREATE TABLE pgquorum.topology (
     placed bigint DEFAULT 0 NOT NULL,
     reconciled bigint DEFAULT 0 NOT NULL,
     lease_index bigint DEFAULT 0 NOT NULL,
-    lease_lines bigint DEFAULT 0 NOT NULL,
+    lease_generations bigint DEFAULT 0 NOT NULL,
     transaction_index bigint DEFAULT 0 NOT NULL,
     current_since timestamp with time zone,
     term bigint DEFAULT 0 NOT NULL,
@@ -3758,10 +3761,10 @@ COMMENT ON COLUMN pgquorum.topology.reconciled IS 'A replicator has found everyt
 COMMENT ON COLUMN pgquorum.topology.lease_index IS 'The place in the log of the last command in pgquorum.lease.';
 
 --
--- Name: COLUMN topology.lease_lines; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN topology.lease_generations; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.topology.lease_lines IS 'Counts the takeovers of shards in leased collections.';
+COMMENT ON COLUMN pgquorum.topology.lease_generations IS 'Counts the takeovers of shards in leased collections.';
 
 --
 -- Name: COLUMN topology.transaction_index; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -3823,11 +3826,11 @@ CREATE FUNCTION pgquorum.partitions_of(of_table oid) RETURNS jsonb
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
-  with recursive tree (oid, mark) as (
+  with recursive tree (oid, fingerprint) as (
     select p.partrelid, p.partrelid::text from pg_partitioned_table p where p.partrelid = of_table
-    union all select i.inhrelid, t.mark || ' ' || i.xmin from tree t join pg_inherits i on i.inhparent = t.oid
+    union all select i.inhrelid, t.fingerprint || ' ' || i.xmin from tree t join pg_inherits i on i.inhparent = t.oid
     where not i.inhdetachpending
-  ) select coalesce(jsonb_object_agg(t.oid, t.mark), '{}') from tree t where t.oid <> of_table
+  ) select coalesce(jsonb_object_agg(t.oid, t.fingerprint), '{}') from tree t where t.oid <> of_table
 $$;
 
 --
@@ -3876,11 +3879,12 @@ CREATE FUNCTION pgquorum.pause_event() RETURNS trigger
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
-  told pgquorum.pause := coalesce(new, old);
+  reported pgquorum.pause := coalesce(new, old);
 begin
   insert into pgquorum.event (type, body) select 'pause', jsonb_build_object(
     'happened', case when tg_op = 'DELETE' then 'ended' else 'paused' end,
-    'collection', told.collection, 'from', told.origin, 'to', n.number, 'code', told.code, 'reason', told.reason)
+    'collection', reported.collection, 'from', reported.origin, 'to', n.number,
+    'code', reported.code, 'reason', reported.reason)
   from pgquorum.node n;
   return null;
 end
@@ -4010,23 +4014,23 @@ $_$;
 COMMENT ON FUNCTION pgquorum.place_wait_triggers() IS 'Puts wait_while_closed on the collections of replicated schemas, and on no other table.';
 
 --
--- Name: planned_columns_mark(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: planned_columns_fingerprint(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.planned_columns_mark(of_table regclass) RETURNS text
+CREATE FUNCTION pgquorum.planned_columns_fingerprint(of_table regclass) RETURNS text
     LANGUAGE plpgsql IMMUTABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  return pgquorum.columns_mark(of_table);
+  return pgquorum.columns_fingerprint(of_table);
 end
 $$;
 
 --
--- Name: FUNCTION planned_columns_mark(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION planned_columns_fingerprint(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.planned_columns_mark(of_table regclass) IS 'Like columns_mark, but costs nothing once a statement is planned. Postgres plans again when the table is altered.';
+COMMENT ON FUNCTION pgquorum.planned_columns_fingerprint(of_table regclass) IS 'Like columns_fingerprint, but free once a statement is planned. Postgres plans again when the table is altered.';
 
 --
 -- Name: planned_ties(regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4046,7 +4050,7 @@ $$;
 -- Name: FUNCTION planned_ties(of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.planned_ties(of_table regclass) IS 'The columns that must change as one. It costs nothing once a statement is planned, like planned_columns_mark.';
+COMMENT ON FUNCTION pgquorum.planned_ties(of_table regclass) IS 'The columns that must change as one. Free once a statement is planned, like planned_columns_fingerprint.';
 
 --
 -- Name: possible_counters(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4738,7 +4742,7 @@ declare
   sent text := lower(concat(event ->> 'query', ';', event ->> 'context'));
   before jsonb := coalesce(event -> 'sequences' -> s.seqrelid::text, to_jsonb(s));
   changed regclass := s.seqrelid;
-  permit pgquorum.quiet;
+  permit pgquorum.quiesce;
   first numeric;
 begin
   if sent !~ 'alter[[:space:]][^;]*[[:<:]](restart|increment|start|cycle|minvalue|maxvalue)[[:>:]]' then
@@ -4752,8 +4756,8 @@ begin
       format('a node that was removed may have drawn any numbers from %s', changed),
       'Create another sequence that starts above the numbers in use, or call setval under pgquorum migrate.');
   end if;
-  perform pgquorum.require_quiet(format('it gives each node other numbers of %s', changed));
-  select * into permit from pgquorum.quiet q where q.state = 'quiet';
+  perform pgquorum.require_quiesced(format('it gives each node other numbers of %s', changed));
+  select * into permit from pgquorum.quiesce q where q.state = 'quiesced';
   if permit.absent is not null then
     perform pgquorum.refuse_schema_change(
       format('node %s is down, and may have drawn any numbers from %s', permit.absent, changed),
@@ -4854,12 +4858,12 @@ declare
   one regclass;
 begin
   if exists (select from unnest(went) p where not pgquorum.is_just_made(p, 0)) then
-    perform pgquorum.require_quiet(format('it takes a partition from %s', here.relation));
+    perform pgquorum.require_quiesced(format('it takes a partition from %s', here.relation));
   end if;
   if exists (select from pg_inherits i join pg_partitioned_table p on p.partrelid = i.inhparent
     where i.inhrelid = any (came) and here.partitions ? p.partdefid::text and not pgquorum.is_just_made(p.partdefid, 0)
   ) then
-    perform pgquorum.require_quiet(format('the default partition of %s may get rows of the new one', here.relation));
+    perform pgquorum.require_quiesced(format('the default partition of %s may get rows of the new one', here.relation));
   end if;
   -- The other nodes delete the rows that move before they run the statement, and get them again afterwards.
   if went <> '{}' then perform pgquorum.delete_vanished(here, false); end if;
@@ -5004,10 +5008,10 @@ CREATE FUNCTION pgquorum.require_all_nodes(of_table regclass) RETURNS void
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  perform pgquorum.require_quiet(format('it changes the primary key of %s, which has rows', of_table));
+  perform pgquorum.require_quiesced(format('it changes the primary key of %s, which has rows', of_table));
   perform pgquorum.refuse_schema_change(
     format('it changes the primary key of %s, of which node %s may have rows, and is down', of_table, q.absent),
-    'Start the node or remove it, and repeat the command.') from pgquorum.quiet q where q.absent is not null;
+    'Start the node or remove it, and repeat the command.') from pgquorum.quiesce q where q.absent is not null;
 end
 $$;
 
@@ -5018,16 +5022,16 @@ $$;
 COMMENT ON FUNCTION pgquorum.require_all_nodes(of_table regclass) IS 'Raises an error unless all other nodes are closed.';
 
 --
--- Name: require_quiet(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: require_quiesced(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.require_quiet(reason text) RETURNS void
+CREATE FUNCTION pgquorum.require_quiesced(reason text) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
   -- The other nodes open only after the row is deleted, which waits for this transaction.
-  perform from pgquorum.quiet q where q.state = 'quiet' for key share;
+  perform from pgquorum.quiesce q where q.state = 'quiesced' for key share;
   if found then return; end if;
   raise exception 'this schema change needs "pgquorum migrate", because %', reason using errcode = 'PQ064',
     detail = 'Other nodes may be writing rows that do not fit it.',
@@ -5036,10 +5040,10 @@ end
 $$;
 
 --
--- Name: FUNCTION require_quiet(reason text); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION require_quiesced(reason text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.require_quiet(reason text) IS 'Raises an error unless the other nodes are closed and drained.';
+COMMENT ON FUNCTION pgquorum.require_quiesced(reason text) IS 'Raises an error unless the other nodes are closed and drained.';
 
 --
 -- Name: require_rights(pgquorum.collection, boolean); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -5409,7 +5413,7 @@ begin
     where s.seqrelid = n.relation and s.seqincrement > 1);
   moved := array(select n.relation from pgquorum.new_sequence n
     where (select pgquorum.used_number(s) >= s.seqstart from pg_sequence s where s.seqrelid = n.relation));
-  if moved = '{}' or exists (select from pgquorum.quiet q where q.state = 'quiet') then return; end if;
+  if moved = '{}' or exists (select from pgquorum.quiesce q where q.state = 'quiesced') then return; end if;
   if pg_try_advisory_xact_lock(hashtextextended('pgquorum collections', 0)) and not pgquorum.is_joining() then
     perform pgquorum.send_sequences(moved);
   end if;
@@ -5745,7 +5749,7 @@ begin
       hint = format('Use pgquorum collections change %s with --counters or --merge-columns.', here.name);
   end if;
   -- Only the schema node has the permit. Whoever ends it renews the triggers there, before the other nodes open.
-  perform pgquorum.require_quiet(format('it changes how %s merges', of_table));
+  perform pgquorum.require_quiesced(format('it changes how %s merges', of_table));
   change := pgquorum.next_schema_change('SET MERGE');
   change.collections := jsonb_build_array(
     pgquorum.describe_collection(of_table, here.name, here.definition || jsonb_build_object('conflicts', rules)));
@@ -5807,10 +5811,10 @@ CREATE FUNCTION pgquorum.shard_of(key text, shards integer, definition jsonb) RE
 COMMENT ON FUNCTION pgquorum.shard_of(key text, shards integer, definition jsonb) IS 'The shard of a key, by its canonical text, in a collection with this definition and number of shards.';
 
 --
--- Name: share_turn(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: share_lock(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.share_turn(lock_key bigint) RETURNS void
+CREATE FUNCTION pgquorum.share_lock(lock_key bigint) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
@@ -5823,10 +5827,10 @@ end
 $$;
 
 --
--- Name: FUNCTION share_turn(lock_key bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION share_lock(lock_key bigint); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.share_turn(lock_key bigint) IS 'For writers: waits while a change of pgquorum has this lock alone, or waits for it.';
+COMMENT ON FUNCTION pgquorum.share_lock(lock_key bigint) IS 'For writers: waits while a change of pgquorum has this lock alone, or waits for it.';
 
 --
 -- Name: shortest_decimal(double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6062,30 +6066,54 @@ $$;
 COMMENT ON FUNCTION pgquorum.table_fingerprint(of_table regclass) IS 'A hash of the columns, constraints and unique indexes of a table. Null if there is no such table.';
 
 --
--- Name: take_lease_turn(); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: take_lease_lock(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.take_lease_turn() RETURNS boolean
+CREATE FUNCTION pgquorum.take_lease_lock() RETURNS boolean
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
-  failed_at timestamptz := nullif(current_setting('pgquorum.turn_failed_at', true), '');
-  -- Any role can keep the turn. That must not cost the Raft member a second for each command.
+  failed_at timestamptz := nullif(current_setting('pgquorum.lock_failed_at', true), '');
+  -- Any role can keep the lock. That must not cost the Raft member a second for each command.
   is_kept boolean := coalesce(failed_at > clock_timestamp() - interval '1 minute', false);
 begin
-  if not pgquorum.take_turn(pgquorum.lease_turn_key(), case when is_kept then 20 else 1000 end) then
-    perform set_config('pgquorum.turn_failed_at', clock_timestamp()::text, false);
+  if not pgquorum.take_lock(pgquorum.lease_lock_key(), case when is_kept then 20 else 1000 end) then
+    perform set_config('pgquorum.lock_failed_at', clock_timestamp()::text, false);
   end if;
   return true;
 end
 $$;
 
 --
--- Name: FUNCTION take_lease_turn(); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION take_lease_lock(); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.take_lease_turn() IS 'For a change of holder. Continues without the turn after a second.';
+COMMENT ON FUNCTION pgquorum.take_lease_lock() IS 'For a change of holder. Continues without the lock after a second.';
+
+--
+-- Name: take_lock(bigint, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.take_lock(lock_key bigint, within_ms integer) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET lock_timeout TO '0'
+    AS $$
+begin
+  perform set_config('lock_timeout', within_ms::text, true);
+  perform pg_advisory_xact_lock(lock_key);
+  return true;
+exception when lock_not_available then
+  return false;
+end
+$$;
+
+--
+-- Name: FUNCTION take_lock(lock_key bigint, within_ms integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.take_lock(lock_key bigint, within_ms integer) IS 'Waits for those that share this advisory lock, and makes later ones wait. False if that takes too long.';
 
 --
 -- Name: take_shard_lock(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6110,30 +6138,6 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.take_shard_lock(lock_key bigint) IS 'For a change of the shard map: waits for the writers that have the lock, and makes later ones wait. Continues without it when a session of another role holds it.';
-
---
--- Name: take_turn(bigint, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.take_turn(lock_key bigint, within_ms integer) RETURNS boolean
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '0'
-    AS $$
-begin
-  perform set_config('lock_timeout', within_ms::text, true);
-  perform pg_advisory_xact_lock(lock_key);
-  return true;
-exception when lock_not_available then
-  return false;
-end
-$$;
-
---
--- Name: FUNCTION take_turn(lock_key bigint, within_ms integer); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.take_turn(lock_key bigint, within_ms integer) IS 'Waits for those that share this advisory lock, and makes later ones wait. False if that takes too long.';
 
 --
 -- Name: install_template; Type: TABLE; Schema: pgquorum; Owner: -
@@ -6612,10 +6616,10 @@ $_$;
 COMMENT ON FUNCTION pgquorum.why_not_merged(of_table oid, conflicts jsonb) IS 'Why the counters or groups in the rules of a collection do not fit its table. Null if they do.';
 
 --
--- Name: why_quiet(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: why_quiesce(oid, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.why_quiet(of_table oid, event jsonb) RETURNS text
+CREATE FUNCTION pgquorum.why_quiesce(of_table oid, event jsonb) RETURNS text
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
@@ -6664,10 +6668,10 @@ end
 $$;
 
 --
--- Name: FUNCTION why_quiet(of_table oid, event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION why_quiesce(of_table oid, event jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.why_quiet(of_table oid, event jsonb) IS 'Why a row that another node has written before this change might not fit the table after it. Null if it only adds.';
+COMMENT ON FUNCTION pgquorum.why_quiesce(of_table oid, event jsonb) IS 'Why a row that another node has written before this change might not fit the table after it. Null if it only adds.';
 
 --
 -- Name: why_unapplied(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -6846,7 +6850,7 @@ declare
   open record;
 begin
   if wanted is null then return '{}'; end if;
-  perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
+  perform pgquorum.share_lock(pgquorum.writer_lock_key(of_collection));
   select array_agg(o.resource) as resources, array_agg(o.epoch) as epochs,
       jsonb_object_agg(w.shard, o.version_epoch) as version_epochs,
       min(w.shard) filter (where o.epoch is null) as elsewhere
@@ -6908,18 +6912,18 @@ $$;
 COMMENT ON FUNCTION pgquorum.write_token() IS 'Call this after a commit. The token stands for all commits of this node.';
 
 --
--- Name: writer_turn_key(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: writer_lock_key(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.writer_turn_key(of_collection text) RETURNS bigint
+CREATE FUNCTION pgquorum.writer_lock_key(of_collection text) RETURNS bigint
     LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE
     RETURN hashtextextended(('pgquorum writers of '::text || of_collection), (0)::bigint);
 
 --
--- Name: FUNCTION writer_turn_key(of_collection text); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION writer_lock_key(of_collection text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.writer_turn_key(of_collection text) IS 'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
+COMMENT ON FUNCTION pgquorum.writer_lock_key(of_collection text) IS 'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
 
 --
 -- Name: archive; Type: TABLE; Schema: pgquorum; Owner: -
@@ -6931,7 +6935,7 @@ CREATE TABLE pgquorum.archive (
     place text NOT NULL COLLATE pg_catalog."C",
     number smallint NOT NULL,
     tables jsonb,
-    marks jsonb,
+    fingerprints jsonb,
     first_position bigint,
     first_at timestamp with time zone,
     "position" bigint,
@@ -6966,10 +6970,10 @@ COMMENT ON COLUMN pgquorum.archive.number IS 'The number that this node had when
 COMMENT ON COLUMN pgquorum.archive.tables IS 'The archived tables and their columns. Null until the slot exists.';
 
 --
--- Name: COLUMN archive.marks; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN archive.fingerprints; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.archive.marks IS 'Texts that change when these tables are altered or not published.';
+COMMENT ON COLUMN pgquorum.archive.fingerprints IS 'Texts that change when these tables are altered or not published.';
 
 --
 -- Name: COLUMN archive."position"; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -7857,7 +7861,7 @@ CREATE TABLE pgquorum.node (
     floors jsonb DEFAULT '{}'::jsonb NOT NULL,
     members_index bigint DEFAULT 0 NOT NULL,
     edges_index bigint DEFAULT '-1'::integer NOT NULL,
-    founded_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    initialized_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     CONSTRAINT node_log CHECK ((log = ANY (ARRAY['wal'::text, 'kafka'::text]))),
     CONSTRAINT node_number CHECK (((number > 0) AND ((spare IS NULL) OR ((spare > 0) AND (number <> spare))))),
     CONSTRAINT node_only_row CHECK (only_row)
@@ -7873,7 +7877,7 @@ COMMENT ON TABLE pgquorum.node IS 'This node, in one row.';
 -- Name: COLUMN node.log; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.node.log IS 'The change log that this cluster was founded with.';
+COMMENT ON COLUMN pgquorum.node.log IS 'The change log that this cluster was initialized with.';
 
 --
 -- Name: COLUMN node.number; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8605,10 +8609,10 @@ CREATE TABLE pgquorum.pulse (
 COMMENT ON TABLE pgquorum.pulse IS 'Where the WAL and the counters of this node were at heartbeats of the last hour: at each of the last minute, and once or twice in each minute before. Turns the position of a peer into a time.';
 
 --
--- Name: quiet; Type: TABLE; Schema: pgquorum; Owner: -
+-- Name: quiesce; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
-CREATE TABLE pgquorum.quiet (
+CREATE TABLE pgquorum.quiesce (
     id uuid NOT NULL,
     state text NOT NULL COLLATE pg_catalog."C",
     holder integer,
@@ -8618,44 +8622,44 @@ CREATE TABLE pgquorum.quiet (
     merge text COLLATE pg_catalog."C",
     positions jsonb,
     highest jsonb,
-    CONSTRAINT quiet_state CHECK ((state = ANY (ARRAY['closing'::text, 'quiet'::text, 'closed'::text])))
+    CONSTRAINT quiesce_state CHECK ((state = ANY (ARRAY['closing'::text, 'quiesced'::text, 'closed'::text])))
 );
 
 --
--- Name: TABLE quiet; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: TABLE quiesce; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.quiet IS 'The runs of "pgquorum migrate". The schema node has closing and then quiet. The other nodes have closed.';
+COMMENT ON TABLE pgquorum.quiesce IS 'The runs of "pgquorum migrate". The schema node has closing and then quiesced. The other nodes have closed.';
 
 --
--- Name: COLUMN quiet.holder; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN quiesce.holder; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.quiet.holder IS 'On the schema node: the server process of the command, which renews this.';
+COMMENT ON COLUMN pgquorum.quiesce.holder IS 'On the schema node: the server process of the command, which renews this.';
 
 --
--- Name: COLUMN quiet.absent; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN quiesce.absent; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.quiet.absent IS 'On the schema node: the nodes that are down, and so are not closed.';
+COMMENT ON COLUMN pgquorum.quiesce.absent IS 'On the schema node: the nodes that are down, and so are not closed.';
 
 --
--- Name: COLUMN quiet.merge; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN quiesce.merge; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.quiet.merge IS 'On the schema node: the option --merge of the command.';
+COMMENT ON COLUMN pgquorum.quiesce.merge IS 'On the schema node: the option --merge of the command.';
 
 --
--- Name: COLUMN quiet.positions; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN quiesce.positions; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.quiet.positions IS 'On the schema node: where each sequence stood when the command began.';
+COMMENT ON COLUMN pgquorum.quiesce.positions IS 'On the schema node: where each sequence stood when the command began.';
 
 --
--- Name: COLUMN quiet.highest; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN quiesce.highest; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.quiet.highest IS 'Like positions, with the highest position that any node had.';
+COMMENT ON COLUMN pgquorum.quiesce.highest IS 'Like positions, with the highest position that any node had.';
 
 --
 -- Name: raft; Type: TABLE; Schema: pgquorum; Owner: -
@@ -8667,7 +8671,7 @@ CREATE TABLE pgquorum.raft (
     member integer NOT NULL,
     server_started timestamp with time zone NOT NULL,
     lineage text COLLATE pg_catalog."C",
-    mark uuid,
+    nonce uuid,
     waits_for text COLLATE pg_catalog."C",
     resume_asked timestamp with time zone,
     term bigint DEFAULT 0 NOT NULL,
@@ -8716,10 +8720,10 @@ COMMENT ON COLUMN pgquorum.raft.server_started IS 'The start of the server on wh
 COMMENT ON COLUMN pgquorum.raft.lineage IS 'System identifier and timeline on which the member last took part. Null if it is known to have lost writes since.';
 
 --
--- Name: COLUMN raft.mark; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN raft.nonce; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.raft.mark IS 'Each write draws a new one. A replicator that finds its last mark after a start knows that nothing was lost.';
+COMMENT ON COLUMN pgquorum.raft.nonce IS 'Each write draws a new one. A replicator that finds its last nonce after a start knows that nothing was lost.';
 
 --
 -- Name: COLUMN raft.waits_for; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -8923,7 +8927,7 @@ CREATE TABLE pgquorum.request (
     counter bigint NOT NULL,
     hlc bigint NOT NULL,
     clock jsonb,
-    came_beaten boolean DEFAULT false NOT NULL,
+    came_superseded boolean DEFAULT false NOT NULL,
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
 );
 
@@ -8946,10 +8950,10 @@ COMMENT ON COLUMN pgquorum.request.hlc IS 'The time of the write; 0 for operatio
 COMMENT ON COLUMN pgquorum.request.clock IS 'What the write had seen, in collections with CRDT fields. Null for operations on such fields.';
 
 --
--- Name: COLUMN request.came_beaten; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN request.came_superseded; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.request.came_beaten IS 'When the write came to this node, a write that had not seen it was the winner here. Not replicated.';
+COMMENT ON COLUMN pgquorum.request.came_superseded IS 'When the write came to this node, a write that had not seen it was the winner here. Not replicated.';
 
 --
 -- Name: request_horizon; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -9158,7 +9162,7 @@ CREATE UNLOGGED TABLE pgquorum.shard_writer (
     shard integer NOT NULL,
     resource text NOT NULL COLLATE pg_catalog."C",
     epoch bigint NOT NULL,
-    line bigint NOT NULL,
+    generation bigint NOT NULL,
     version_epoch bigint NOT NULL,
     started timestamp with time zone DEFAULT pg_postmaster_start_time() NOT NULL
 );
@@ -9176,10 +9180,10 @@ COMMENT ON TABLE pgquorum.shard_writer IS 'The shards of leased collections that
 COMMENT ON COLUMN pgquorum.shard_writer.collection IS 'A leased collection, or a group of transaction leases.';
 
 --
--- Name: COLUMN shard_writer.line; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN shard_writer.generation; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.shard_writer.line IS 'The epoch since which the shard was only handed over in order.';
+COMMENT ON COLUMN pgquorum.shard_writer.generation IS 'The epoch since which the shard was only handed over in order.';
 
 --
 -- Name: COLUMN shard_writer.version_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -10244,11 +10248,11 @@ ALTER TABLE ONLY pgquorum.pulse
     ADD CONSTRAINT pulse_pkey PRIMARY KEY ("position");
 
 --
--- Name: quiet quiet_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+-- Name: quiesce quiesce_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
-ALTER TABLE ONLY pgquorum.quiet
-    ADD CONSTRAINT quiet_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY pgquorum.quiesce
+    ADD CONSTRAINT quiesce_pkey PRIMARY KEY (id);
 
 --
 -- Name: raft_entry raft_entry_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -10643,10 +10647,10 @@ CREATE INDEX parked_queue ON pgquorum.parked USING btree (origin, behind, transa
 CREATE INDEX parked_transaction ON pgquorum.parked USING btree (transaction);
 
 --
--- Name: quiet_one_permit; Type: INDEX; Schema: pgquorum; Owner: -
+-- Name: quiesce_one_permit; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
-CREATE UNIQUE INDEX quiet_one_permit ON pgquorum.quiet USING btree ((true)) WHERE (state <> 'closed'::text);
+CREATE UNIQUE INDEX quiesce_one_permit ON pgquorum.quiesce USING btree ((true)) WHERE (state <> 'closed'::text);
 
 --
 -- Name: request_keyed_at; Type: INDEX; Schema: pgquorum; Owner: -

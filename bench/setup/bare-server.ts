@@ -36,11 +36,11 @@ export class BareServer implements AsyncDisposable {
     options = '',
   ): Promise<BareServer> {
     const [port, grpcPort] = (await freePorts(2)) as [number, number];
-    const told = { port, grpcPort, urls: servers.nodes.map(({ url }) => url), statements, options };
+    const reported = { port, grpcPort, urls: servers.nodes.map(({ url }) => url), statements, options };
     const server = await startGuarded({
       folder: mkdtempSync(join(servers.folder, 'bare-')),
       command: process.execPath,
-      args: [join(projectRoot, 'dist/bench/setup/bare.js'), JSON.stringify(told)],
+      args: [join(projectRoot, 'dist/bench/setup/bare.js'), JSON.stringify(reported)],
     });
     const bare = new BareServer(server, port, grpcPort);
     const until = Date.now() + readyWithinMs;

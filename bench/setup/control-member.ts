@@ -3,7 +3,7 @@
  * are all that a replicator does for the control plane. control-plane.bench.ts starts it.
  */
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
 import { runNodeReconciler } from '#core/schema/reconcile-node.pg.ts';

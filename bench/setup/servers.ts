@@ -9,7 +9,7 @@ import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
 import { dimension } from './rows.ts';
 import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
@@ -59,7 +59,7 @@ export async function startPair(log: LogKind): Promise<Pair> {
     await servers[Symbol.asyncDispose]();
   };
   try {
-    const cluster = await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log });
+    const cluster = await initCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log });
     const [origin, peer] = servers.nodes as [TestServer, TestServer];
     for (const node of [origin, peer]) clients.push(await connect(node, { application: 'bench' }));
     const [atOrigin, atPeer] = clients as [pg.Client, pg.Client];

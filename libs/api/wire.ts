@@ -12,7 +12,7 @@
 import type { FieldBase, Type } from 'protobufjs';
 import { z } from 'zod';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
-import { mapInTurns } from '#core/platform/event-loop/turns.ts';
+import { mapInSlices } from '#core/platform/event-loop/time-slices.ts';
 import { fieldOfHeader, type Operation } from './operation.ts';
 
 export interface Wire<Value = never> {
@@ -203,14 +203,14 @@ export function writeValue(value: unknown, schema: z.ZodType): unknown {
   );
 }
 
-/** As `writeValue`. A page may have many large rows, so its items are converted in turns. */
+/** As `writeValue`. A page may have many large rows, so its items are converted in time slices. */
 export async function writeResponse(result: object, schema: z.ZodType): Promise<object> {
   const { items } = result as Fields;
   const list = shapeOf(formOf(schema).core)?.['items'];
   if (!Array.isArray(items) || !(list instanceof z.ZodArray)) return writeValue(result, schema) as object;
   return {
     ...(writeValue({ ...result, items: [] }, schema) as object),
-    items: await mapInTurns(items, (item) => writeValue(item, list.element as z.ZodType)),
+    items: await mapInSlices(items, (item) => writeValue(item, list.element as z.ZodType)),
   };
 }
 

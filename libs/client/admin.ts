@@ -66,11 +66,11 @@ export interface IfMatch extends CallOptions {
   readonly ifMatch?: string;
 }
 
-export type SettleOptions = IfMatch & Fenceable & Omit<WriteQuery, 'coordinator'>;
+export type ConflictWriteOptions = IfMatch & Fenceable & Omit<WriteQuery, 'coordinator'>;
 
 const decisionOptions = (
   request: Request,
-  { ifMatch, lease, consistency, timeoutMs, onTimeout }: SettleOptions,
+  { ifMatch, lease, consistency, timeoutMs, onTimeout }: ConflictWriteOptions,
 ): Request => ({
   ...request,
   headers: { 'if-match': ifMatch, lease: leaseHeader(lease) },
@@ -83,12 +83,16 @@ export class Conflicts extends ConflictsCalls {
   }
 
   /** Writes the losing row again, whatever the current row is. */
-  restore(id: string, options: SettleOptions = {}): Promise<RestoredConflict> {
+  restore(id: string, options: ConflictWriteOptions = {}): Promise<RestoredConflict> {
     const request = requestTo(routes.restoreConflict, { id });
     return this.transport.json(decisionOptions(request, options), options);
   }
 
-  resolve(id: string, resolution: Resolution = {}, options: SettleOptions = {}): Promise<ResolvedConflict> {
+  resolve(
+    id: string,
+    resolution: Resolution = {},
+    options: ConflictWriteOptions = {},
+  ): Promise<ResolvedConflict> {
     const request = requestTo(routes.resolveConflict, { id }, { body: withEmbedding(resolution) });
     return this.transport.json(decisionOptions(request, options), options);
   }

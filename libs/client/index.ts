@@ -14,7 +14,7 @@ export {
 export type { Embedding, EmbeddingInput, SparseEmbedding } from './embedding.ts';
 export { PgquorumError, type LocalCode, type Problem } from './error.ts';
 export type { AcquireOptions, Held, Lease, Lost, NotGranted, Released } from './leases.ts';
-export type { IfMatch, SettleOptions, WaitOptions } from './admin.ts';
+export type { IfMatch, ConflictWriteOptions, WaitOptions } from './admin.ts';
 export type { StreamOptions } from './server-events.ts';
 export type { Condition, Transaction, TransactionOperation } from './transaction.ts';
 export type { CommitOptions, RunOptions, TransactionOptions } from './transactions.ts';

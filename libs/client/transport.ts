@@ -85,14 +85,16 @@ export function jsonText(value: unknown): string {
   }
 }
 
-/** Node 20 has no `JSON.rawJSON`. So each bigint is written as a marked text, which then loses its mark and quotes. */
+/**
+ * Node 20 has no `JSON.rawJSON`. So each bigint is written as a text with a prefix. Prefix and quotes are then removed.
+ */
 function jsonWithBigints(value: unknown): string {
-  const mark = randomKey();
+  const sentinel = randomKey();
   try {
     const text = JSON.stringify(value, (_, one: unknown) =>
-      typeof one === 'bigint' ? `${mark}${one}` : one,
+      typeof one === 'bigint' ? `${sentinel}${one}` : one,
     );
-    return text.replaceAll(new RegExp(`"${mark}(-?\\d+)"`, 'g'), '$1');
+    return text.replaceAll(new RegExp(`"${sentinel}(-?\\d+)"`, 'g'), '$1');
   } catch (cause) {
     throw invalidRequest(`the request cannot be written as JSON: ${String(cause)}`, cause);
   }

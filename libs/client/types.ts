@@ -1661,7 +1661,7 @@ export interface ShardWriter {
   /** False while the writer catches up, hands over, or cannot be reached. */
   readonly open: boolean;
   /** The node that a transfer has named. */
-  readonly wished: string | null;
+  readonly desired: string | null;
 }
 
 export interface WriterTransfer {

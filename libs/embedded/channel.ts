@@ -16,7 +16,7 @@ export interface EmbeddedNodeView {
 export type NodeRequest =
   { readonly kind: 'list' } | { readonly kind: 'stop' | 'start'; readonly name: string };
 
-/** Carries out a request, and returns all nodes as they are afterwards. */
+/** Executes a request, and returns all nodes as they are afterwards. */
 export type AskSupervisor = (request: NodeRequest) => Promise<readonly EmbeddedNodeView[]>;
 
 type Reply = { readonly id: number } & (
@@ -42,11 +42,11 @@ export function supervisorOf(child: NodeJS.Process): AskSupervisor | undefined {
 }
 
 /** The side of the supervisor. Never rejects. Returns undefined for a message that is no request. */
-export async function replyTo(message: unknown, carryOut: AskSupervisor): Promise<Reply | undefined> {
+export async function replyTo(message: unknown, execute: AskSupervisor): Promise<Reply | undefined> {
   const { id, request } = message as { id: number; request?: NodeRequest };
   if (request === undefined) return undefined;
   try {
-    return { id, nodes: await carryOut(request) };
+    return { id, nodes: await execute(request) };
   } catch (cause) {
     const { code, detail } = isPgquorumError(cause)
       ? cause

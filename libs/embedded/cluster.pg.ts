@@ -107,8 +107,8 @@ export class EmbeddedCluster {
     return stopped.filter((name) => name !== undefined);
   }
 
-  /** Carries out a request of the gateway, and returns all nodes as they are afterwards. */
-  async carryOut(request: NodeRequest): Promise<EmbeddedNodeView[]> {
+  /** Executes a request of the gateway, and returns all nodes as they are afterwards. */
+  async execute(request: NodeRequest): Promise<EmbeddedNodeView[]> {
     const node = this.#nodes.find(({ name }) => request.kind !== 'list' && name === request.name);
     if (node !== undefined) {
       const done = this.#lastRequest.then(() =>

@@ -106,7 +106,7 @@ const refusals =
   /SASLAuthentication|AUTHORIZATION_FAILED|INVALID_SESSION_TIMEOUT|INCONSISTENT_GROUP_PROTOCOL/;
 
 class Delivery<Row> {
-  /** Debezium's formats cannot mark a gap, so the first topics are read too, only for their marks. */
+  /** Debezium's formats cannot mark a gap, so the first topics are read too, only for their gap messages. */
   readonly gapTopics: RegExp | null;
   readonly #options: ConsumeOptions<Row>;
   readonly #versions: VersionStore;

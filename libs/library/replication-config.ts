@@ -18,8 +18,8 @@ export interface ReplicationConfig {
   readonly discovery?: {
     /** `postgres+srv://…` or `postgres+dns://…` */
     readonly url: string;
-    /** A new cluster is founded only if DNS names exactly this many databases. Default: none is founded. */
-    readonly founders?: number;
+    /** A new cluster is initialized only if DNS names exactly this many databases. Default: none is initialized. */
+    readonly initialNodes?: number;
     /** `ip` or `ip:port`. Default: those of the system. */
     readonly dnsServers?: readonly string[];
   };
@@ -53,7 +53,7 @@ export function settingsOf(config: ReplicationConfig): Settings {
   const given: Record<string, string | undefined> = {
     PGQUORUM_NODES: nodes && JSON.stringify(nodes),
     PGQUORUM_DISCOVERY: discovery?.url,
-    PGQUORUM_DISCOVERY_FOUNDERS: discovery?.founders?.toString(),
+    PGQUORUM_DISCOVERY_INITIAL_NODES: discovery?.initialNodes?.toString(),
     PGQUORUM_DNS_SERVERS: discovery?.dnsServers?.join(','),
     PGQUORUM_CLUSTER: config.cluster,
     PGQUORUM_CONSISTENCY_LEVEL: config.consistencyLevel,

@@ -2,7 +2,7 @@
  * Creates a cluster for tests: nodes with identities, slots and collections, edges that the test runs itself, and
  * methods that compare the full state of the nodes.
  *
- *     await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+ *     await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
  *     cluster.replicate();
  *     await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
  *     await cluster.caughtUp();
@@ -18,7 +18,7 @@ import { WalChangeLog, type WalOptions } from '#core/changelog/wal/log.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { createLogger, type Logger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { runUnlimitedCopier } from './copier.pg.ts';
 import { freshNodes, type FreshNodesOptions } from './fresh-nodes.pg.ts';
 import type { TestNode } from './servers.pg.ts';
@@ -171,7 +171,7 @@ export function openWal(
     deltas: options.deltas ?? false,
     ...(options.confirmed ? { confirmed: true } : {}),
     ...(options.onRowless ? { onRowless: options.onRowless } : {}),
-    ...(options.pace ? { pace: options.pace } : {}),
+    ...(options.limiter ? { limiter: options.limiter } : {}),
   });
 }
 
@@ -186,9 +186,9 @@ export interface TestClusterOptions extends FreshNodesOptions {
 }
 
 /** Creates a cluster with its own databases, on servers that it shares with other tests. */
-export async function foundTestCluster(options: TestClusterOptions = {}): Promise<TestCluster> {
+export async function initTestCluster(options: TestClusterOptions = {}): Promise<TestCluster> {
   const fresh = await freshNodes({ count: 2, ...options });
-  return foundOn(fresh.nodes, {
+  return initOn(fresh.nodes, {
     cluster: fresh.cluster,
     collections: options.collections ?? [],
     log: options.log ?? 'wal',
@@ -196,7 +196,7 @@ export async function foundTestCluster(options: TestClusterOptions = {}): Promis
   });
 }
 
-export interface FoundOnOptions {
+export interface InitOnOptions {
   readonly cluster: string;
   readonly collections: readonly string[];
   readonly log?: 'wal' | 'kafka';
@@ -204,7 +204,7 @@ export interface FoundOnOptions {
 }
 
 /** Creates a cluster on nodes that the test has started. */
-export async function foundOn(nodes: readonly TestNode[], options: FoundOnOptions): Promise<TestCluster> {
+export async function initOn(nodes: readonly TestNode[], options: InitOnOptions): Promise<TestCluster> {
   const cluster = new TestCluster(nodes, options);
   try {
     await cluster.found(options.log);
@@ -228,7 +228,7 @@ export class TestCluster implements AsyncDisposable {
   readonly #clients: pg.Client[] = [];
   readonly #release: (() => Promise<void>) | undefined;
 
-  constructor(servers: readonly TestNode[], options: FoundOnOptions) {
+  constructor(servers: readonly TestNode[], options: InitOnOptions) {
     this.servers = servers;
     this.cluster = options.cluster;
     this.#release = options.release;
@@ -255,7 +255,7 @@ export class TestCluster implements AsyncDisposable {
       zone: node.zone,
       weight: 1,
     }));
-    this.nodes = await foundCluster({ nodes, cluster: this.cluster, log });
+    this.nodes = await initCluster({ nodes, cluster: this.cluster, log });
   }
 
   async create(name: string, definition: Partial<CollectionDefinition> = {}): Promise<void> {

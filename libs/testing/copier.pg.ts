@@ -1,5 +1,5 @@
 /** Copies states without a speed limit, for tests that run no replicator. */
-import { Paces } from '#core/platform/bandwidth/pace.ts';
+import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { NodeCopy, type CopyStep, type NodeCopyOptions } from '#core/replication/copy/copy.pg.ts';
 import { runCopier, type CopierOptions } from '#core/replication/resync/copier.pg.ts';
@@ -8,12 +8,12 @@ export function runUnlimitedCopier(
   ends: Pick<CopierOptions, 'cluster' | 'origin' | 'target'>,
   signal: AbortSignal,
 ): Promise<void> {
-  const paces = new Paces({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now());
+  const limiters = new Limiters({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now());
   const options = {
     ...ends,
     log: 'wal',
     keysPerSecond: 100_000,
-    paces,
+    limiters,
     logger: createLogger({ app: 'test', level: 'silent' }),
   } as const;
   return runCopier(options, signal);

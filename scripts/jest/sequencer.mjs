@@ -20,7 +20,7 @@ const longest = `
   documents/whole-database upgrade/rolling backup/moments schemas/replay shards/filling attach/foreign-clients
   guarantees/failpoints-replication schemas/partitions transactions/backup transactions/topology cli/commands
   attach/whole-schema shards/rebalance-kills rows/rows shards/membership guarantees/failpoints-membership console/frame
-  verify/continuous kafka/outage transactions/bank backup/schedule gateway/starvation membership/add-node
+  verify/anti-entropy kafka/outage transactions/bank backup/schedule gateway/starvation membership/add-node
   schemas/restore deployment/package guarantees/convergence upgrade/data-folder cluster/unwritable-node
   leases/leased-collections backup/restore-procedure health/control membership/open-cluster documents/ten-minutes
   kafka/change-formats schemas/origin upgrade/too-old cluster/control-plane health/causes backup/restore

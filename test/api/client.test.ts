@@ -177,13 +177,13 @@ test('a stream of changes that breaks goes on behind the last one that it gave',
   for (const id of ids) await client.vectors.upsert('docs', [{ id, embedding: [1, 1] }]);
   proxy.seen.length = 0;
   proxy.faults = [{ kind: 'cut', afterBytes: 3000 }, busy(503)];
-  const told: Change[] = [];
+  const reported: Change[] = [];
   for await (const change of client.changes('docs', { from })) {
-    told.push(change);
-    if (new Set(told.map(({ key }) => key)).size === ids.length) break;
+    reported.push(change);
+    if (new Set(reported.map(({ key }) => key)).size === ids.length) break;
   }
-  expect(new Set(told.map(({ key }) => key))).toEqual(new Set(ids));
-  expect(told.every(({ op, row }) => op === 'upsert' && row !== null)).toBe(true);
+  expect(new Set(reported.map(({ key }) => key))).toEqual(new Set(ids));
+  expect(reported.every(({ op, row }) => op === 'upsert' && row !== null)).toBe(true);
   expect(proxy.seen.map(({ headers }) => headers['last-event-id'] !== undefined)).toEqual([
     false,
     true,

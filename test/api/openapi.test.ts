@@ -149,7 +149,7 @@ describe('what is not as the document says is seen:', () => {
       /code/,
     ],
     ['an error in another form', { ...good, status: 500 }, /json/],
-  ])('%s', (_name, exchange, told) => {
-    expect(exchangeProblem(exchange)).toMatch(told);
+  ])('%s', (_name, exchange, reported) => {
+    expect(exchangeProblem(exchange)).toMatch(reported);
   });
 });

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { Paces } from '#core/platform/bandwidth/pace.ts';
+import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { openDataFolder } from '#embedded/data-folder.ts';
 import { findPostgres } from '#embedded/find-postgres.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
@@ -12,7 +12,7 @@ import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { removeReplicaWork } from '#core/membership/leaving/remove-work.pg.ts';
 import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { up } from '../../apps/cli/src/supervisor/up.ts';
 import { attach, runAttachJob, startAttachJob } from '../attach/attaching.ts';
 import { freshGateway, settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
@@ -27,7 +27,7 @@ const print = () => undefined;
 beforeAll(async () => {
   folder = mkdtempSync(join(tmpdir(), 'pgquorum-codes-'));
   gateway = await freshGateway({ count: 1 });
-  cluster = await foundTestCluster({ count: 2 });
+  cluster = await initTestCluster({ count: 2 });
 });
 afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
@@ -116,7 +116,7 @@ test('a node that another process has removed already is not removed again', asy
   const work = removeReplicaWork({
     cluster: cluster.cluster,
     logger,
-    paces: new Paces({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now()),
+    limiters: new Limiters({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now()),
     placement: settingsFor(cluster.servers, cluster.cluster),
     keysPerSecond: 1000,
   });

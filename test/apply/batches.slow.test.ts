@@ -4,7 +4,7 @@
  */
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
 /** The number of rows that each apply transaction wrote. */
@@ -26,7 +26,7 @@ test('small commits share a transaction up to the batch size', async () => {
     [10, 10],
     [500, 100],
   ] as const) {
-    await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+    await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
     await cluster.query(
       0,
       `do $$ begin for i in 1..100 loop insert into docs values (lpad(i::text, 3, '0'), '[1,2,3]'); commit; end loop;
@@ -39,7 +39,7 @@ test('small commits share a transaction up to the batch size', async () => {
 });
 
 test('small commits wait for the sync interval and are applied together; a full batch does not wait', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   /** Writes each row in its own transaction, one directly after the other. */
   const write = (...ids: string[]) =>
     cluster.query(
@@ -63,7 +63,7 @@ test('small commits wait for the sync interval and are applied together; a full 
 });
 
 test('what a node far away has missed goes there in few transactions', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const far = cluster.nodes[1]!;
   await using proxy = await FaultProxy.beforeUrl(far.address.url);
   proxy.toServer.delayMs = proxy.toClient.delayMs = 40;
@@ -87,7 +87,7 @@ test('what a node far away has missed goes there in few transactions', async () 
 });
 
 test('the rows that lose in a batch are asked for together, not one by one', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const target = cluster.nodes[1]!;
   await using proxy = await FaultProxy.beforeUrl(target.address.url);
   const behind = { ...target, address: { ...target.address, url: proxy.through(target.address.url) } };

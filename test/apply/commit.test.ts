@@ -6,7 +6,7 @@ import { expect, test } from '@jest/globals';
 import { ConcurrentLocalWrite } from '#core/replication/apply/target/outcomes.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction, type ApplyRequest } from '#core/replication/apply/transaction/transaction.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading } from '#testing/slot-reading.pg.ts';
 
 const openSession = (cluster: TestCluster): Promise<ApplySession> =>
@@ -59,7 +59,7 @@ const rowsAndVersions = async (cluster: TestCluster) =>
 test.each([1, 50])(
   'of %i rows nothing stays when the driver refuses to send one of the statements',
   async (count) => {
-    await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+    await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
     // The session already has another prepared statement with this name.
     const refused = (session: ApplySession) => session.run('shards', 'select 1', []);
     expect(await applyRows(cluster, count, refused)).toMatchObject({
@@ -72,7 +72,7 @@ test.each([1, 50])(
 );
 
 test('nothing stays when a version is not what it was read as', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   expect(await applyRows(cluster, 1, () => Promise.resolve())).toBeNull();
   await cluster.asSuper(
     1,

@@ -3,7 +3,7 @@
  * it cannot be used.
  */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { copyIn } from '#testing/copy-in.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
@@ -35,7 +35,7 @@ const waitingApplier = (cluster: TestCluster, place: number) =>
   });
 
 test('what a user copies in reaches the others, also in a transaction that goes on with those rows', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   const user = await cluster.client(0);
   const lines = (prefix: string) =>
@@ -59,7 +59,7 @@ test('what a user copies in reaches the others, also in a transaction that goes 
 });
 
 test('keys and values with signs that mean something to copy arrive as they are', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const signs = [
     '\t',
     '\n',
@@ -97,7 +97,7 @@ test('keys and values with signs that mean something to copy arrive as they are'
 });
 
 test('a row that a user inserts while many are copied in becomes a conflict, and nobody loses a row', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const user = await cluster.client(1);
   await user.query(`begin; insert into docs values ('k7', '[9,9,9]', '{"by": "user"}')`);
   await insertMany(cluster, 0, 200);
@@ -115,7 +115,7 @@ test('a row that a user inserts while many are copied in becomes a conflict, and
 });
 
 test('of many new rows only that one waits which a unique index does not let in', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(1, `create unique index on docs ((metadata ->> 'u'))`);
   await cluster.query(1, `insert into docs values ('mine', '[1,1,1]', '{"u": 7}')`);
   await insertMany(cluster, 0, 100);
@@ -135,7 +135,7 @@ test('of many new rows only that one waits which a unique index does not let in'
 });
 
 test('a table that can not be copied into is written by other statements', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   await insertMany(cluster, 0, 50);
   await settled(cluster);

@@ -4,7 +4,7 @@ import { storeDeadLetter } from '#core/replication/apply/parking/parking.pg.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import type { DataChange } from '#core/model/changes/change.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
@@ -29,7 +29,7 @@ interface Page {
 }
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2, collections: ['docs', 'counts'] });
+  cluster = await initTestCluster({ count: 2, collections: ['docs', 'counts'] });
   cluster.replicate();
   await cluster.query(1, `alter table docs add constraint small check ((metadata ->> 'n')::int < 10)`);
   await cluster.query(1, `alter table counts add constraint small check ((metadata ->> 'n')::int < 10)`);

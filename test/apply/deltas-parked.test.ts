@@ -6,13 +6,13 @@ import { findWrites } from '#core/replica/postgres/arrivals.pg.ts';
 import type { Token } from '#core/replica/token.ts';
 import { awaitBarriers, barriersOf } from '#core/replication/drain/drain.ts';
 import { logsOf } from '#core/replication/drain/log-replica.pg.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { expectAlike, parked, unpaused } from './set-aside.ts';
 
 const dimension = 768;
 
 test('a delta that waits for a fetch does not count for tokens, quorums, purging or hand-overs', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension });
   await cluster.query(0, `insert into docs values ('k', array_fill(1, array[${dimension}]))`);
   cluster.edge(0, 1);

@@ -9,7 +9,7 @@ import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
 import { StateFetcher } from '#core/replication/unparking/state-fetcher.pg.ts';
 import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
-import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading } from '#testing/slot-reading.pg.ts';
 
 const [a, b, c] = [0, 1, 2] as const;
@@ -25,7 +25,7 @@ let readings: SlotReading[];
 let sessions: ApplySession[];
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 3 });
+  cluster = await initTestCluster({ count: 3 });
   await cluster.create('docs', { dimension });
   await cluster.create('hits', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
   await cluster.create('pages', { dimension });

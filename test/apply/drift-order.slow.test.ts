@@ -1,14 +1,14 @@
 /** Parked changes with outdated columns are replaced by the rows that their origin has now, which are out of order. */
 import { expect, jest, test } from '@jest/globals';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll } from '../attach/attaching.ts';
 import { deadLetters, ids, unpaused } from './set-aside.ts';
 import { commitEach } from './whole.ts';
 
 test('a row that was deleted after a change with an outdated column does not wait behind that change', async () => {
-  await using cluster = await foundTestCluster({ count: 2, originPrivileges: false });
+  await using cluster = await initTestCluster({ count: 2, originPrivileges: false });
   await cluster.everywhere(`create table orders (id text primary key, total integer);
     create table lines (id text primary key, of text references orders)`);
   cluster.replicate();
@@ -35,7 +35,7 @@ test('a row that was deleted after a change with an outdated column does not wai
 });
 
 test('transactions with the same outdated column share one copy from their origin', async () => {
-  await using cluster = await foundTestCluster({ count: 2, originPrivileges: false });
+  await using cluster = await initTestCluster({ count: 2, originPrivileges: false });
   await cluster.everywhere('create table orders (id text primary key, total integer)');
   cluster.replicate();
   await attachAll(cluster, 'orders', { table: 'public.orders' });

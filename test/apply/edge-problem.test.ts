@@ -3,7 +3,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { foundTestCluster, openWal } from '#testing/cluster.pg.ts';
+import { initTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { runUnlimitedCopier } from '#testing/copier.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -11,7 +11,7 @@ import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 
 test('what keeps an edge from beginning stands in its source until it has begun', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const problem = async () =>
     (
       await cluster.query<{ problem: string | null }>(
@@ -35,7 +35,7 @@ test('what keeps an edge from beginning stands in its source until it has begun'
 });
 
 test('what an edge has received before its log breaks off is applied, and its progress says so', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   let opened = 0;
   const edge = cluster.edge(0, 1, {
     // The lanes would wait for more changes.
@@ -74,7 +74,7 @@ test('what an edge has received before its log breaks off is applied, and its pr
 });
 
 test('a change that the target refuses to keep aside ends no edge: its collection is copied', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const edge = cluster.edge(0, 1);
   await cluster.query(1, 'alter table pgquorum.parked add constraint never check (false)');
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
@@ -96,7 +96,7 @@ test('a change that the target refuses to keep aside ends no edge: its collectio
 });
 
 test('what keeps a copy from going on is told until it is done', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const [origin, target] = cluster.nodes as [ClusterNode, ClusterNode];
   await cluster.query(0, 'alter table docs add column note text');
   await cluster.query(0, `insert into docs (id, embedding, note) values ('a', '[1,2,3]', 'x')`);

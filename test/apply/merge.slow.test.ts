@@ -6,7 +6,7 @@ import { expect, test } from '@jest/globals';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { originPrefix } from '#core/model/names.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
-import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initOn, initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -39,7 +39,7 @@ const settled = async (cluster: TestCluster) => {
 };
 
 test('a loser stands again when the version above it is covered by one that is lesser than both', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   for (const place of [0, 1, 2])
     await cluster.query(place, `insert into docs values ('k', '[1,2,3]', '{"by":${place + 1}}')`);
   cluster.replicate();
@@ -68,7 +68,7 @@ test('a loser stands again when the version above it is covered by one that is l
 test.each([false, true])(
   'changes that are delivered again change nothing (origin privileges: %s)',
   async (originPrivileges) => {
-    await using cluster = await foundTestCluster({ count: 2, collections: ['docs'], originPrivileges });
+    await using cluster = await initTestCluster({ count: 2, collections: ['docs'], originPrivileges });
     await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`);
     await cluster.query(
       1,
@@ -126,7 +126,7 @@ test.each([false, true])(
 );
 
 test('the number of lanes may change between runs: the edge has one position', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   let written = 0;
   for (const lanes of [1, 4, 2, 3, 1]) {
     await cluster.query(
@@ -152,7 +152,7 @@ test.each([
 ] as const)(
   'replication origins granted: %s, on Postgres %i: peers do not send back replicated changes',
   async (originPrivileges, major) => {
-    await using cluster = await foundTestCluster({
+    await using cluster = await initTestCluster({
       count: 3,
       major,
       originPrivileges,
@@ -178,7 +178,7 @@ test.each([
       originName: `pgquorum_${cluster.cluster}_probe`,
     });
     try {
-      expect([session.marked, session.replicaRole]).toEqual([originPrivileges, originPrivileges]);
+      expect([session.hasOrigin, session.replicaRole]).toEqual([originPrivileges, originPrivileges]);
     } finally {
       await session.close();
     }
@@ -191,7 +191,7 @@ test.each([
 );
 
 test('records are the same on every node, whatever time zone a database has', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   for (const [place, zone] of [
     [0, 'Asia/Kathmandu'],
     [1, 'America/St_Johns'],
@@ -220,14 +220,14 @@ test('records are the same on every node, whatever time zone a database has', as
 });
 
 test('a replication origin in use by another session is no obstacle: a session takes the next one', async () => {
-  await using cluster = await foundTestCluster({ count: 2, originPrivileges: true, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, originPrivileges: true, collections: ['docs'] });
   const originName = originPrefix(cluster.cluster, 'n2');
   const holders = await Promise.all(
     [0, 1].map(() =>
       ApplySession.open({ node: cluster.nodes[1]!.address, application: 'holder', originName }),
     ),
   );
-  expect(holders.map((holder) => holder.marked)).toEqual([true, true]);
+  expect(holders.map((holder) => holder.hasOrigin)).toEqual([true, true]);
   cluster.replicate();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`);
   await settled(cluster);
@@ -246,7 +246,7 @@ test('a server without room for another replication origin gets the rows all the
   await using fresh = await freshNodes({ count: 1 });
   const { zone, major, url, superUrl } = own.nodes[0]!;
   const nodes = [...fresh.nodes, { name: 'n2', zone, major, url, superUrl }];
-  await using cluster = await foundOn(nodes, { cluster: fresh.cluster, collections: ['docs'] });
+  await using cluster = await initOn(nodes, { cluster: fresh.cluster, collections: ['docs'] });
   // A backlog of several transactions makes both lanes work.
   for (let at = 0; at < 10; at += 1)
     await cluster.query(0, `insert into docs select '${at} ' || i, '[1,2,3]' from generate_series(1, 200) i`);
@@ -260,7 +260,7 @@ test('a server without room for another replication origin gets the rows all the
 });
 
 test('siblings reach a node that received the later write first, even if replicated changes are marked', async () => {
-  await using cluster = await foundTestCluster({ count: 3, originPrivileges: true });
+  await using cluster = await initTestCluster({ count: 3, originPrivileges: true });
   await cluster.create('docs', { conflicts: { strategy: 'vector-clock' } });
   for (const place of [0, 1])
     await cluster.query(place, `insert into docs values ('k', '[1,2,3]', '{"by":${place}}')`);

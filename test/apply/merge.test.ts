@@ -1,6 +1,6 @@
 /** Checks what nodes have after they received each other's writes. */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 
 const conflicts = (cluster: TestCluster, place: number) =>
   cluster.query<{
@@ -30,7 +30,7 @@ const settled = async (cluster: TestCluster) => {
 };
 
 test('concurrent writes on three nodes have one winner everywhere, and every node records each loser', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   await cluster.query(0, `insert into docs select 'k' || i, '[0,0,0]' from generate_series(1, 4) i`);
   cluster.replicate();
   await settled(cluster);
@@ -77,7 +77,7 @@ test('concurrent writes on three nodes have one winner everywhere, and every nod
 });
 
 test('equal times are decided by the number of the node, alike on both', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   for (const place of [0, 1]) {
     await cluster.query(
       place,
@@ -92,7 +92,7 @@ test('equal times are decided by the number of the node, alike on both', async (
 });
 
 test('with one writer, whatever it does, there is never a conflict record', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   cluster.replicate({ lanes: 3, batchSize: 20 });
   for (let n = 0; n < 300; n += 1) {
     const key = `k${(n * 11) % 17}`;
@@ -124,7 +124,7 @@ test('with one writer, whatever it does, there is never a conflict record', asyn
 });
 
 test('a single writer that moves from node to node leaves none either', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   for (let n = 0; n < 12; n += 1) {
     await cluster.query(
@@ -140,7 +140,7 @@ test('a single writer that moves from node to node leaves none either', async ()
 });
 
 test('requests are remembered on every replica, and a repeat on another node is no conflict', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const request = '0190b2a4-0000-8000-8000-00000000abcd';
   for (const place of [0, 1]) {
     const client = await cluster.client(place);

@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import type { ChangeLogReader } from '#core/changelog/port.ts';
-import { foundTestCluster, openWal } from '#testing/cluster.pg.ts';
+import { initTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 
@@ -22,7 +22,7 @@ const ofFormer = (reader: ChangeLogReader): ChangeLogReader => ({
 });
 
 test('a change of a former number that waits for a locked row is applied once the row is free', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const [origin] = cluster.nodes;
   cluster.edge(0, 1, { openReader: (start) => Promise.resolve(ofFormer(openWal(origin!, start))) });
   const said = async () =>

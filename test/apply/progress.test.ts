@@ -2,12 +2,12 @@
 import { expect, test } from '@jest/globals';
 import { barriersOf, drain } from '#core/replication/drain/drain.ts';
 import { logsOf, PostgresLog } from '#core/replication/drain/log-replica.pg.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { sleep } from '#core/platform/runtime.ts';
 
 test('an edge writes its progress at once when it is asked to', async () => {
-  await using cluster = await foundTestCluster({ collections: ['docs'] });
+  await using cluster = await initTestCluster({ collections: ['docs'] });
   cluster.edge(0, 1, { idleProgressMs: 3_600_000 });
   const from = { node: cluster.nodes[0]!, client: await cluster.client(0) };
   const to = { node: cluster.nodes[1]!, client: await cluster.client(1) };
@@ -24,7 +24,7 @@ test('an edge writes its progress at once when it is asked to', async () => {
 });
 
 test('idle edges into a node share one session, and one whose origin is being removed writes no progress', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   const [removed, other] = [cluster.edge(0, 2), cluster.edge(1, 2)];
   const [from, to] = [await cluster.client(0), await cluster.client(2)];
   const sessions = `select application_name as name from pg_stat_activity

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { nodeLockKeySql } from '#core/postgres/node-lock.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -23,7 +23,7 @@ interface Pair extends AsyncDisposable {
   /** `first` works and `second` is the standby. */
   readonly first: AppProcess;
   readonly second: AppProcess;
-  told(name: 'first' | 'second'): string;
+  reported(name: 'first' | 'second'): string;
   /** The metrics ports of both. */
   readonly ports: readonly number[];
 }
@@ -66,7 +66,7 @@ const standsBy = async ({ cluster, log }: Pick<Pair, 'cluster' | 'log'>): Promis
 };
 
 async function startPair(log: LogName): Promise<Pair> {
-  const cluster = await foundTestCluster({ count: 2, collections: ['docs'], log });
+  const cluster = await initTestCluster({ count: 2, collections: ['docs'], log });
   const folder = await mkdtemp(join(tmpdir(), 'pgquorum-standby-'));
   const env = {
     PGQUORUM_NODES: JSON.stringify(cluster.servers.map(({ name, url, zone }) => ({ name, url, zone }))),
@@ -89,7 +89,7 @@ async function startPair(log: LogName): Promise<Pair> {
     log,
     first: first!,
     second: second!,
-    told: (name) => readFileSync(file(name), 'utf8'),
+    reported: (name) => readFileSync(file(name), 'utf8'),
     ports,
     [Symbol.asyncDispose]: async () => {
       await Promise.all([first!.kill('SIGKILL'), second!.kill('SIGKILL')]);
@@ -136,7 +136,7 @@ async function expectUnharmed(pair: Pair): Promise<void> {
     expect(await cluster.query(place, 'select kind from pgquorum.conflict')).toEqual([]);
     expect(await cluster.query(place, `select body from pgquorum.event where type = 'resync'`)).toEqual([]);
   }
-  for (const name of ['first', 'second'] as const) expect(pair.told(name)).not.toContain('position_lost');
+  for (const name of ['first', 'second'] as const) expect(pair.reported(name)).not.toContain('position_lost');
 }
 
 const takeoverGoalMs = { killed: 5000, stopped: 1000 };
@@ -213,7 +213,7 @@ describe.each(logs)('through %s', (log) => {
     await arrives(cluster, 'after it woke');
     await expectUnharmed(pair);
     // The first loop that wakes up finds that the lock or its own connection is lost.
-    expect(pair.told('first')).toMatch(/lock_lost|connection error|terminat/);
+    expect(pair.reported('first')).toMatch(/lock_lost|connection error|terminat/);
     await second.kill('SIGKILL');
     await arrives(cluster, 'by the one that had been frozen');
     await expectUnharmed(pair);

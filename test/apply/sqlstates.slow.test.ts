@@ -5,7 +5,7 @@
 import { expect, test } from '@jest/globals';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading } from '#testing/slot-reading.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
@@ -93,7 +93,7 @@ async function outcomesOf(cluster: TestCluster): Promise<Record<string, string>>
 }
 
 test('each collection waits, pauses or gives up a change by its SQLSTATE; none stops another', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['steady'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['steady'] });
   for (const state of states) await cluster.create(collectionOf(state));
   await cluster.query(1, troubleSql);
   for (const state of states) {
@@ -125,7 +125,7 @@ test('each collection waits, pauses or gives up a change by its SQLSTATE; none s
 });
 
 test('no error leaks into the next transaction of its session', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'others'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
   await cluster.query(1, troubleSql);
   await cluster.query(1, troubled('docs'));
   await using reading = await SlotReading.start(cluster);
@@ -175,7 +175,7 @@ test('no error leaks into the next transaction of its session', async () => {
 });
 
 test('a terminated session, a read-only database and a lock that is held for long only cause a delay', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'others'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
   cluster.edge(0, 1);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await cluster.caughtUp();

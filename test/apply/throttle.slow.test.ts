@@ -86,8 +86,8 @@ describe.each(logs)('through %s', (log) => {
         expect(beats).toBeLessThan(rows / 4);
       }
       await eventually('it is told', async () => {
-        const told = await happened(gateway);
-        return told.includes('began') && told.at(-1) === 'ended';
+        const reported = await happened(gateway);
+        return reported.includes('began') && reported.at(-1) === 'ended';
       });
       expect(await happened(gateway)).toEqual(['limit-set', 'began', 'ended']);
       const held = await eventually('it is counted', async () => {

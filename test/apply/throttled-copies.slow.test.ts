@@ -3,8 +3,8 @@
  * connection.
  */
 import { expect, test } from '@jest/globals';
-import { Paces } from '#core/platform/bandwidth/pace.ts';
-import { foundTestCluster, listeningLogger } from '#testing/cluster.pg.ts';
+import { Limiters } from '#core/platform/bandwidth/limiter.ts';
+import { initTestCluster, listeningLogger } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
@@ -34,7 +34,7 @@ test('a resync and a moving shard take the time of their bytes, and speed up whe
     body: { dimension: 1, shards: 1, replicationFactor: 2, index: { type: 'none' } },
   });
   const { logger, lines } = listeningLogger();
-  // Continuous verification would repair what the test removes.
+  // Anti-entropy would repair what the test removes.
   const env = { PGQUORUM_VERIFY_ROWS_PER_S: '0' };
   const replicator = await startReplicator(settingsFor(fresh.nodes, fresh.cluster, env), logger);
   const throttle = async (bytesPerSecond: number | null): Promise<void> => {
@@ -97,15 +97,17 @@ test('a resync and a moving shard take the time of their bytes, and speed up whe
 });
 
 test('what a verification copies keeps to the limit too', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(1, `insert into docs (id, metadata) ${filled}`);
   await pretendCaughtUp(cluster);
-  const paces = new Paces({ bytesPerSecond: limit, totalBytesPerSecond: null }, () => performance.now());
+  const limiters = new Limiters({ bytesPerSecond: limit, totalBytesPerSecond: null }, () =>
+    performance.now(),
+  );
   const begun = performance.now();
-  expect(await runVerify(cluster, { repair: 'merge' }, { paces })).toMatchObject({
+  expect(await runVerify(cluster, { repair: 'merge' }, { limiters })).toMatchObject({
     byOutcome: { repaired: rows },
   });
   expect((performance.now() - begun) / 1000).toBeGreaterThan(leastSeconds);
   const [first, second] = cluster.nodes.map((node) => node.number) as [number, number];
-  expect(paces.of(second, first).spent).toBeGreaterThan(rows * rowBytes);
+  expect(limiters.of(second, first).spent).toBeGreaterThan(rows * rowBytes);
 });

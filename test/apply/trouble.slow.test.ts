@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import { once } from 'node:events';
 import type { LogBatch } from '#core/model/changes/change.ts';
 import type { ChangeLogReader } from '#core/changelog/port.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading } from '#testing/slot-reading.pg.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { eventually } from '#testing/wait.ts';
@@ -11,7 +11,7 @@ import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-a
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 
 test('the backlog of a paused collection is not read again and again', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.edge(0, 1);
   await cluster.query(0, 'alter table docs add lang text');
   await cluster.query(0, `insert into docs (id) values ('a')`);
@@ -71,7 +71,7 @@ test.each([
     'drop rule meddle on docs',
   ],
 ])('without the privilege to silence it, a %s is reported as drift', async (_what, meddle, repair) => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'others'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
   cluster.edge(0, 1);
   await cluster.query(0, `insert into docs values ('old', '[1,2,3]', '{"n":0}')`);
   await cluster.caughtUp();
@@ -94,7 +94,7 @@ test.each([
 });
 
 test('a trigger beside a column that is an array is found out too', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.everywhere('alter table docs add tags text[]');
   await cluster.query(1, changingTrigger('before insert', `new.tags = array['meddled']; return new;`));
   cluster.edge(0, 1);
@@ -106,7 +106,7 @@ test('a trigger beside a column that is an array is found out too', async () => 
 test.each([18, 16] as const)(
   'with the privilege on Postgres %i neither triggers nor cascades of users run during apply',
   async (major) => {
-    await using cluster = await foundTestCluster({
+    await using cluster = await initTestCluster({
       count: 2,
       major,
       originPrivileges: true,
@@ -135,7 +135,7 @@ test.each([false, true])(
   'no foreign key changes a row without a version, also where the role may not keep them from acting (may: %s)',
   async (originPrivileges) => {
     const collections = ['folders', 'files', 'notes'];
-    await using cluster = await foundTestCluster({ count: 2, originPrivileges, collections });
+    await using cluster = await initTestCluster({ count: 2, originPrivileges, collections });
     await cluster.everywhere(`
       alter table folders add parent text references folders on delete cascade on update cascade;
       alter table files add folder text references folders on delete cascade on update cascade;
@@ -192,7 +192,7 @@ test.each([false, true])(
 );
 
 test('after a long lag, a delete cascades before the other node gives up the rows that wait for it', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['folders', 'files'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['folders', 'files'] });
   await cluster.everywhere('alter table files add folder text references folders on delete cascade');
   cluster.edge(0, 1);
   cluster.edge(2, 1);
@@ -235,7 +235,7 @@ const replay = (batches: readonly LogBatch[], origin: NodeNumber): ChangeLogRead
 });
 
 test('changes of a dropped collection do not pause a successor that has other columns', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await using reading = await SlotReading.start(cluster);
   await cluster.query(0, `insert into docs select 'old' || i, '[1,2,3]' from generate_series(1, 5) i`);
   await reading.until('the old rows', ({ writes }) => writes.length === 5);
@@ -257,7 +257,7 @@ test('changes of a dropped collection do not pause a successor that has other co
 });
 
 test('changes of a collection that was dropped meanwhile stop nothing, and never reach its successor', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'others'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
   const addresses = cluster.nodes.map((node) => node.address);
   await using reading = await SlotReading.start(cluster);
   await cluster.query(0, `insert into docs select 'old' || i, '[1,2,3]' from generate_series(1, 50) i`);

@@ -1,13 +1,13 @@
 /** Changes that cannot be applied. Either their collection waits or they are parked, and other changes continue. */
 import { expect, test } from '@jest/globals';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 
 test('a column that the target lacks pauses only that collection, which resumes without loss', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['drifting', 'steady'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['drifting', 'steady'] });
   cluster.replicate();
   await cluster.query(0, `alter table drifting add lang text`);
   await cluster.query(
@@ -50,7 +50,7 @@ test('a column that the target lacks pauses only that collection, which resumes 
 });
 
 test('a missing label, a narrower type or a domain check pauses the collection until the node has it', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['labels', 'texts', 'checks'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['labels', 'texts', 'checks'] });
   await cluster.everywhere(`create type mood as enum ('ok');
     create domain small as int constraint small check (value < 10);
     alter table labels add value mood; alter table texts add value varchar(3); alter table checks add value small`);
@@ -80,7 +80,7 @@ test('a missing label, a narrower type or a domain check pauses the collection u
 });
 
 test('a collection that takes the name of a paused one is not paused', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   let aside = 0;
   const { failures } = cluster.edge(0, 1, { lanes: 1, onSetAside: () => void (aside += 1) });
   await cluster.query(0, 'alter table docs add lang text');
@@ -101,7 +101,7 @@ test('a collection that takes the name of a paused one is not paused', async () 
 });
 
 test('a column of another type on the target pauses its collection until it is the same', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   await cluster.query(0, 'alter table docs add n bigint');
   await cluster.query(1, 'alter table docs add n integer');
@@ -119,7 +119,7 @@ test('a column of another type on the target pauses its collection until it is t
 });
 
 test('a row that the target refuses becomes a dead letter with its payload, and the stream goes on', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'others'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
   cluster.replicate();
   await cluster.query(1, `alter table docs add constraint small check ((metadata ->> 'n')::int < 10)`);
   await cluster.query(
@@ -151,7 +151,7 @@ test('a row that the target refuses becomes a dead letter with its payload, and 
 });
 
 test('permission lost on the target pauses the collection, and it goes on when it is back', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'others'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
   cluster.replicate();
   await cluster.asSuper(1, `alter table docs owner to postgres; revoke all on docs from pgquorum`);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
@@ -165,7 +165,7 @@ test('permission lost on the target pauses the collection, and it goes on when i
 });
 
 test('a trigger that writes another collection during replication pauses its own, with the remedy', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'audit'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'audit'] });
   await cluster.everywhere(`create function tell() returns trigger language plpgsql as
     $$ begin insert into audit (id) values (tg_op || new.id || gen_random_uuid()); return null; end $$;
     create trigger tell after insert on docs for each row execute function tell()`);
@@ -192,7 +192,7 @@ test('a trigger that writes another collection during replication pauses its own
 });
 
 test('a collection that was never written is no earlier one: the first write of its successor counts', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await dropCollection({ nodes: cluster.nodes.map((node) => node.address), name: 'docs' });
   await cluster.create('docs');
   cluster.replicate();

@@ -17,7 +17,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { foundOn, type TestCluster } from '#testing/cluster.pg.ts';
+import { initOn, type TestCluster } from '#testing/cluster.pg.ts';
 import { withServers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
@@ -49,7 +49,7 @@ const settings = { wal_writer_delay: '10s' };
 
 test('the log is told that a change is held when the disk of the target has it', async () => {
   await withServers({ count: 2, settings }, async (servers) => {
-    await using cluster = await foundOn(servers.nodes, { cluster: 'unflushed', collections: ['docs'] });
+    await using cluster = await initOn(servers.nodes, { cluster: 'unflushed', collections: ['docs'] });
     for (const id of ['first', 'second', 'third']) {
       const edge = cluster.edge(0, 1);
       await cluster.query(0, `insert into docs (id, embedding) values ('${id}', '[1,2,3]')`);
@@ -76,7 +76,7 @@ test('the log is told that a change is held when the disk of the target has it',
 
 test('a change that a crash of the target takes back is applied again', async () => {
   await withServers({ count: 2, settings }, async (servers) => {
-    await using cluster = await foundOn(servers.nodes, { cluster: 'unflushed', collections: ['docs'] });
+    await using cluster = await initOn(servers.nodes, { cluster: 'unflushed', collections: ['docs'] });
     const lost = await loseOne(cluster, servers.nodes[1]!);
     cluster.edge(0, 1);
     await eventually('the row is applied again', () => has(cluster, lost));
@@ -89,7 +89,7 @@ test.each([
   { way: 'the gateway waits for the log', waits: true },
 ])('a node counts for the level of a write once its disk has it: $way', async ({ waits }) => {
   await withServers({ count: 2, settings }, async (servers) => {
-    await using cluster = await foundOn(servers.nodes, { cluster: 'unflushed', collections: ['docs'] });
+    await using cluster = await initOn(servers.nodes, { cluster: 'unflushed', collections: ['docs'] });
     cluster.edge(0, 1);
     const nodes = new Nodes(cluster.nodes, { poolMax: 2 });
     const directory = new CollectionDirectory(nodes);
@@ -112,7 +112,7 @@ test.each([
         if (tries > triesMax) throw new Error('the disk had all rows in time: this shows nothing');
         const id = `row ${tries}`;
         await eventually('writes wait for the log', () =>
-          states.paceOf(nodes.all[0]!, nodes.all[1]!).isFast(monotonicMs()),
+          states.latencyOf(nodes.all[0]!, nodes.all[1]!).isFast(monotonicMs()),
         );
         await cluster.query(0, `insert into docs (id, embedding) values ($1, '[1,2,3]')`, [id]);
         await eventually('the row is applied', () => has(cluster, id), { everyMs: 1 });

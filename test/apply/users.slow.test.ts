@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
 const waiting = async (cluster: TestCluster, place: number, application: string): Promise<boolean> =>
@@ -27,7 +27,7 @@ const expectAlike = async (cluster: TestCluster, collection = 'docs') => {
 };
 
 test('a user deletes and inserts keys again in one transaction while apply waits for their rows', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate({ lanes: 1 });
   await cluster.query(
     0,
@@ -57,7 +57,7 @@ test('a user deletes and inserts keys again in one transaction while apply waits
 });
 
 test('a user who inserted a row and goes on to its tombstone never deadlocks with apply', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
   cluster.replicate();
   await cluster.caughtUp();
@@ -109,7 +109,7 @@ test.each([
 ])(
   'apply writes a row of a table %s while users insert rows that refer to it, and deletes it once nobody does',
   async (_table, column) => {
-    await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+    await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
     // An update may change this unique column too. So an upsert would take a stronger lock, and block rows that refer
     // to this one.
     if (column !== null) await cluster.query(1, `create unique index on public.docs (${column})`);
@@ -138,7 +138,7 @@ test.each([
 );
 
 test('a user inserts a key whose tombstone apply replaces: the user never meets a deadlock', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]'), ('a', '[1,2,3]'), ('z', '[1,2,3]')`);
   cluster.replicate();
   await cluster.caughtUp();
@@ -161,7 +161,7 @@ test('a user inserts a key whose tombstone apply replaces: the user never meets 
 });
 
 test('users who write in any order while apply writes the same keys only ever wait', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate({ lanes: 3, batchSize: 50 });
   const keys = Array.from({ length: 12 }, (_, at) => `k${at}`);
   const ends = Date.now() + 4000;
@@ -197,7 +197,7 @@ test('users who write in any order while apply writes the same keys only ever wa
 });
 
 test('a row that a user locks for long delays only its own transaction, which arrives later', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate({ lanes: 1 });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(0, 20) i`);
   await cluster.caughtUp();
@@ -228,7 +228,7 @@ test('a row that a user locks for long delays only its own transaction, which ar
 });
 
 test('a row without a version is stamped before it is compared, reported, and told to the others', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const behind = async (text: string) => {
     const client = await cluster.client(1);
     await client.query(`set pgquorum.apply = 'on'; ${text}`); // the setting stands for any way to bypass the triggers
@@ -257,7 +257,7 @@ test('a row without a version is stamped before it is compared, reported, and to
 });
 
 test('a row put over a tombstone, or taken away, behind the triggers does not stop its key', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   await cluster.query(
     0,
@@ -305,10 +305,10 @@ test('a row put over a tombstone, or taken away, behind the triggers does not st
   expect(
     await cluster.query(0, `select from pgquorum.conflict where state = 'open' and key = 'both'`),
   ).toHaveLength(1);
-  const told = cluster.edges
+  const reported = cluster.edges
     .flatMap((edge) => edge.lines.map((line) => line.msg))
     .filter((line) => line.includes('triggers'));
-  expect(told.map((line) => line.split(':')[0])).toEqual(
+  expect(reported.map((line) => line.split(':')[0])).toEqual(
     expect.arrayContaining([
       'rows were inserted or deleted while triggers were disabled',
       'rows were deleted while the triggers of their table were disabled',

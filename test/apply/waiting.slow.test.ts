@@ -3,7 +3,7 @@
  * that never happens.
  */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { retireNumbers } from '#core/cluster/control/retire.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
@@ -11,7 +11,7 @@ import { nodeNamed } from '#core/cluster/topology/topology.ts';
 import { newestTopology } from '#core/cluster/control/store.pg.ts';
 
 test('a change that waits for a locked row is applied once the row is free, even if its origin is away', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const edge = cluster.edge(0, 1);
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
   await cluster.caughtUp();
@@ -27,7 +27,7 @@ test('a change that waits for a locked row is applied once the row is free, even
 });
 
 test('an edge that stops finishes what it has read, even behind a locked row', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   let queued = 0;
   const edge = cluster.edge(0, 1, { lanes: 1, onQueued: (changes) => void (queued = changes) });
   await cluster.query(0, `insert into docs values ('held', '[1,2,3]')`);
@@ -63,7 +63,7 @@ test('an edge that stops finishes what it has read, even behind a locked row', a
 });
 
 test('what a removed node has left is a dead letter where a table differs: nothing else would come of it', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const edge = cluster.edge(0, 1);
   await cluster.query(0, 'alter table docs add lang text');
   await cluster.query(0, `insert into docs (id) values ('a'), ('b')`);
@@ -79,7 +79,7 @@ test('what a removed node has left is a dead letter where a table differs: nothi
 });
 
 test('a row that a unique index refuses waits for the other row to move, or becomes a dead letter', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.everywhere('alter table docs add slug text unique');
   cluster.replicate();
   await cluster.query(1, `insert into docs (id, slug) values ('theirs', 'x')`);
@@ -126,7 +126,7 @@ test('a row that a unique index refuses waits for the other row to move, or beco
 });
 
 test('a row whose foreign key waits for the parent arrives with it', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['parents', 'docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['parents', 'docs'] });
   await cluster.everywhere('alter table docs add parent text references parents');
   cluster.edge(0, 1, { lanes: 1, batchSize: 1 });
   const held = await cluster.client(1);
@@ -143,7 +143,7 @@ test('a row whose foreign key waits for the parent arrives with it', async () =>
 });
 
 test('a row whose parent is kept from coming waits for as long as that takes', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['parents', 'docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['parents', 'docs'] });
   await cluster.everywhere('alter table docs add parent text references parents');
   cluster.edge(0, 1, { otherWithinMs: 0 });
   await cluster.query(0, 'alter table parents add lang text');
@@ -169,7 +169,7 @@ test('a row whose parent is kept from coming waits for as long as that takes', a
 });
 
 test('the time that a row waited before its collection went on does not count', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['parents', 'docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['parents', 'docs'] });
   await cluster.everywhere('alter table docs add parent text references parents');
   cluster.edge(0, 1, { lanes: 1 });
   for (const table of ['parents', 'docs']) await cluster.query(0, `alter table ${table} add lang text`);
@@ -187,7 +187,7 @@ test('the time that a row waited before its collection went on does not count', 
 test.each([false, true])(
   'rows that exchange unique values arrive, whichever lanes apply them (others refer to them: %s)',
   async (referred) => {
-    await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+    await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
     await cluster.everywhere(
       `alter table docs add place int not null default 0, add turn int unique deferrable initially deferred;
         create unique index places on docs (place)`,

@@ -1,6 +1,6 @@
 /** Guarantee G10 with several lanes, attached tables, several origins, and transactions that must be taken apart. */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll } from '../attach/attaching.ts';
 import { deadLetters, expectAlike, ids, parked, unpaused } from './set-aside.ts';
@@ -33,7 +33,7 @@ const waitsForItsTurn = (cluster: TestCluster): Promise<unknown> =>
   });
 
 test('lanes write consecutive runs at the same time, and commit in turn', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const release = await stallFirstRun(cluster);
   await commitEach(cluster, insert('a', 100), insert('b', 100), `delete from docs where id like 'b%'`);
   cluster.edge(0, 1, { lanes: 3 });
@@ -52,7 +52,7 @@ test('lanes write consecutive runs at the same time, and commit in turn', async 
 });
 
 test('a later run that holds a lock which an earlier one needs rolls back', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   // The lock stands for a unique value. Without a timeout, only the later run can end the wait.
   const release = await stallFirstRun(
     cluster,
@@ -69,7 +69,7 @@ test('a later run that holds a lock which an earlier one needs rolls back', asyn
 });
 
 test('a transaction waits behind a parked one of its attached table, or of one that a foreign key links', async () => {
-  await using cluster = await foundTestCluster({ count: 2, originPrivileges: true, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, originPrivileges: true, collections: ['docs'] });
   await cluster.everywhere(`create table orders (id text primary key, paid boolean);
     create table lines (id text primary key, of text references orders); create table notes (id text primary key)`);
   cluster.replicate();
@@ -100,7 +100,7 @@ test('a transaction waits behind a parked one of its attached table, or of one t
 });
 
 test('nothing waits behind a transaction of another origin', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   for (const [origin, target] of [
     [0, 1],
     [0, 2],
@@ -119,7 +119,7 @@ test('nothing waits behind a transaction of another origin', async () => {
 });
 
 test('after some seconds only the rows that a constraint refuses stay parked, and nothing waits for them', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const counted = countedRowByRow();
   await cluster.everywhere('alter table docs add slug text unique');
   await cluster.query(1, `insert into docs (id, slug) values ('theirs', 'x')`);
@@ -135,7 +135,7 @@ test('after some seconds only the rows that a constraint refuses stay parked, an
 });
 
 test('a key that is written all the time returns to the lanes after it was parked', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const edge = cluster.edge(0, 1);
   await cluster.query(0, insert('k', 1));
   await cluster.caughtUp();
@@ -168,7 +168,7 @@ test('a key that is written all the time returns to the lanes after it was parke
 });
 
 test('a transaction that takes longer than a statement may is applied in parts', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const counted = countedRowByRow();
   await onWrite(cluster, 'perform pg_sleep(0.03)');
   await cluster.query(0, insert('a', 40));
@@ -193,7 +193,7 @@ async function updateWithUnseenBase(cluster: TestCluster): Promise<void> {
 }
 
 test('a transaction waits for its base after everything earlier is committed, and holds no lock', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['earlier'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['earlier'] });
   await cluster.query(0, insert('e', 1, 'earlier'));
   await updateWithUnseenBase(cluster);
   let aside = 0;
@@ -215,7 +215,7 @@ test('a transaction waits for its base after everything earlier is committed, an
 });
 
 test('a transaction whose base does not arrive is parked, and applied with the fetched row', async () => {
-  await using cluster = await foundTestCluster({ count: 3 });
+  await using cluster = await initTestCluster({ count: 3 });
   const counted = countedRowByRow();
   await updateWithUnseenBase(cluster);
   let aside = 0;
@@ -227,7 +227,7 @@ test('a transaction whose base does not arrive is parked, and applied with the f
 });
 
 test('a change whose row no node has becomes a dead letter, and the rest of its transaction is applied', async () => {
-  await using cluster = await foundTestCluster({ count: 3 });
+  await using cluster = await initTestCluster({ count: 3 });
   await updateWithUnseenBase(cluster);
   await cluster.query(0, `delete from pgquorum.version_docs where id = 'k'`);
   cluster.edge(0, 1, { deltas: true, otherWithinMs: 200 });

@@ -3,13 +3,13 @@
  * transaction of the target wrote it.
  */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
 import { commitEach, countedRowByRow, holding, insert, marked, sizes } from './whole.ts';
 
 test('a batch is cut only between transactions, unless one is above the size limit', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const counted = countedRowByRow();
   await commitEach(
     cluster,
@@ -26,7 +26,7 @@ test('a batch is cut only between transactions, unless one is above the size lim
 });
 
 test('a transaction is parked whole, later ones wait behind it if they share a key, and all others pass', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const counted = countedRowByRow();
   cluster.edge(0, 1);
   await cluster.query(0, insert('k', 5));
@@ -49,7 +49,7 @@ test('a transaction is parked whole, later ones wait behind it if they share a k
 });
 
 test('a paused collection holds the whole of its transactions, and pauses no other collection', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'drifting'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'drifting'] });
   cluster.edge(0, 1);
   await cluster.query(0, 'alter table drifting add lang text');
   await commitEach(cluster, `${insert('a', 1)}; ${insert('a', 1, 'drifting')}`);
@@ -64,7 +64,7 @@ test('a paused collection holds the whole of its transactions, and pauses no oth
 });
 
 test('a transaction that a constraint refuses is tried together with those behind it', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const counted = countedRowByRow();
   await cluster.everywhere('alter table docs add slug text unique');
   await cluster.query(1, `insert into docs (id, slug) values ('theirs', 'x')`);
@@ -80,7 +80,7 @@ test('a transaction that a constraint refuses is tried together with those behin
 });
 
 test('a refused row of a parked transaction becomes a dead letter, and the rest is applied', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const counted = countedRowByRow();
   await cluster.query(1, `alter table docs add check (id <> 'p2')`);
   cluster.edge(0, 1);

@@ -3,14 +3,14 @@
  */
 import { expect, test } from '@jest/globals';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attach, attachAll, rowsOf } from './attaching.ts';
 import { runVerify } from '../verify/run-verify.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
 
 test('a table that replaced an attached one is not mistaken for it; after a new attach it is replicated', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.everywhere('create table papers (id bigint primary key, title text)');
   cluster.replicate();
   await attachAll(cluster, 'papers', { table: 'public.papers' });
@@ -64,7 +64,7 @@ test('a table that replaced an attached one is not mistaken for it; after a new 
 });
 
 test('a collection whose table was dropped by hand can be dropped, and made again', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.everywhere('drop table docs');
   await dropCollection({ nodes: cluster.nodes.map((node) => node.address), name: 'docs' });
   await cluster.create('docs');
@@ -72,7 +72,7 @@ test('a collection whose table was dropped by hand can be dropped, and made agai
 });
 
 test('a table that is dropped on a node before the rows have versions gets them with the next attach', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   cluster.replicate();
   await cluster.query(0, 'create table early (id integer primary key); insert into early values (1), (2)');
   await attach(cluster, 'early', { table: 'public.early' });
@@ -97,7 +97,7 @@ const redoRows = (cluster: TestCluster): Promise<string[][]> =>
   Promise.all([0, 1, 2].map((place) => rowsOf(cluster, place, 'redo')));
 
 test('one call attaches a table that was dropped and created again, and says whose rows to keep', async () => {
-  await using cluster = await foundTestCluster({ count: 3 });
+  await using cluster = await initTestCluster({ count: 3 });
   cluster.replicate();
   const table = 'public.redo';
   await cluster.query(0, 'create table redo (id integer primary key, word text, v vector(3))');

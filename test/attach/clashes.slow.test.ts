@@ -6,7 +6,7 @@ import { expect, test } from '@jest/globals';
 import { Clashes } from '#core/data/clashes/clashes.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { checkReferences } from '#core/replication/verify/orphans.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { AppProcess } from '../harness/processes.ts';
 import { runVerify } from '../verify/run-verify.ts';
@@ -16,7 +16,7 @@ const logger = createLogger({ app: 'test', level: 'silent' });
 const tables = ['users', 'orders'];
 
 async function start(): Promise<TestCluster> {
-  const cluster = await foundTestCluster({ count: 2 });
+  const cluster = await initTestCluster({ count: 2 });
   await cluster.everywhere(
     `create table users (id int primary key, email text, folded text generated always as (lower(email)) stored unique,
        bio text);

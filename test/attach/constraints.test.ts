@@ -3,7 +3,7 @@
  * keys and their actions, and users' triggers.
  */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { countedRowByRow } from '../apply/whole.ts';
 import { attach, attachAll, rowsOf } from './attaching.ts';
@@ -16,7 +16,7 @@ async function expectSame(cluster: TestCluster, table: string): Promise<void> {
 }
 
 test('each node keeps an allowed unique constraint: a row that violates it becomes a dead letter', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.query(
     0,
     `create table users (tenant integer, id uuid, email text, gone boolean not null default false,
@@ -65,7 +65,7 @@ test('each node keeps an allowed unique constraint: a row that violates it becom
 });
 
 test('rows with a foreign key wait for their parents and are never dropped', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.everywhere(
     `create table parents (id bigint primary key);
       create table children (id bigint primary key, parent bigint not null references parents)`,
@@ -102,7 +102,7 @@ test('rows with a foreign key wait for their parents and are never dropped', asy
 });
 
 test('a transaction whose rows refer to each other arrives whole, although foreign keys act', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.everywhere(`
     create table orders (id integer primary key, head integer, "$1" integer unique);
     create table lines (id integer primary key, of integer not null references orders on delete cascade, tags text[]);
@@ -137,7 +137,7 @@ test('a transaction whose rows refer to each other arrives whole, although forei
 });
 
 test('if the role may disable them, triggers and actions of users do not run again for replicated rows', async () => {
-  await using cluster = await foundTestCluster({ count: 2, originPrivileges: true });
+  await using cluster = await initTestCluster({ count: 2, originPrivileges: true });
   await cluster.everywhere(`
     create table folders (id bigint primary key);
     create table files (id bigint primary key, folder bigint references folders on delete cascade, n integer default 0);

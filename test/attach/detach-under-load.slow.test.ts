@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
@@ -32,7 +32,7 @@ async function keepWriting(cluster: TestCluster, place: number): Promise<() => P
 }
 
 test('writers on several nodes refuse a detach, a writer on one node does not, and none gets an error', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   cluster.replicate();
   await cluster.everywhere('create table orders (id text primary key, is_attached boolean)');
   await attach(cluster, 'orders', { table: 'public.orders' });

@@ -1,7 +1,7 @@
 /** A detach leaves the same rows on every node, or it is refused and changes nothing. */
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import { detachCollection, type DetachOptions } from '#core/schema/attach/detach.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attach, attachAll, rowsOf } from './attaching.ts';
 
@@ -9,7 +9,7 @@ let cluster: TestCluster;
 const places = [0, 1, 2];
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 3 });
+  cluster = await initTestCluster({ count: 3 });
 });
 beforeEach(() => {
   if (cluster.edges.length === 0) cluster.replicate();

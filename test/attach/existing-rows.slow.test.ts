@@ -6,12 +6,12 @@ import { expect, test } from '@jest/globals';
 import { anchorSlot } from '#core/model/names.ts';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attaching.ts';
 
 /** Three nodes with edges between all of them. */
 async function replicatedCluster(): Promise<TestCluster> {
-  const cluster = await foundTestCluster({ count: 3 });
+  const cluster = await initTestCluster({ count: 3 });
   cluster.replicate();
   return cluster;
 }
@@ -362,7 +362,7 @@ test('a large table goes directly to nodes without rows, also if the job is stop
 });
 
 test('all rows go through the change log while a stream of changes reads it', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   cluster.replicate();
   await cluster.query(
     0,
@@ -420,7 +420,7 @@ class User {
 }
 
 test('each batch reads its own rows, however many are before it', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   const rows = 20_000;
   await cluster.everywhere('create table papers (id text primary key, title text)');
   await cluster.everywhere(

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attaching.ts';
 import { runVerify } from '../verify/run-verify.ts';
@@ -22,7 +22,7 @@ const url = (place: number): string => cluster.servers[place]!.url;
 
 (problem === undefined ? describe : describe.skip)('applications in Python', () => {
   beforeAll(async () => {
-    cluster = await foundTestCluster({ count: 3 });
+    cluster = await initTestCluster({ count: 3 });
     cluster.replicate();
   });
   afterAll(() => cluster[Symbol.asyncDispose]());

@@ -7,7 +7,7 @@ import { readCollection } from '#core/collections/catalog.pg.ts';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { detachStatements } from '#core/collections/install.ts';
 import { buildDeferredIndexes } from '#core/schema/indexes/deferred.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attach, attachAll, runAttachJob, startAttachJob } from './attaching.ts';
 
@@ -48,7 +48,7 @@ const indexesOf = async (cluster: TestCluster, place: number, name: string): Pro
   ).map(({ line }) => line);
 
 test('attach warns of a node that has a vector index and no rows yet, and leaves the index', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   for (const place of [0, 1])
     await cluster.query(
       place,
@@ -64,7 +64,7 @@ test('attach warns of a node that has a vector index and no rows yet, and leaves
 });
 
 test('a table that attach creates has its vector indexes when the job is done, even if the job is killed', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   cluster.replicate();
   await existing(cluster, 'papers');
   const { definition, created } = await attach(cluster, 'papers', request);
@@ -111,7 +111,7 @@ test('a table that attach creates has its vector indexes when the job is done, e
 });
 
 test('a table that was detached has its indexes again after attach, and keeps those of its owner', async () => {
-  await using cluster = await foundTestCluster({ count: 3 });
+  await using cluster = await initTestCluster({ count: 3 });
   cluster.replicate();
   await existing(cluster, 'papers');
   await cluster.query(
@@ -131,7 +131,7 @@ test('a table that was detached has its indexes again after attach, and keeps th
 });
 
 test('an attach that was cut off between two nodes is finished with all indexes', async () => {
-  await using cluster = await foundTestCluster({ count: 3 });
+  await using cluster = await initTestCluster({ count: 3 });
   await existing(cluster, 'papers');
   await attach(cluster, 'papers', request);
   // Simulates that the third node had not committed.
@@ -146,7 +146,7 @@ test('an attach that was cut off between two nodes is finished with all indexes'
 });
 
 test('an index whose column somebody has dropped meanwhile keeps the others from nothing', async () => {
-  await using cluster = await foundTestCluster({ count: 1 });
+  await using cluster = await initTestCluster({ count: 1 });
   await cluster.query(0, 'create table sheets (id integer primary key, v vector(3))');
   for (const [name, column] of [
     ['first', 'gone'],

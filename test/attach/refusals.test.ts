@@ -6,14 +6,14 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attaching.ts';
 import { dumpSchemas } from './schema-dump.ts';
 
 let cluster: TestCluster;
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2 });
+  cluster = await initTestCluster({ count: 2 });
   cluster.replicate();
 });
 afterAll(() => cluster[Symbol.asyncDispose]());

@@ -4,13 +4,13 @@ import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job, JobRequest } from '#core/jobs/job.ts';
 import { runJob } from '#core/jobs/run-job.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
+import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { attachSchemaWork } from '#core/schema/whole/job.pg.ts';
 import { previewSchemas } from '#core/schema/whole/plan.pg.ts';
 import { attachSchemaJob, type SchemaPlan, type SchemaRequest } from '#core/schema/whole/request.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -82,7 +82,7 @@ const application = (app: string): string => `
   insert into log values ('one'), ('one'); insert into drafts values (1);`;
 
 test('the plan lists every table, and the job gives empty databases all objects and rows', async () => {
-  await using cluster = await foundTestCluster({ count: 3, originPrivileges: true, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, originPrivileges: true, collections: ['docs'] });
   const app = `${cluster.cluster}_app`;
   await cluster.asSuper(0, application(app));
   await cluster.query(1, 'create table stray (id int primary key)');
@@ -144,7 +144,7 @@ test('the plan lists every table, and the job gives empty databases all objects 
 });
 
 test('all reasons are told at once, and one node can replace the rows of the others', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.everywhere(`create table parents (id int primary key, name text);
     create table children (id int primary key, parent int references parents)`);
   for (const at of [0, 1])
@@ -195,7 +195,7 @@ test('all reasons are told at once, and one node can replace the rows of the oth
 });
 
 test('a repeated request finishes the fixes and the batches that a busy table has interrupted', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.everywhere(`create table log (line text);
     create table aside (id int primary key); create table busy (id int primary key)`);
   await cluster.query(0, `insert into log values ('one')`);
@@ -214,7 +214,7 @@ test('a repeated request finishes the fixes and the batches that a busy table ha
 });
 
 test('code of the application that runs while its objects are created has only its own rights', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   const app = `${cluster.cluster}_app`;
   const attacks = [
     'update pgquorum.node set zone = zone',
@@ -245,7 +245,7 @@ test('code of the application that runs while its objects are created has only i
 });
 
 test("the plan does not grant pgquorum a role that is a member of pgquorum's own", async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   const admin = `${cluster.cluster}_admin`;
   await cluster.asSuper(
     0,
@@ -261,7 +261,7 @@ test("the plan does not grant pgquorum a role that is a member of pgquorum's own
 });
 
 test("no role gets pgquorum's rights by what it has put into the schema, nor pgquorum a superuser's", async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   const [stranger, deputy] = [`${cluster.cluster}_stranger`, `${cluster.cluster}_deputy`];
   // The planner evaluates the constant part of an index for any query of the table, as the reader.
   await cluster.asSuper(
@@ -426,7 +426,7 @@ async function useUpSequence(cluster: Cluster): Promise<void> {
   await followAdvice(cluster.gateway, { code: 'sequence_near_end', node: 'n1' }, async ({ says }) => {
     says(/change its columns to bigint, .*bills_number_seq as bigint/);
     const nodes = [0, 1, 3].map((at) => ({ ...cluster.nodes[at]!, weight: 1 }));
-    await whileQuiet(nodes, { without: [], waitMs: 120_000 }, () =>
+    await whileQuiesced(nodes, { without: [], waitMs: 120_000 }, () =>
       cluster.query(0, 'alter table bills alter number type bigint'),
     );
   });

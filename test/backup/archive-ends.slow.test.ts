@@ -8,7 +8,7 @@ import {
   archiveReach,
   checkArchive,
   listArchive,
-  markBefore,
+  pointBefore,
   readArchive,
 } from '#core/backup/archive/read.ts';
 import { Frontier } from '#core/backup/archive/writer.pg.ts';
@@ -222,8 +222,8 @@ test('the loss of the last files is found, although they leave no gap', async ()
   rmSync(join(archiving.folder, archiveFolder(backup.backup, 'n1')), { recursive: true });
   const missing = { code: 'backup_file_missing', detail: expect.stringContaining('the last files') };
   await expect(checkArchive(backup)).rejects.toMatchObject(missing);
-  await expect(markBefore(backup, Infinity)).rejects.toMatchObject(missing);
-  expect(await markBefore(backup, Date.parse(backup.node.at))).toEqual((await archiveReach(backup)).first);
+  await expect(pointBefore(backup, Infinity)).rejects.toMatchObject(missing);
+  expect(await pointBefore(backup, Date.parse(backup.node.at))).toEqual((await archiveReach(backup)).first);
 });
 
 test('files that overlap give each row once', async () => {

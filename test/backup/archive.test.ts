@@ -9,7 +9,7 @@ import {
   archiveReach,
   checkArchive,
   listArchive,
-  markBefore,
+  pointBefore,
   readArchive,
 } from '#core/backup/archive/read.ts';
 import { eventually } from '#testing/wait.ts';
@@ -50,7 +50,7 @@ test('a replay gives the tables that the node had at each moment, with the write
   for (const { timeMs, state } of moments) expect(await archiving.replayed(backup, timeMs)).toEqual(state);
 });
 
-test('a large transaction passes in small files, and no mark has a part of it', async () => {
+test('a large transaction passes in small files, and no restore point has a part of it', async () => {
   await using archiving = await Archiving.open();
   const backup = await archiving.backUp();
   archiving.start(20_000);
@@ -93,7 +93,7 @@ test('a damaged or missing file is an error for readers, and a missing one needs
     last: { timeMs: first!.timeMs },
     gap: expect.stringContaining('is missing'),
   });
-  await expect(markBefore(backup, Infinity)).rejects.toMatchObject({ code: 'backup_file_missing' });
+  await expect(pointBefore(backup, Infinity)).rejects.toMatchObject({ code: 'backup_file_missing' });
   await expect(checkArchive(backup)).rejects.toMatchObject({ code: 'backup_file_missing' });
   expect(await archiving.replayed(backup, first!.timeMs)).toEqual([]);
   expect(await archiving.untilBackupNeeded()).toMatch(/a file of the archive is missing/);
@@ -114,7 +114,7 @@ test('only pgquorum makes a commit a part of a transaction: no reader gets a log
   await archiving.untilReached(backup, await archiving.moment());
 
   const parts = [];
-  for await (const entries of readArchive(backup, await markBefore(backup, Infinity)))
+  for await (const entries of readArchive(backup, await pointBefore(backup, Infinity)))
     parts.push(...entries.flatMap((entry) => (entry.kind === 'row' ? (partOf(entry) ?? []) : [])));
   expect(parts.map(({ id }) => id)).toEqual([real]);
   expect(parts[0]!.nodes).toEqual(['n1', 'n2']);

@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { beginArchive, type BegunArchive } from '#core/backup/archive/begin.pg.ts';
 import { runArchives } from '#core/backup/archive/keeper.pg.ts';
-import { archiveReach, markBefore, type ArchiveSource } from '#core/backup/archive/read.ts';
+import { archiveReach, pointBefore, type ArchiveSource } from '#core/backup/archive/read.ts';
 import { replayArchive } from '#core/backup/archive/replay.pg.ts';
 import { archiveFactsSql, type ArchiveFacts } from '#core/backup/archive/state.ts';
 import { ArchiveWatch, type ArchiveNeeds } from '#core/backup/archive/watch.pg.ts';
@@ -20,7 +20,7 @@ import { backupScheduleSetting } from '#core/cluster/topology/backup-schedule.ts
 import { archiveSlotPattern } from '#core/model/names.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { Sessions } from '#core/postgres/sessions.pg.ts';
-import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
 export interface TestBackup extends ArchiveSource {
@@ -58,7 +58,7 @@ export class Archiving implements AsyncDisposable {
   #running: { readonly abort: AbortController; readonly done: Promise<unknown> } | null = null;
 
   static async open(count = 1): Promise<Archiving> {
-    const archiving = new Archiving(await foundTestCluster({ count, collections: ['docs'] }));
+    const archiving = new Archiving(await initTestCluster({ count, collections: ['docs'] }));
     await archiving.schedule(true);
     return archiving;
   }
@@ -175,7 +175,7 @@ export class Archiving implements AsyncDisposable {
         conflicts: 'conflicts',
       };
       await client.query(`set timezone = UTC`);
-      await replayArchive(client, backup, await markBefore(backup, timeMs), [tables]);
+      await replayArchive(client, backup, await pointBefore(backup, timeMs), [tables]);
       return (await client.query<{ line: string }>(stateSql('rows', 'versions', 'conflicts'))).rows.map(
         ({ line }) => line,
       );

@@ -11,7 +11,7 @@ import { readManifest } from '#core/backup/format/backups.ts';
 import { restore } from '#core/backup/restore/restore.pg.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
-import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { Prng } from '../simulation/prng.ts';
@@ -253,7 +253,7 @@ test.each([
         ),
       );
       const ids = new Set(before.flatMap((commit) => commit.ids));
-      await using fresh = await foundTestCluster({ count: 1 });
+      await using fresh = await initTestCluster({ count: 1 });
       const place = {
         target,
         nodes: fresh.nodes,

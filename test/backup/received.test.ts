@@ -1,6 +1,6 @@
 /** What a node says in its heartbeats about the writes of its peers, and what a restore concludes from that. */
 import { expect, test } from '@jest/globals';
-import { markBefore, receivedBefore } from '#core/backup/archive/read.ts';
+import { pointBefore, receivedBefore } from '#core/backup/archive/read.ts';
 import { limitsOf, type Received } from '#core/backup/archive/received.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
@@ -22,7 +22,7 @@ test('missed changes and a resync keep the complete moment where it was, while t
     await cluster.caughtUp();
     // A heartbeat may have begun before the first of these moments.
     for (let turn = 0; turn < 2; turn += 1) await archiving.untilReached(backup, await archiving.moment());
-    return (await receivedBefore(backup, await markBefore(backup, Infinity)))!.origins[0]!;
+    return (await receivedBefore(backup, await pointBefore(backup, Infinity)))!.origins[0]!;
   };
   const before = await heard();
   expect(before).toMatchObject({ origin: 'n2', appliedMs: before.readMs, obstacle: null });

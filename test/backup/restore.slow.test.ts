@@ -13,7 +13,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
-import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Archiving } from './archiving.ts';
 import { attach, crdtRules, lines, restoreInto, withFields } from './restoring.ts';
@@ -42,7 +42,7 @@ const shopShape = `select pg_get_constraintdef(oid) from pg_constraint where con
   union all select obj_description('shop.orders'::regclass) || has_table_privilege('public', 'shop.orders', 'select')`;
 
 test('attached tables come back with types, sequences and foreign keys, in a new cluster and their own', async () => {
-  await using cluster = await foundTestCluster({ count: 1 });
+  await using cluster = await initTestCluster({ count: 1 });
   using taking = new Taking(cluster);
   await cluster.query(0, shopSql);
   await attach(cluster, 'a_orders', 'shop.orders', ['stamp']);
@@ -55,7 +55,7 @@ test('attached tables come back with types, sequences and foreign keys, in a new
   await taking.backUp();
   const [rows, shape] = [await shopRows(cluster), await lines(cluster, 0, shopShape)];
 
-  await using two = await foundTestCluster({ count: 2 });
+  await using two = await initTestCluster({ count: 2 });
   expect((await restoreInto(two, taking)).warnings).toEqual([]);
   two.replicate();
   for (const place of [0, 1]) {
@@ -105,7 +105,7 @@ test('attached tables come back with types, sequences and foreign keys, in a new
 });
 
 test('a restore neither changes other tables nor converts values without saying so', async () => {
-  await using cluster = await foundTestCluster({ count: 1 });
+  await using cluster = await initTestCluster({ count: 1 });
   using taking = new Taking(cluster);
   await cluster.query(
     0,
@@ -142,7 +142,7 @@ test('a restore neither changes other tables nor converts values without saying 
 });
 
 test('parts are joined, with writes that were on their way, and spread over the new nodes', async () => {
-  await using cluster = await foundTestCluster({ count: 3 });
+  await using cluster = await initTestCluster({ count: 3 });
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
   const definition = { ...testDefinition, shards: 3, replicationFactor: 2, nonHostWrites: 'accept' } as const;
   const replicas = [
@@ -177,7 +177,7 @@ test('parts are joined, with writes that were on their way, and spread over the 
   expect(converged).toHaveLength(60);
   expect(converged.join()).toContain('update-update');
 
-  await using one = await foundTestCluster({ count: 1 });
+  await using one = await initTestCluster({ count: 1 });
   expect((await restoreInto(one, taking)).warnings).toContain(
     'parts keeps its replication factor, but each shard is on 1 of the nodes until more join',
   );
@@ -209,7 +209,7 @@ test('parts are joined, with writes that were on their way, and spread over the 
 });
 
 test('a node that is down converges, and its own write of a restored row is kept as a conflict', async () => {
-  await using cluster = await foundTestCluster({ count: 3 });
+  await using cluster = await initTestCluster({ count: 3 });
   using taking = new Taking(cluster);
   await cluster.create('docs', { conflicts: crdtRules });
   cluster.replicate();
@@ -265,7 +265,7 @@ test('a node that is down converges, and its own write of a restored row is kept
 });
 
 test('columns that have changed and later models are reported, and the rest is restored', async () => {
-  await using cluster = await foundTestCluster({ count: 1 });
+  await using cluster = await initTestCluster({ count: 1 });
   using taking = new Taking(cluster);
   await cluster.create('docs', { conflicts: { strategy: 'lww', models: ['old', 'new'] } });
   await cluster.query(
@@ -292,7 +292,7 @@ test('columns that have changed and later models are reported, and the rest is r
 });
 
 test('a bad backup changes nothing, and its SQL has only the rights of pgquorum', async () => {
-  await using cluster = await foundTestCluster({ count: 1, collections: ['a_live', 'b_dropped'] });
+  await using cluster = await initTestCluster({ count: 1, collections: ['a_live', 'b_dropped'] });
   using taking = new Taking(cluster);
   await cluster.query(0, `insert into a_live values ('k'); insert into b_dropped values ('k')`);
   const manifest = await taking.backUp();
@@ -338,7 +338,7 @@ test('a bad backup changes nothing, and its SQL has only the rights of pgquorum'
 });
 
 test('a restore that is cancelled while it loads leaves nothing', async () => {
-  await using cluster = await foundTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
   using taking = new Taking(cluster);
   await cluster.query(0, `insert into docs select 'k' || i from generate_series(1, 20000) i`);
   await taking.backUp();

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
 import { conflictId } from '#core/model/changes/conflict-record.ts';
 import type { Dot } from '#core/model/clocks/dot.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { crdtRules, lines, restoreInto, withFields } from './restoring.ts';
 import { Taking } from './taking.ts';
 
@@ -19,7 +19,7 @@ const changeAlias = (collection: string | null, from: string) =>
   });
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2 });
+  cluster = await initTestCluster({ count: 2 });
   taking = new Taking(cluster);
   await cluster.create('docs', {
     conflicts: crdtRules,
@@ -55,7 +55,7 @@ afterAll(async () => {
 });
 
 test('an empty cluster gets rows, versions, conflicts, CRDT fields, requests, indexes and aliases', async () => {
-  await using empty = await foundTestCluster({ count: 1 });
+  await using empty = await initTestCluster({ count: 1 });
   const expected = [{ name: 'docs', how: 'created', rows: 101, inserted: 101, updated: 0, deleted: 0 }];
   expect(await restoreInto(empty, taking, { dryRun: true })).toMatchObject({
     dryRun: true,

@@ -9,7 +9,7 @@ import type { BackupResult } from '#core/backup/take/backup-job.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
@@ -45,7 +45,7 @@ const application = `
 test.each([16, 18] as const)(
   'pg_restore restores attached tables of Postgres %d with their schema, types and sequences',
   async (major) => {
-    await using cluster = await foundTestCluster({ count: 1, major });
+    await using cluster = await initTestCluster({ count: 1, major });
     await cluster.query(0, application);
     await cluster.asSuper(0, 'create table public.secret (id serial)');
     await attachAll(cluster, 'authors', { table: '"Shop".authors' });
@@ -77,7 +77,7 @@ test.each([16, 18] as const)(
 );
 
 test('a node that is behind or away gives a warning, and a table that is gone everywhere an error', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(1, `insert into docs values ('k', '[1,2,3]')`);
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
   expect((await taking.backUp()).warnings).toEqual(['n1 had not applied the latest writes of n2']);
@@ -96,7 +96,7 @@ test('a node that is behind or away gives a warning, and a table that is gone ev
 });
 
 test('a trial restore finds a backup whose rows, versions or conflicts are not what the manifest says', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { partitioning: { type: 'range', splitPoints: ['k'] }, shards: 2 });
   await cluster.everywhere(`insert into docs values ('both', '[1,2,3]')`);
   await cluster.query(
@@ -172,7 +172,7 @@ test('a collection held in parts is backed up whole while its shards move and ev
 });
 
 test('no backup is made while all replicas of a shard are away', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   const parts = { ...definition, shards: 2, replicationFactor: 1 };
   const nodes = cluster.nodes.map(({ address }) => address);
   await createCollection({ nodes, name: 'parts', definition: parts, place: () => [['n1'], ['n2']] });

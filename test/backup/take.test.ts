@@ -6,14 +6,14 @@ import { listBackups } from '#core/backup/format/backups.ts';
 import { cancelJob } from '#core/jobs/job-store.pg.ts';
 import { libpqVariables } from '#core/postgres/connect.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { pgBin, plainDatabase, Taking } from './taking.ts';
 
 let cluster: TestCluster;
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2, collections: ['left_half'] });
+  cluster = await initTestCluster({ count: 2, collections: ['left_half'] });
   await cluster.create('right_half', { index: { type: 'hnsw', m: 8, efConstruction: 16 } });
   cluster.replicate();
   await cluster.query(

@@ -39,5 +39,5 @@ test('a log that nodes read too goes on without them, and has them again when a 
     const changes = await read();
     return changes.length > 0 ? changes : null;
   });
-  expect(found.map(({ key, version: { dot: told } }) => [key, told])).toEqual([[['k'], dot]]);
+  expect(found.map(({ key, version: { dot: reported } }) => [key, reported])).toEqual([[['k'], dot]]);
 });

@@ -3,7 +3,7 @@ import { describe, expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { WriteChange } from '#core/model/changes/change.ts';
-import { foundOn, foundTestCluster, openWal } from '#testing/cluster.pg.ts';
+import { initOn, initTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { columnOf, SlotReading, startOf } from '#testing/slot-reading.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -27,7 +27,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       major,
       settings: { wal_writer_delay: '10s', autovacuum: 'off' },
     });
-    await using cluster = await foundOn(servers.nodes, { cluster: 'async', collections: [] });
+    await using cluster = await initOn(servers.nodes, { cluster: 'async', collections: [] });
     const server = servers.nodes[0]!;
     await cluster.create('docs', { dimension });
     await cluster.query(0, `insert into docs values ('k', $1, '{"n":0}')`, [vector(1)]);
@@ -84,7 +84,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 
   test('with synchronous replication a re-read waits for the commit to become visible', async () => {
     await using servers = await startServers({ count: 2, major });
-    await using cluster = await foundOn(servers.nodes, { cluster: 'sync', collections: [] });
+    await using cluster = await initOn(servers.nodes, { cluster: 'sync', collections: [] });
     await cluster.create('docs', { dimension });
     await cluster.query(0, `insert into docs values ('k', $1, '{"n":0}')`, [vector(1)]);
     await using reading = await SlotReading.start(cluster);
@@ -130,7 +130,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
 });
 
 test('unchanged values that the WAL leaves out are re-read, and never pass for those of another moment', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension });
   await using reading = await SlotReading.start(cluster);
   const keys = 4;
@@ -180,7 +180,7 @@ test('unchanged values that the WAL leaves out are re-read, and never pass for t
 });
 
 test('reads an update again with a toasted text key, values without binary form, or another key type', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await using reading = await SlotReading.start(cluster);
   const key = randomBytes(32).toString('hex');
   const wide = Array.from({ length: 40 }, (_, at) => `w${at}`);
@@ -213,7 +213,7 @@ test('reads an update again with a toasted text key, values without binary form,
 });
 
 test('a re-read has the columns that came after the stream was last told of the table', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension });
   await cluster.query(0, `insert into docs values ('k', $1)`, [vector(1)]);
   const start = await startOf(cluster, 0, 1);
@@ -246,7 +246,7 @@ test('a re-read has the columns that came after the stream was last told of the 
 });
 
 test('a transaction beyond the budget is re-read in chunks, whole and exact', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension: 64 });
   await using reading = await SlotReading.start(cluster, { transactionBytesMax: 64 * 1024 });
   const rows = 5000;
@@ -282,7 +282,7 @@ test('a transaction beyond the budget is re-read in chunks, whole and exact', as
 });
 
 test('what is read again at once is bounded in bytes too, and counts once against a limit of bandwidth', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const [rows, bytes] = [40, 300_000];
   await cluster.query(0, 'alter table docs add body text; alter table docs alter body set storage external');
   await cluster.query(
@@ -293,7 +293,7 @@ test('what is read again at once is bounded in bytes too, and counts once agains
   let spent = 0;
   await using reading = await SlotReading.start(cluster, {
     transactionBytesMax: 1_000_000,
-    pace: { spend: (some) => void (spent += some), waitMs: () => 0, askBytesMax: null },
+    limiter: { spend: (some) => void (spent += some), waitMs: () => 0, askBytesMax: null },
   });
   await reading.until('the rows', ({ writes }) => writes.length === rows);
   const before = spent;
@@ -305,7 +305,7 @@ test('what is read again at once is bounded in bytes too, and counts once agains
 });
 
 test('a row that went behind the triggers is reported and not published as alive', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension });
   await cluster.query(0, `insert into docs values ('k', $1), ('stays', $1)`, [vector(1)]);
   await cluster.query(0, `update docs set metadata = '{"n":1}'`);

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { isDataChange, type LogBatch } from '#core/model/changes/change.ts';
 import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
-import { foundTestCluster, openWal, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, openWal, type TestCluster } from '#testing/cluster.pg.ts';
 import { startOf } from '#testing/slot-reading.pg.ts';
 
 const transactions = 200;
@@ -13,7 +13,7 @@ let cluster: TestCluster;
 let from: bigint;
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2 });
+  cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
   from = (await startOf(cluster, 0, 1)).from.get(0)!;
   await cluster.query(

@@ -3,14 +3,14 @@
  * prepared transactions, which may have been forgotten.
  */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, listeningLogger } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
 test('an edge that makes its slot anew waits for a prepared transaction and brings what it wrote', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const [origin, target] = cluster.nodes.map(({ number }) => number);
   await cluster.dropSlot(0, edgeSlot(cluster.cluster, origin!, target!));
   await cluster.query(0, `begin; insert into docs values ('k', '[1,2,3]'); prepare transaction 'forgotten'`);
@@ -24,14 +24,14 @@ test('an edge that makes its slot anew waits for a prepared transaction and brin
           and query like '%pg_create_logical_replication_slot%'`,
       );
     await eventually('the edge waits', async () => (await waiting()).length === 1);
-    const told = () =>
+    const reported = () =>
       cluster.query<{ problem: string }>(
         1,
         `select problem from pgquorum.source
       where log = 'wal' and problem is not null`,
       );
     const [source] = await eventually('it says what for', async () => {
-      const found = await told();
+      const found = await reported();
       return found.length > 0 && found;
     });
     expect(source!.problem).toMatch(
@@ -43,7 +43,7 @@ test('an edge that makes its slot anew waits for a prepared transaction and brin
       'the row is there',
       async () => (await cluster.query(1, 'select from docs')).length === 1,
     );
-    expect(await told()).toEqual([]);
+    expect(await reported()).toEqual([]);
   } finally {
     await replicator.close();
   }

@@ -6,7 +6,7 @@ import { lsnFromText } from '#core/changelog/lsn.ts';
 import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initOn, initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { columnOf, SlotReading, startOf } from '#testing/slot-reading.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -29,7 +29,7 @@ const problem = async (cluster: TestCluster): Promise<string | null> =>
   )[0]!.problem;
 
 test('a second reader of a slot is refused, but an edge, the only rightful one, terminates old readers', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const first = await SlotReading.start(cluster);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await first.until('the first write', ({ writes }) => writes.length === 1);
@@ -45,7 +45,7 @@ test('a second reader of a slot is refused, but an edge, the only rightful one, 
 });
 
 test('a slot that is gone, or made anew under the same name, is position_lost and shown', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const slot = `pgquorum_${cluster.cluster}_1_2`;
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await cluster.query(0, 'select pg_drop_replication_slot($1)', [slot]);
@@ -63,12 +63,12 @@ test('a slot that is gone, or made anew under the same name, is position_lost an
   expect(new Set(edge.failures.map(codeOf))).toEqual(new Set(['position_lost']));
   expect(
     await cluster.query(1, 'select problem_since is not null as told from pgquorum.source where origin = 1'),
-  ).toEqual([{ told: true }]);
+  ).toEqual([{ reported: true }]);
 });
 
 test('writes under a foreign replication mark are sent; if the slot may have skipped some, it says so', async () => {
   await using servers = await startServers({ count: 2 });
-  await using cluster = await foundOn(servers.nodes, { cluster: 'marks', collections: ['docs'] });
+  await using cluster = await initOn(servers.nodes, { cluster: 'marks', collections: ['docs'] });
   const before = await SlotReading.start(cluster);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await before.until('the write without a mark', ({ writes }) => writes.length === 1);
@@ -86,7 +86,7 @@ test.each([
   ['always', 'position_lost'],
   ['', 'not_ready'],
 ])('a new subscription to a table with "enable %s trigger" ends the stream with %s', async (when, code) => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const table = 'create table fed (id int primary key) partition by hash (id)';
   await cluster.asSuper(
     1,
@@ -114,7 +114,7 @@ test.each([
 });
 
 test('a slot of another plugin or database is not taken for ours', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const slot = `pgquorum_${cluster.cluster}_1_2`;
   await cluster.query(0, 'select pg_drop_replication_slot($1)', [slot]);
   await cluster.query(1, `select pg_create_logical_replication_slot($1, 'pgoutput')`, [slot]);
@@ -128,7 +128,7 @@ test('a slot of another plugin or database is not taken for ours', async () => {
 test.each([18, 16] as const)(
   'a publication that was dropped and remade on Postgres %i is position_lost: what was written meanwhile was skipped',
   async (major) => {
-    await using cluster = await foundTestCluster({ count: 2, major, collections: ['docs'] });
+    await using cluster = await initTestCluster({ count: 2, major, collections: ['docs'] });
     cluster.edge(0, 1);
     await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
     await cluster.caughtUp();
@@ -155,7 +155,7 @@ test.each([18, 16] as const)(
 );
 
 test('changes pass while the check of the publication waits for its answer, which then ends the stream', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await using reading = await SlotReading.start(cluster);
   let written = 0;
   const passes = async (): Promise<void> => {
@@ -180,7 +180,7 @@ test('changes pass while the check of the publication waits for its answer, whic
 });
 
 test('a change that the server can never decode is position_lost, so that a new slot passes it', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await using reading = await SlotReading.start(cluster);
   await cluster.query(0, 'alter publication pgquorum drop table docs');
   await cluster.query(
@@ -196,7 +196,7 @@ test('a change that the server can never decode is position_lost, so that a new 
 
 test('a commit that begins exactly at the confirmed position is delivered after a restart', async () => {
   await using servers = await startServers({ count: 2, settings: { autovacuum: 'off' } });
-  await using cluster = await foundOn(servers.nodes, { cluster: 'exact', collections: ['docs'] });
+  await using cluster = await initOn(servers.nodes, { cluster: 'exact', collections: ['docs'] });
   const [one, two] = [await cluster.client(0), await cluster.client(0)];
   let round = 0;
   let from: bigint | undefined;
@@ -239,7 +239,7 @@ test('a commit that begins exactly at the confirmed position is delivered after 
 test('the server is never told more than was confirmed, also by its own questions and at the end', async () => {
   // The server asks for a status after half of this time, just before the reader would send one by itself.
   await using servers = await startServers({ count: 2, settings: { wal_sender_timeout: '9s' } });
-  await using cluster = await foundOn(servers.nodes, { cluster: 'told', collections: ['docs'] });
+  await using cluster = await initOn(servers.nodes, { cluster: 'told', collections: ['docs'] });
   const before = await confirmed(cluster);
   const reading = await SlotReading.start(cluster);
   for (let n = 0; n < 20; n += 1)
@@ -263,7 +263,7 @@ test('the server is never told more than was confirmed, also by its own question
 
 test('unrelated WAL does not hold the slot back, nor does it reach the peer', async () => {
   await using servers = await startServers({ count: 2 });
-  await using cluster = await foundOn(servers.nodes, { cluster: 'unrelated', collections: ['docs'] });
+  await using cluster = await initOn(servers.nodes, { cluster: 'unrelated', collections: ['docs'] });
   const edge = cluster.edge(0, 1);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   await cluster.caughtUp();
@@ -307,7 +307,7 @@ test('unrelated WAL does not hold the slot back, nor does it reach the peer', as
 });
 
 test('rows of all sizes arrive byte for byte while many wait', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension: 16 });
   await cluster.query(0, 'alter table docs add raw bytea');
   await cluster.query(0, 'alter table docs alter raw set storage external');
@@ -336,7 +336,7 @@ test('rows of all sizes arrive byte for byte while many wait', async () => {
 });
 
 test('many small transactions keep their order', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await using reading = await SlotReading.start(cluster);
   await Promise.all(
     [0, 1, 2, 3].map(async (writer) => {
@@ -362,7 +362,7 @@ test('many small transactions keep their order', async () => {
 });
 
 test('a collection dropped and created again does not get what was written into the old one', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const addresses = cluster.nodes.map((node) => node.address);
   await cluster.query(0, `insert into docs values ('old', '[1,2,3]')`);
   await dropCollection({ nodes: addresses, name: 'docs' });

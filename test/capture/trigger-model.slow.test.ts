@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { goldenKeyHashes } from '#core/model/placement/golden-key-hashes.testing.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { ModelledTable, type Statement, type Step } from './trigger-model/table.ts';
 
 const keys = ['a', 'b', 'c', 'd', ''];
@@ -71,7 +71,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await foundTestCluster({ count: 1, major });
+    cluster = await initTestCluster({ count: 1, major });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -80,14 +80,14 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       fc.asyncProperty(
         fc.boolean(),
         fc.array(steps, { minLength: 4, maxLength: 14 }),
-        async (hasLives, history) => {
+        async (hasIncarnations, history) => {
           const name = `model${++tables}`;
           await cluster.create(
             name,
-            hasLives ? { conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } } : {},
+            hasIncarnations ? { conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } } : {},
           );
           const client = await cluster.client(0);
-          const table = new ModelledTable(client, name, { hasLives });
+          const table = new ModelledTable(client, name, { hasIncarnations });
           for (const step of history) await table.take(step);
           await client.end();
         },

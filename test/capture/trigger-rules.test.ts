@@ -1,10 +1,10 @@
 /**
- * How the rules of a collection affect its triggers: lives of CRDT fields, ranks of embedding models, and siblings that
- * stay. Also tests the counters that writes draw.
+ * How the rules of a collection affect its triggers: incarnations of CRDT fields, ranks of embedding models, and
+ * siblings that stay. Also tests the counters that writes draw.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { changeCollection } from '#core/schema/create/change.pg.ts';
 
 interface Row extends Record<string, unknown> {
@@ -22,7 +22,7 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await foundTestCluster({ count: 1, major });
+    cluster = await initTestCluster({ count: 1, major });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -78,7 +78,7 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
     }
   });
 
-  test('an insert begins a life named after its dot, in bulk and alone; updates and deletes keep it', async () => {
+  test('an insert begins an incarnation named after its dot, in bulk and alone; other writes keep it', async () => {
     const { sql, version } = await collection(counted);
     await sql(`insert into docs values ('a', '[1,2,3]')`);
     const first = await version('a');
@@ -127,7 +127,7 @@ describe.each([18, 16] as const)('rules on Postgres %i', (major) => {
     expect(written.crdt).toEqual(operated.crdt);
   });
 
-  test('a sequence that went back names a new life after the dot that is drawn anew', async () => {
+  test('a sequence that went back names a new incarnation after the dot that is drawn anew', async () => {
     const { sql, version } = await collection(counted);
     await sql(
       `insert into pgquorum.version_docs (id, rank, epoch, hlc, origin, counter, clock, deleted, applied, shard,

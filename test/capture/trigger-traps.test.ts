@@ -4,7 +4,7 @@ import type pg from 'pg';
 import { keyText } from '#core/model/changes/change.ts';
 import { installStatements } from '#core/collections/install.ts';
 import { keyHash } from '#core/model/placement/key-hash.ts';
-import { foundOn, foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { initOn, initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
@@ -13,7 +13,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await foundTestCluster({ count: 1, major });
+    cluster = await initTestCluster({ count: 1, major });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -393,7 +393,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
 test('no dot is used twice over an immediate stop, and none that was durable is forgotten', async () => {
   await using servers = await startServers({ count: 1 });
-  await using cluster = await foundOn(servers.nodes, { cluster: 'dots', collections: ['docs'] });
+  await using cluster = await initOn(servers.nodes, { cluster: 'dots', collections: ['docs'] });
   const server = servers.nodes[0]!;
   const used = new Set<string>();
   const highest = async () =>

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { keyText } from '#core/model/changes/change.ts';
 import { keyHash } from '#core/model/placement/key-hash.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { copyIn } from '#testing/copy-in.pg.ts';
 import { writeLocally } from '#core/model/versioning/local-write.ts';
 import type { KeyState } from '#core/model/versioning/merge.ts';
@@ -28,7 +28,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await foundTestCluster({ count: 1, major });
+    cluster = await initTestCluster({ count: 1, major });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -102,7 +102,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     expect([await noted(), await origin('unconfirmed')]).toEqual([false, 1]);
     expect(
       await sql('select last_value = pgquorum.server_start_us() as told from pgquorum.unconfirmed_us'),
-    ).toEqual([{ told: true }]);
+    ).toEqual([{ reported: true }]);
     await sql(`update pgquorum.node set started = pg_postmaster_start_time()
       where setval('pgquorum.unconfirmed_us', pgquorum.server_start_us()) > 0`);
     await sql('select pgquorum.fill_number_cache()');
@@ -410,7 +410,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
 
 describe.each([18, 16] as const)('keys on Postgres %i', (major) => {
   test('their text and hash are the same in SQL and in TypeScript', async () => {
-    await using cluster = await foundTestCluster({ count: 1, major });
+    await using cluster = await initTestCluster({ count: 1, major });
     const controls = Array.from({ length: 31 }, (_, at) => String.fromCharCode(at + 1)).join('');
     const keys = [
       ['plain'],

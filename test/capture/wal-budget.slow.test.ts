@@ -86,11 +86,11 @@ test('WAL beyond the budget for a dead peer is a problem, or is released; the pe
   await eventually('the slot is let go', async () => (await slots()).length === 0);
   await eventually('it is logged', () => one.lines.some((line) => line.msg.includes('released the WAL')));
   await eventually('the replica is to be resynced', async () => (await replica())?.status === 'resync');
-  const told = await gateway.sql<{ body: Record<string, unknown> }>(
+  const reported = await gateway.sql<{ body: Record<string, unknown> }>(
     0,
     `select body from pgquorum.event where type = 'resync' and body ->> 'happened' = 'released'`,
   );
-  expect(told.map(({ body }) => body)).toEqual([
+  expect(reported.map(({ body }) => body)).toEqual([
     {
       happened: 'released',
       from: 1,
@@ -100,7 +100,7 @@ test('WAL beyond the budget for a dead peer is a problem, or is released; the pe
       budgetBytes: budget,
     },
   ]);
-  expect(told[0]!.body['bytes']).toBeGreaterThan(budget);
+  expect(reported[0]!.body['bytes']).toBeGreaterThan(budget);
   await gateway.sql(0, `delete from docs where id = '1'`);
   await using _two = await start('n2', 'release');
   await eventually(

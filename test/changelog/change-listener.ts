@@ -4,7 +4,7 @@ import http from 'node:http';
 import { text } from 'node:stream/consumers';
 import { eventually } from '#testing/wait.ts';
 
-export interface ToldChange {
+export interface ReportedChange {
   readonly id: string;
   readonly op: string;
   readonly collection: string;
@@ -24,9 +24,9 @@ export interface Problem {
 }
 
 export class ChangeListener implements AsyncDisposable {
-  readonly changes: ToldChange[] = [];
+  readonly changes: ReportedChange[] = [];
   readonly problems: Problem[] = [];
-  readonly positionsTold: string[] = [];
+  readonly positionsReported: string[] = [];
   last = '';
   ended = false;
   #request: http.ClientRequest | null = null;
@@ -56,7 +56,7 @@ export class ChangeListener implements AsyncDisposable {
     if (response.statusCode !== 200) return JSON.parse(await text(response)) as Problem;
     listener.#request = request;
     listener.#done = listener.#read(response);
-    await eventually('the stream tells where it begins', () => listener.positionsTold.length > 0);
+    await eventually('the stream tells where it begins', () => listener.positionsReported.length > 0);
     return listener;
   }
 
@@ -81,8 +81,8 @@ export class ChangeListener implements AsyncDisposable {
     );
     const event = fields.get('event');
     if (event === 'error') this.problems.push(JSON.parse(fields.get('data')!) as Problem);
-    else if (event === 'position') this.positionsTold.push(fields.get('id')!);
-    else if (event !== undefined) this.changes.push(JSON.parse(fields.get('data')!) as ToldChange);
+    else if (event === 'position') this.positionsReported.push(fields.get('id')!);
+    else if (event !== undefined) this.changes.push(JSON.parse(fields.get('data')!) as ReportedChange);
     this.last = fields.get('id') ?? this.last;
   }
 
@@ -91,7 +91,7 @@ export class ChangeListener implements AsyncDisposable {
   }
 
   until(count: number): Promise<unknown> {
-    return eventually(`${count} changes are told`, () => {
+    return eventually(`${count} changes are reported`, () => {
       if (this.ended) throw new Error(`the stream has ended: ${JSON.stringify(this.problems)}`);
       return this.changes.length >= count;
     });

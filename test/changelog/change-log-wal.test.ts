@@ -1,7 +1,7 @@
 import { publicationsIdSql } from '#core/changelog/wal/publication.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { changeLogContract, type ChangeLogHarness } from './change-log.ts';
@@ -16,7 +16,7 @@ const transactionBytesMax = 2 * 1024 * 1024;
 const definition: Partial<CollectionDefinition> = { dimension: 1 };
 
 async function openWalLog(): Promise<ChangeLogHarness> {
-  const cluster = await foundTestCluster({ count: 1 });
+  const cluster = await initTestCluster({ count: 1 });
   await cluster.create(collection, definition);
   const [node] = cluster.nodes;
   const slot = edgeSlot(cluster.cluster, node!.number, 2 as NodeNumber);

@@ -56,7 +56,7 @@ describeWithKafka('streams of changes from Kafka', () => {
 
   test('the first position of topics that have lost nothing can be come back with', async () => {
     const first = await eventually('the topics are there', () => listen(base(), { query: '?from=earliest' }));
-    const begin = first.positionsTold[0]!;
+    const begin = first.positionsReported[0]!;
     await first.close();
     await insert(0, ['early']);
     await using again = await listen(base(), { from: begin });
@@ -89,11 +89,11 @@ describeWithKafka('streams of changes from Kafka', () => {
     await insert(0, ids);
     await using second = await listen(base(), { from: first.last });
     await second.until(40);
-    const told = second.changes
+    const reported = second.changes
       .filter(({ key }) => key === 'd7')
       .map(({ version }) => Number(version.counter));
-    expect(told.length).toBe(2);
-    expect(told[1]).toBeGreaterThan(told[0]!);
+    expect(reported.length).toBe(2);
+    expect(reported[1]).toBeGreaterThan(reported[0]!);
     expect(second.keys).not.toContain('e');
   });
 

@@ -5,7 +5,7 @@
 import { expect, test } from '@jest/globals';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { ChangeListener, listen } from './change-listener.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { confirming } from '../identity/confirming.ts';
@@ -15,7 +15,7 @@ const cluster = 'outage';
 test('a node that crashes holds up nobody, and its changes come when it is back', async () => {
   await using servers = await startServers({ count: 2 });
   await using gateway = await startGateway({ nodes: servers.nodes, cluster });
-  const [peer, origin] = await foundCluster({
+  const [peer, origin] = await initCluster({
     nodes: servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 })),
     cluster,
     log: 'wal',

@@ -154,9 +154,9 @@ test('each operation on CRDT fields is an event of its own, though the version o
   await using listener = await listen(base(), { collection: 'counted', key });
   await insert(0, ['a'], 'counted');
   await listener.until(1);
-  for (const told of [2, 3, 4]) {
+  for (const reported of [2, 3, 4]) {
     await gateway.sql(0, `select pgquorum.counter_add('counted', 'a', 'views', 1)`);
-    await listener.until(told);
+    await listener.until(reported);
   }
   expect(new Set(listener.changes.map(({ version }) => version.text)).size).toBe(1);
   expect(new Set(listener.changes.map(({ id }) => id)).size).toBe(4);

@@ -12,7 +12,7 @@ import { testDefinition } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 
 interface Fed {
@@ -32,7 +32,7 @@ interface Fed {
 async function withFeed(work: (fed: Fed) => Promise<void>): Promise<void> {
   await using fresh: FreshNodes = await freshNodes({ count: 2 });
   const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-  const [origin] = await foundCluster({ nodes, cluster: fresh.cluster, log: 'kafka' });
+  const [origin] = await initCluster({ nodes, cluster: fresh.cluster, log: 'kafka' });
   await createCollection({ nodes, name: 'docs', definition: testDefinition });
   const client = new pg.Client({ connectionString: nodes[0]!.url });
   await client.connect();

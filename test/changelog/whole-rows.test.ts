@@ -9,7 +9,7 @@ import { DebeziumEncoder } from '#core/changelog/encoding/debezium.ts';
 import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import { Regions } from '#embedded/regions.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading, type ReadingOptions } from '#testing/slot-reading.pg.ts';
 
 const dimension = 768;
@@ -21,7 +21,7 @@ let cluster: TestCluster;
 let from: bigint | undefined;
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2 });
+  cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension });
   await cluster.create('hits', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
 });

@@ -122,7 +122,7 @@ test('collections come, change and go while a node is down, and its late changes
   await settles('changed', ['late']);
   // Each collection catches up by itself, in any order.
   await eventually(
-    'n3 has carried out everything',
+    'n3 has reconciled everything',
     async () => (await gateway.sql(2, 'select from pgquorum.topology where reconciled = index')).length === 1,
   );
   await expect(idsOn(2, 'gone')).rejects.toMatchObject({ code: '42P01' });

@@ -64,7 +64,7 @@ test('without replicators there is no leader, also after a decision, and waiting
   expect([status, body]).toMatchObject([504, { code: 'timeout' }]);
   expect((body as { reasons: string[] }).reasons.slice(0, 2)).toEqual([
     'the cluster has no leader',
-    expect.stringMatching(/^node n1 has not carried out decision \d+ yet: no replicator serves it$/),
+    expect.stringMatching(/^node n1 has not reconciled decision \d+ yet: no replicator serves it$/),
   ]);
   expect(await get('leader')).toMatchObject({ leader: null, since: null });
   expect((await send('POST', 'cluster/leader/transfer')).body).toMatchObject({ code: 'not_ready' });

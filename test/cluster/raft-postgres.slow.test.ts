@@ -229,7 +229,7 @@ test('two processes that send for one member, as during a takeover, cause no err
 test('after a failover to a standby the member has to ask: the last votes may be missing', async () => {
   await using servers = await startServers({ count: 1 });
   const [server] = servers.nodes as [TestServer];
-  const memory = { marks: [] };
+  const memory = { nonces: [] };
   const before = new PostgresRaftStorage(server, 1, memory);
   await before.open();
   await before.write({ hardState: { term: 3, vote: 1, commit: 0 } });

@@ -2,7 +2,7 @@
 import { test } from '@jest/globals';
 import { runControlMember } from '#core/cluster/control/member.pg.ts';
 import { raftNodeDefaults } from '#core/raft/raft-node-settings.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -10,7 +10,7 @@ import { eventually } from '#testing/wait.ts';
 test('a voter that is down is replaced by the eighth node, and returns as a learner', async () => {
   await using fresh = await freshNodes({ count: 8 });
   const listed = fresh.nodes.map(({ name, url }) => ({ name, url, zone: 'one', weight: 1 }));
-  await foundCluster({ nodes: listed, cluster: fresh.cluster, log: 'wal' });
+  await initCluster({ nodes: listed, cluster: fresh.cluster, log: 'wal' });
   const settings = { ...raftNodeDefaults, heartbeatIntervalMs: 300 };
   // No collection exists, so there is nothing to miss.
   const watch = { failureTimeoutMs: 2000, hasCaughtUp: () => true };

@@ -1,7 +1,7 @@
-/** Decisions whose proposer died before any node had committed, and which each node carries out by itself. */
+/** Decisions whose proposer died before any node had committed, and which each node reconciles by itself. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { newestEntry } from '#core/shards/moves/shards.pg.ts';
-import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { CollectionChange } from '#core/cluster/topology/collection-commands.ts';
 import { decideOn, newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
@@ -22,7 +22,7 @@ let cluster: TestCluster;
 let nodes: NodeAddress[];
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2 });
+  cluster = await initTestCluster({ count: 2 });
   nodes = cluster.nodes.map(({ address }) => address);
 });
 afterAll(() => cluster[Symbol.asyncDispose]());

@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
@@ -16,7 +16,7 @@ let cluster: TestCluster;
 let written = 0;
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2, collections: ['docs', 'other', 'third'] });
+  cluster = await initTestCluster({ count: 2, collections: ['docs', 'other', 'third'] });
   cluster.edge(0, 1);
   cluster.copier(0, 1);
 });
@@ -65,13 +65,13 @@ test('a value that cannot be sent pauses its collection until it is gone, with t
   await arrived('docs', 'a');
   await arrived('docs', 'b');
   await goesOn();
-  const told = await cluster.query<{ body: object }>(
+  const reported = await cluster.query<{ body: object }>(
     1,
     `select body from pgquorum.event where type = 'pause' order by xid, arrival`,
   );
   const about = { collection: 'docs', from: 1, to: 2, reason: expect.stringMatching(remedy) };
-  expect(told.at(0)?.body).toMatchObject({ ...about, happened: 'paused' });
-  expect(told.at(-1)?.body).toMatchObject({ ...about, happened: 'ended' });
+  expect(reported.at(0)?.body).toMatchObject({ ...about, happened: 'paused' });
+  expect(reported.at(-1)?.body).toMatchObject({ ...about, happened: 'ended' });
 });
 
 test('a key whose type changes everywhere pauses nothing: statements are prepared again', async () => {

@@ -3,10 +3,10 @@ import { expect, test } from '@jest/globals';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { reconcileIndexes } from '#core/schema/indexes/reconcile.pg.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 
 test('an HNSW index is built without parallel workers only before pgvector 0.8.2', async () => {
-  await using cluster = await foundTestCluster({ count: 1 });
+  await using cluster = await initTestCluster({ count: 1 });
   const workersAfterBuild = (version: string, name: string) =>
     withConnection({ url: cluster.servers[0]!.superUrl }, { application: 'a test' }, async (client) => {
       await client.query(`update pg_extension set extversion = $1 where extname = 'vector'`, [version]);
@@ -25,7 +25,7 @@ test('an HNSW index is built without parallel workers only before pgvector 0.8.2
 });
 
 test('preflight warns of an old pgvector only if there is an HNSW index outside the schema pgquorum', async () => {
-  await using cluster = await foundTestCluster({ count: 1 });
+  await using cluster = await initTestCluster({ count: 1 });
   // This view hides that of the catalog.
   await cluster.asSuper(
     0,

@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, describe, expect, jest, test } from '@jest/globals';
 import type { INestApplicationContext } from '@nestjs/common';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initOn, initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -45,7 +45,7 @@ interface NodeItem {
       count: 3,
       environment: (place): Readonly<Record<string, string>> => (place === wrong ? clock.environment : {}),
     });
-    cluster = await foundOn(servers.nodes, { cluster: 'clocks', collections: ['docs'] });
+    cluster = await initOn(servers.nodes, { cluster: 'clocks', collections: ['docs'] });
     const settings = settingsFor(servers.nodes, 'clocks', { PGQUORUM_HEARTBEAT_INTERVAL_MS: '100' });
     replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
     gateway = await startGateway({ nodes: servers.nodes, cluster: 'clocks' });
@@ -235,7 +235,7 @@ interface NodeItem {
 });
 
 test('a replicator whose clock is set back goes on to say how far it is', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.edge(0, 1);
   const isApplied = async (id: string): Promise<boolean> =>
     (await cluster.query(1, 'select from docs where id = $1', [id])).length > 0;
@@ -260,7 +260,7 @@ test('a replicator whose clock is set back goes on to say how far it is', async 
 });
 
 test('sessions that apply changes are exchanged now and then, with all that their server keeps for them', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.edge(0, 1);
   const write = async (id: string): Promise<void> => {
     await cluster.query(0, 'insert into docs (id) values ($1)', [id]);

@@ -32,7 +32,7 @@ afterAll(async () => {
   await fresh[Symbol.asyncDispose]();
 });
 
-interface Told {
+interface Reported {
   readonly id: string;
   readonly event: string;
   readonly data: Readonly<Record<string, string>>;
@@ -40,7 +40,7 @@ interface Told {
 
 /** Reads server-sent events and records them. */
 class Listener implements AsyncDisposable {
-  readonly told: Told[] = [];
+  readonly reported: Reported[] = [];
   comments = 0;
   ended = false;
   readonly #abort = new AbortController();
@@ -82,15 +82,15 @@ class Listener implements AsyncDisposable {
     );
     if (fields.has('')) this.comments += 1;
     if (fields.has('data'))
-      this.told.push({
+      this.reported.push({
         id: fields.get('id')!,
         event: fields.get('event')!,
-        data: JSON.parse(fields.get('data')!) as Told['data'],
+        data: JSON.parse(fields.get('data')!) as Reported['data'],
       });
   }
 
   until(count: number): Promise<unknown> {
-    return eventually(`${count} events are told`, () => this.told.length >= count);
+    return eventually(`${count} events are reported`, () => this.reported.length >= count);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -115,7 +115,7 @@ test('a conflict is told when it is found, resolved and restored, once each', as
   const restored = await found('b');
   // Use the node whose events are streamed. Without replication, only the coordinator has them.
   await listener.until(2);
-  const node = gateway.nodes.findIndex(({ name }) => name === listener.told[0]!.data['node']);
+  const node = gateway.nodes.findIndex(({ name }) => name === listener.reported[0]!.data['node']);
   await gateway.sql(
     node,
     `update pgquorum.conflict set state = 'resolved', state_hlc = state_hlc + 1 where id = '${resolved}'`,
@@ -126,13 +126,13 @@ test('a conflict is told when it is found, resolved and restored, once each', as
   );
   await gateway.sql(node, `update pgquorum.conflict set applied = true where id = '${restored}'`); // creates no event
   await listener.until(4);
-  expect(listener.told.map(({ event, data }) => [event, data['happened'], data['conflictId']])).toEqual([
+  expect(listener.reported.map(({ event, data }) => [event, data['happened'], data['conflictId']])).toEqual([
     ['conflict', 'found', resolved],
     ['conflict', 'found', restored],
     ['conflict', 'resolved', resolved],
     ['conflict', 'restored', restored],
   ]);
-  expect(listener.told[0]).toEqual({
+  expect(listener.reported[0]).toEqual({
     id: expect.stringMatching(/^n[123]\.\d+\.\d+\.\d+$/),
     event: 'conflict',
     data: {
@@ -155,28 +155,28 @@ test('a stream resumes after any event that it has told, on the same node and on
   const ids: string[] = [];
   for (const one of ['c', 'd', 'e']) ids.push(await found(one));
   await first.until(3);
-  const [, second] = first.told;
+  const [, second] = first.reported;
   await using resumed = await Listener.open(second!.id);
   await resumed.until(1);
-  expect(resumed.told.map(({ data }) => data['conflictId'])).toEqual([ids[2]]);
+  expect(resumed.reported.map(({ data }) => data['conflictId'])).toEqual([ids[2]]);
   // If the node of an event no longer exists, the stream continues with another node by time, and repeats events that
   // overlap.
   await using moved = await Listener.open(second!.id.replace(/^[^.]+/, 'gone'));
   await eventually('the other node has told the last', () =>
-    moved.told.some(({ data }) => data['conflictId'] === ids[2]),
+    moved.reported.some(({ data }) => data['conflictId'] === ids[2]),
   );
-  expect(new Set(moved.told.map(({ id }) => id)).size).toBe(moved.told.length);
+  expect(new Set(moved.reported.map(({ id }) => id)).size).toBe(moved.reported.length);
 });
 
 test('a stream goes on by the time where its node went back, before it is opened or while it is', async () => {
   await using first = await Listener.open();
   await found('back');
   await first.until(1);
-  const [node, xid, arrival, atMs] = first.told[0]!.id.split('.');
+  const [node, xid, arrival, atMs] = first.reported[0]!.id.split('.');
   await using resumed = await Listener.open(`${node}.${BigInt(xid!) + 1_000_000n}.${arrival}.${atMs}`);
   const next = await found('again');
   await eventually('what came after is told', () =>
-    resumed.told.some(({ data }) => data['conflictId'] === next),
+    resumed.reported.some(({ data }) => data['conflictId'] === next),
   );
   const client = new pg.Client(gateway.nodes.find(({ name }) => name === node)!.url);
   await client.connect();
@@ -195,7 +195,7 @@ test('what a transaction wrote that ends later than a younger one is told all th
   await using listener = await Listener.open();
   await found('f');
   await listener.until(1);
-  const node = gateway.nodes.find(({ name }) => name === listener.told[0]!.data['node'])!;
+  const node = gateway.nodes.find(({ name }) => name === listener.reported[0]!.data['node'])!;
   const [slow, fast] = [new pg.Client(node.url), new pg.Client(node.url)];
   await slow.connect();
   await fast.connect();
@@ -211,7 +211,7 @@ test('what a transaction wrote that ends later than a younger one is told all th
     await new Promise((resolve) => setTimeout(resolve, 700)); // some polls
     await slow.query('commit');
     await listener.until(3);
-    expect(listener.told.slice(1).map(({ data }) => data['happened'])).toEqual(['slow', 'fast']);
+    expect(listener.reported.slice(1).map(({ data }) => data['happened'])).toEqual(['slow', 'fast']);
   } finally {
     await slow.end();
     await fast.end();
@@ -232,29 +232,32 @@ test('streams need the key, known types and an id of ours', async () => {
 test('gRPC streams the same', async () => {
   using client = new GrpcClient(gateway.gateway.grpcPort, key);
   await using listener = await Listener.open();
-  const told: Record<string, unknown>[] = [];
+  const reported: Record<string, unknown>[] = [];
   const call = client.stream('Replication', 'Events', { types: ['conflict'] });
-  call.on('data', (event: Record<string, unknown>) => told.push(event));
+  call.on('data', (event: Record<string, unknown>) => reported.push(event));
   const ended = new Promise((resolve) => call.on('error', resolve));
   await eventually('both are told', async () => {
     await found(`g${counter}`);
-    return told.length > 0 && listener.told.length > 0;
+    return reported.length > 0 && listener.reported.length > 0;
   });
-  expect(told[0]).toMatchObject({
+  expect(reported[0]).toMatchObject({
     id: expect.stringMatching(/^n[123]\.\d+\.\d+\.\d+$/),
     type: 'conflict',
     node: expect.stringMatching(/^n[123]$/),
   });
-  expect(JSON.parse(String(told[0]!['bodyJson']))).toMatchObject({ happened: 'found', collection: 'docs' });
+  expect(JSON.parse(String(reported[0]!['bodyJson']))).toMatchObject({
+    happened: 'found',
+    collection: 'docs',
+  });
   call.cancel();
   expect(await ended).toMatchObject({ code: 1 });
   // Resumes after an event that was received over the other protocol.
-  const again = client.stream('Replication', 'Events', { after: listener.told[0]!.id });
+  const again = client.stream('Replication', 'Events', { after: listener.reported[0]!.id });
   const later = new Promise<Record<string, unknown>>((resolve) => again.once('data', resolve));
   again.on('error', () => undefined); // cancelled below
   await found('last');
   expect(JSON.parse(String((await later)['bodyJson']))).not.toMatchObject({
-    conflictId: listener.told[0]!.data['conflictId'],
+    conflictId: listener.reported[0]!.data['conflictId'],
   });
   again.cancel();
   using stranger = new GrpcClient(gateway.gateway.grpcPort);
@@ -267,7 +270,7 @@ test('a position that is forgotten is refused, and a stream that ends with its g
   const ids = [await found('h'), await found('i')];
   // In the order in which the gateway receives the events, which may differ from the order in which the conflicts were
   // found. Earlier events may still come in between.
-  const ours = () => listener.told.filter(({ data }) => ids.includes(data['conflictId'] as string));
+  const ours = () => listener.reported.filter(({ data }) => ids.includes(data['conflictId'] as string));
   await eventually('both are told', () => ours().length === 2);
   const [first, second] = ours();
   const started = performance.now();
@@ -279,7 +282,7 @@ test('a position that is forgotten is refused, and a stream that ends with its g
   // A gateway that has just started may not reach that node yet. Then it continues with another node, with the events
   // of the last minutes.
   await eventually('the event after it is told', () =>
-    resumed.told.some(({ data }) => data['conflictId'] === second!.data['conflictId']),
+    resumed.reported.some(({ data }) => data['conflictId'] === second!.data['conflictId']),
   );
   for (const node of gateway.nodes) {
     const client = new pg.Client(node.url);
@@ -292,8 +295,8 @@ test('a position that is forgotten is refused, and a stream that ends with its g
   });
   expect(refused).toMatchObject({ status: 410, body: { code: 'position_expired' } });
   // The last received event is the last one that exists, so nothing was missed after it.
-  await using last = await Listener.open(resumed.told.at(-1)!.id);
+  await using last = await Listener.open(resumed.reported.at(-1)!.id);
   const next = await found('j');
   await last.until(1);
-  expect(last.told[0]!.data['conflictId']).toBe(next);
+  expect(last.reported[0]!.data['conflictId']).toBe(next);
 });

@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { pruneConflicts } from '#core/data/conflicts/prune.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { REPLICATION, type Replication } from '../../apps/replicator/src/tokens.ts';
@@ -36,7 +36,7 @@ const kept = async (cluster: TestCluster, place: number): Promise<Record<string,
 const hour = 3_600_000;
 
 test('records that are closed go after their time, the oldest go beyond the number, open ones never', async () => {
-  await using cluster = await foundTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
   await addRecords(
     cluster,
     0,
@@ -56,7 +56,7 @@ test('records that are closed go after their time, the oldest go beyond the numb
 });
 
 test('many records go in steps, all of them', async () => {
-  await using cluster = await foundTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
   await addRecords(
     cluster,
     0,
@@ -68,7 +68,7 @@ test('many records go in steps, all of them', async () => {
 });
 
 test('the replicator forgets them on every node and counts the open ones by collection', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'quiet'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'quiet'] });
   for (const place of [0, 1]) await addRecords(cluster, place, [hour, 3 * hour]);
   const settings = settingsFor(cluster.servers, cluster.cluster, {
     PGQUORUM_CONFLICTS_KEPT_MS: String(2 * hour),

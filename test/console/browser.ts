@@ -3,9 +3,9 @@
  *
  *     describeInBrowser('the jobs', (open) => {
  *       test('…', async () => {
- *         const { page, checkLook } = await open(`${url}/#/jobs`);
+ *         const { page, checkAppearance } = await open(`${url}/#/jobs`);
  *         await page.getByRole('table', { name: 'Jobs' }).waitFor();
- *         await checkLook('jobs');
+ *         await checkAppearance('jobs');
  *       });
  *     });
  *
@@ -43,7 +43,7 @@ export interface Visit {
   /** Allows errors whose text matches. Chromium reports each failed request, as `… status of 409 (Conflict) <url>`. */
   readonly allowErrors: (pattern: RegExp) => void;
   /** Runs axe-core in light, dark and at a phone's width, where the page must not scroll sideways. */
-  readonly checkLook: (name: string) => Promise<void>;
+  readonly checkAppearance: (name: string) => Promise<void>;
 }
 
 /** With `apiKey`, the tab is signed in. Each visit has a storage of its own, and ends with its test. */
@@ -78,7 +78,7 @@ export function describeInBrowser(name: string, define: (open: Open) => void): v
         page,
         requests,
         allowErrors: (pattern) => void allowed.push(pattern),
-        checkLook: (look) => checkLook(page, look),
+        checkAppearance: (look) => checkAppearance(page, look),
       };
     });
   });
@@ -130,7 +130,7 @@ const looks = [
   { look: 'light', colorScheme: 'light', size: desktop, axe: {} },
 ] as const;
 
-async function checkLook(page: Playwright.Page, name: string): Promise<void> {
+async function checkAppearance(page: Playwright.Page, name: string): Promise<void> {
   if (await page.evaluate(`typeof axe === 'undefined'`)) await page.evaluate(`${axeSource()};0`);
   const findings: string[] = [];
   for (const { look, colorScheme, size, axe } of looks) {

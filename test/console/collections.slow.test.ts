@@ -84,14 +84,14 @@ describeInBrowser('the collections', (open) => {
   });
 
   test('a collection is created, changed and dropped, and the list needs one request', async () => {
-    const { page, requests, allowErrors, checkLook } = await visit('');
+    const { page, requests, allowErrors, checkAppearance } = await visit('');
     await rowsOf(page, 'Collections')
       .filter({ hasText: /papers\s*61.*kB.*vector\(32\).*HNSW.*Text/ })
       .waitFor();
     expect(new Set(requests.filter((one) => one.includes('collection')))).toEqual(
       new Set(['GET /v1/collection-sizes']),
     );
-    await checkLook('collections');
+    await checkAppearance('collections');
     await press(page, 'New collection');
     await labelled(page, 'Name').fill('hashes');
     await labelled(page, 'Dimensions').fill('4');
@@ -123,7 +123,7 @@ describeInBrowser('the collections', (open) => {
       metadataIndex: true,
       rangeFields: ['price', 'year'],
     });
-    await checkLook('collection-details');
+    await checkAppearance('collection-details');
     allowErrors(goneShards);
     await press(page, 'Drop');
     await page.getByLabel('Type hashes to confirm').fill('hashes');
@@ -183,7 +183,7 @@ describeInBrowser('the collections', (open) => {
 
   test('an edit keeps long integers, and does not overwrite a concurrent change', async () => {
     await client.collections.put('notes', { dimension: 3, vectorType: 'sparsevec', shards: 2 });
-    const { page, allowErrors, checkLook } = await visit('/notes');
+    const { page, allowErrors, checkAppearance } = await visit('/notes');
     // A page that is served without TLS lacks it.
     await page.evaluate('delete Crypto.prototype.randomUUID');
     await press(page, 'Add row');
@@ -203,7 +203,7 @@ describeInBrowser('the collections', (open) => {
     expect(await textsOf(stored)).toEqual([
       '{2:2}/3 {"ids": [9007199254740993], "old": 1, "kept": null, "theirs": true}',
     ]);
-    await checkLook('collection-edit');
+    await checkAppearance('collection-edit');
     await press(page, 'Apply my changes');
     await page.getByText('Saved the row.').waitFor();
     expect(await textsOf(stored)).toEqual([
@@ -217,9 +217,11 @@ describeInBrowser('the collections', (open) => {
   test('rows are patched and deleted by filter, and all of them only after typing the name', async () => {
     await client.collections.put('drafts', { dimension: 32, vectorType: 'halfvec', shards: 2 });
     await client.vectors.upsert('drafts', papers);
-    const { page, checkLook } = await visit(`/drafts?filter=${encodeURIComponent('{"topic":"Storage"}')}`);
+    const { page, checkAppearance } = await visit(
+      `/drafts?filter=${encodeURIComponent('{"topic":"Storage"}')}`,
+    );
     await page.getByText('15 rows', { exact: true }).waitFor();
-    await checkLook('collection-rows');
+    await checkAppearance('collection-rows');
     await press(page, 'Patch');
     await page.getByRole('textbox', { name: 'Patch' }).fill('{"old": true}');
     await press(page, 'Patch rows');
@@ -252,14 +254,14 @@ describeInBrowser('the collections', (open) => {
   });
 
   test('a search like a row, by vector or by text has a picture for the mouse and the keyboard', async () => {
-    const { page, checkLook } = await visit('/papers', keys.reader);
+    const { page, checkAppearance } = await visit('/papers', keys.reader);
     await page.getByRole('link', { name: 'Find rows like p02' }).click();
     const picture = page.getByRole('listbox', { name: 'Neighbours' });
     await picture.getByRole('option').nth(49).waitFor();
     expect(await page.getByRole('list', { name: 'Legend' }).textContent()).toContain('Consensus');
     await picture.press('ArrowRight');
     await page.getByRole('tooltip').getByText('1. p02').waitFor();
-    await checkLook('collection-search');
+    await checkAppearance('collection-search');
     await picture.press('Home');
     await picture.press('Enter');
     await press(page.getByRole('dialog', { name: 'p02' }), 'Close');
@@ -291,7 +293,7 @@ describeInBrowser('the collections', (open) => {
   });
 
   test('files are previewed and imported, and the readers are loaded only then', async () => {
-    const { page, requests, checkLook } = await visit('');
+    const { page, requests, checkAppearance } = await visit('');
     await rowsOf(page, 'Collections').first().waitFor();
     const scripts = (): number => new Set(requests.filter((one) => one.endsWith('.js'))).size;
     const atFirst = scripts();
@@ -300,7 +302,7 @@ describeInBrowser('the collections', (open) => {
       .filter({ hasText: /9223372036854775807.*18446744073709551615/ })
       .waitFor();
     expect(scripts()).toBeGreaterThan(atFirst);
-    await checkLook('collection-import');
+    await checkAppearance('collection-import');
     await press(page, 'Create and import');
     await page.getByText('Imported 2 rows from My Types.parquet').waitFor();
     expect(await textsOf(`select metadata ->> 'large' from my_types where embedding is not null`)).toEqual([
@@ -315,7 +317,7 @@ describeInBrowser('the collections', (open) => {
     await press(page.getByRole('dialog'), 'Import');
     await page.getByText('Imported 1 row from more.csv').waitFor();
     await page.getByText('more.csv, row 2: embedding: has 2 dimensions').waitFor();
-    await checkLook('collection-imported');
+    await checkAppearance('collection-imported');
 
     await press(page, 'Import');
     await page.getByLabel('Choose files').setInputFiles([sample('ids.npy'), sample('big-f2.npy')]);
@@ -342,7 +344,7 @@ describeInBrowser('the collections', (open) => {
          insert into parts values ('acme', 1, 'a', '[1,1]', '{"from": ${node}}'),
            ('acme', ${node + 2}, 'b${node}', null, '{}')`,
       );
-    const { page, allowErrors, checkLook } = await visit('');
+    const { page, allowErrors, checkAppearance } = await visit('');
     await press(page, 'Attach a table');
     await labelled(page, 'Table').fill('parts');
     allowErrors(/status of 4\d\d.*attach$/);
@@ -359,7 +361,7 @@ describeInBrowser('the collections', (open) => {
     expect(await page.getByRole('button', { name: 'Attach', exact: true }).isDisabled()).toBe(true);
     await page.getByText('Columns and exceptions').click();
     await labelled(page, 'Which rows stay').selectOption('all');
-    await checkLook('collection-attach');
+    await checkAppearance('collection-attach');
     await press(page, 'Attach');
     await page
       .getByRole('status')
@@ -412,7 +414,7 @@ describeInBrowser('the collections', (open) => {
       'create table wallet (id int primary key, balance int not null, city text, zip text)',
     );
     await client.jobs.wait(await client.collections.attach('wallet', { table: 'public.wallet' }));
-    const { page, allowErrors, checkLook } = await visit('/wallet');
+    const { page, allowErrors, checkAppearance } = await visit('/wallet');
     await page.getByRole('tab', { name: 'Details' }).click();
     await press(page, 'Change');
     await labelled(page, 'Counters').fill('city');
@@ -422,7 +424,7 @@ describeInBrowser('the collections', (open) => {
     await labelled(page, 'Counters').fill('balance');
     await labelled(page, 'Concurrent updates').selectOption('columns');
     await labelled(page, 'Columns that change as one').fill('city, zip');
-    await checkLook('collection-merging');
+    await checkAppearance('collection-merging');
     await press(page, 'Save');
     await page.getByText('Changed wallet.').waitFor();
     await page.getByText('city, zip', { exact: true }).waitFor();

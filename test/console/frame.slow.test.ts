@@ -9,7 +9,7 @@ import { SignJWT } from 'jose';
 import type { Locator, Page } from 'playwright-core';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { testRunFolder } from '#testing/test-run.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator, type Loops } from '../../apps/replicator/src/embedded.ts';
@@ -78,7 +78,7 @@ const everywhere = (statement: string, rows: unknown[]) =>
 
 describeInBrowser('the console', (open) => {
   beforeAll(async () => {
-    cluster = await foundTestCluster({ count: 2, collections: ['docs', 'notes'] });
+    cluster = await initTestCluster({ count: 2, collections: ['docs', 'notes'] });
     await writeConflicts();
     [replicator, gateway, keyed] = await Promise.all([
       startReplicator(
@@ -170,14 +170,14 @@ describeInBrowser('the console', (open) => {
       const first = await start({ PGQUORUM_API_KEYS: keysOf(['admin', 'reader']) });
       let running: TestGateway | undefined = first;
       stack.defer(() => running?.[Symbol.asyncDispose]());
-      const { page, checkLook, allowErrors } = await open(`${urlOf(first)}/#/conflicts`);
+      const { page, checkAppearance, allowErrors } = await open(`${urlOf(first)}/#/conflicts`);
       const signIn = async (key: string) => {
         await page.getByLabel('API key or token').fill(key);
         await page.keyboard.press('Enter');
       };
       await signIn('wrong');
       await page.getByText('does not accept this key').waitFor();
-      await checkLook('sign-in');
+      await checkAppearance('sign-in');
       await signIn(keyOf('admin'));
       await page.getByRole('table').waitFor();
       await page.reload();
@@ -191,7 +191,7 @@ describeInBrowser('the console', (open) => {
       await page.getByRole('alert').getByText('The gateway does not answer.').waitFor();
       await page.getByText('Not up to date').waitFor();
       expect(await page.getByRole('row').count()).toBe(26);
-      await checkLook('no-answer');
+      await checkAppearance('no-answer');
       running = await start({ PGQUORUM_API_KEYS: keysOf(['reader']), PGQUORUM_HTTP_PORT: port });
       await page.getByText('no longer accepts your key').waitFor();
       await signIn(keyOf('reader'));
@@ -309,10 +309,10 @@ describeInBrowser('the console', (open) => {
         .allTextContents();
 
     test('the list has pages and filters', async () => {
-      const { page, checkLook } = await open(`${urlOf(gateway)}/#/conflicts`);
+      const { page, checkAppearance } = await open(`${urlOf(gateway)}/#/conflicts`);
       await page.getByText('33 conflicts').waitFor();
       await page.getByRole('table').waitFor();
-      await checkLook('conflicts');
+      await checkAppearance('conflicts');
       await button(page, 'Next').click();
       await eventually('the second page is shown', async () => (await page.getByRole('row').count()) === 9);
       await page.getByLabel('Collection').selectOption('docs');
@@ -326,7 +326,7 @@ describeInBrowser('the console', (open) => {
     });
 
     test('the differences are marked, and the keyboard restores the loser', async () => {
-      const { page, checkLook } = await openConflict('restored');
+      const { page, checkAppearance } = await openConflict('restored');
       expect(await page.getByRole('rowheader', { name: 'differs' }).allTextContents()).toEqual([
         'embedding differscosine distance 0.293',
         'metadata.author.city differs',
@@ -337,7 +337,7 @@ describeInBrowser('the console', (open) => {
       expect(await line(page, 'metadata.draft')).toEqual(['true', 'not set']);
       await page.getByRole('columnheader', { name: /^Loser.*Written on n1 at 20/ }).waitFor();
       await page.getByRole('columnheader', { name: /^Winner.*Written on n2 at 20/ }).waitFor();
-      await checkLook('conflict');
+      await checkAppearance('conflict');
       for (const key of ['Tab', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
       await hasFocus(button(page, 'Cancel'));
       await page.keyboard.press('Escape');
@@ -360,13 +360,13 @@ describeInBrowser('the console', (open) => {
     });
 
     test('edited metadata is written with all digits of its numbers', async () => {
-      const { page, checkLook } = await openConflict('edited');
+      const { page, checkAppearance } = await openConflict('edited');
       await button(page, 'Edit and resolve').click();
       const field = page.getByRole('textbox', { name: 'Metadata' });
       await field.fill('{');
       await page.getByText('Enter a JSON object.').waitFor();
       await button(page, 'Start from the loser').click();
-      await checkLook('conflict-editor');
+      await checkAppearance('conflict-editor');
       await field.fill((await field.inputValue()).replace('lazy', 'both kinds of'));
       await button(page, 'Resolve').click();
       await everywhere(
@@ -432,12 +432,12 @@ describeInBrowser('the console', (open) => {
     });
 
     test('all that match are counted, and then restored by a job', async () => {
-      const { page, checkLook } = await open(`${urlOf(gateway)}/#/conflicts?origin=n1`);
+      const { page, checkAppearance } = await open(`${urlOf(gateway)}/#/conflicts?origin=n1`);
       await button(page, 'Restore all').click();
       await page.getByRole('dialog').getByText('The filters match').waitFor();
       const collection = page.getByRole('dialog').getByLabel('Collection');
       if (await collection.isVisible()) await collection.selectOption('notes');
-      await checkLook('conflicts-restore-all');
+      await checkAppearance('conflicts-restore-all');
       await button(page, 'Restore 27 conflicts').click();
       await page.getByText('27 of 27 conflicts').waitFor();
       await everywhere('select distinct metadata from notes', [{ metadata: { by: 0 } }]);

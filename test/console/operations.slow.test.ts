@@ -119,11 +119,11 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('an empty cluster offers sample data, in which similar texts are near each other', async () => {
-    const { page, checkLook } = await visit('overview');
+    const { page, checkAppearance } = await visit('overview');
     const welcome = page.getByRole('region', { name: 'Welcome to pgquorum' });
     await welcome.getByText('No model made their embeddings').waitFor();
     await welcome.getByRole('button', { name: 'Take the tour' }).waitFor();
-    await checkLook('first-visit');
+    await checkAppearance('first-visit');
     await press(welcome, 'Load sample data');
     await welcome.getByRole('link', { name: 'Open the sample' }).waitFor();
     await settled();
@@ -141,7 +141,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('the tour stops a node while writes go on, lets it catch up, and has a loser restored', async () => {
-    const { page, checkLook } = await visit('overview');
+    const { page, checkAppearance } = await visit('overview');
     const tour = page.getByRole('complementary', { name: 'Tour' });
     const counted = async (name: string): Promise<number> =>
       Number(await tour.getByText(name, { exact: true }).locator('+ dd').innerText());
@@ -153,7 +153,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     const problems = page.getByRole('region', { name: 'Problems' });
     await problems.getByRole('button', { name: 'Start n3' }).waitFor();
     expect(await problems.innerText()).toContain('pgquorum nodes start n3');
-    await checkLook('tour-outage');
+    await checkAppearance('tour-outage');
 
     await press(tour, 'Next');
     await page.reload();
@@ -176,7 +176,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     const everywhere = (title: string) =>
       eventually(title, async () => (await titles()).every((one) => one === title));
     await everywhere('Flour for a first sourdough');
-    await checkLook('tour-conflict');
+    await checkAppearance('tour-conflict');
     await press(page.getByRole('main'), 'Restore loser');
     await press(page.getByRole('dialog'), /^Restore/);
     await press(tour, 'Finish the tour');
@@ -220,19 +220,19 @@ describeInBrowser('the console of pgquorum up', (open) => {
     process.kill((JSON.parse(audited) as { pid: number }).pid, 'SIGKILL');
     await eventually('the supervisor notices', () => up.log().includes('gateway ended unexpectedly'));
     await eventually('the gateway is back', states);
-    const { page, checkLook } = await visit('jobs');
+    const { page, checkAppearance } = await visit('jobs');
     const reminder = page.getByRole('complementary', { name: 'Stopped nodes' });
     await reminder.getByText(`Node ${name} was stopped`).waitFor();
-    await checkLook('stopped-node');
+    await checkAppearance('stopped-node');
     await press(reminder, `Start ${name}`);
     await reminder.waitFor({ state: 'detached' });
     await settled();
   });
 
   test('the leader is transferred, voters resume, and the databases are checked', async () => {
-    const { page, checkLook } = await visit('nodes');
+    const { page, checkAppearance } = await visit('nodes');
     await row(page, 'Nodes', 'Leader').waitFor();
-    await checkLook('nodes');
+    await checkAppearance('nodes');
     await press(page, 'Transfer leadership');
     await page.getByText(/^n\d leads now\.$/).waitFor();
     await settled();
@@ -246,7 +246,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await page.getByText('No voter was waiting.').waitFor();
     await press(page, 'Check databases');
     await dialog(page, 'Check the databases').getByText('3 databases').waitFor();
-    await checkLook('preflight');
+    await checkAppearance('preflight');
   });
 
   test('a throttled sync shows its time left among the jobs, and is cancelled', async () => {
@@ -258,20 +258,20 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await eventually('n2 has them', () =>
       valueOn('n2', `select true from tour_writes where id = 'bulk5000'`),
     );
-    const { page, checkLook } = await visit('nodes');
+    const { page, checkAppearance } = await visit('nodes');
     await press(page, 'Change limits');
     await page.getByLabel('Each edge, in MB/s').fill('0.002');
     await press(page, 'Save');
     try {
       await page.getByText('2.0 kB/s').waitFor();
       await press(page, 'Manage n2');
-      await checkLook('manage-node');
+      await checkAppearance('manage-node');
       await press(page, 'Sync');
       await press(dialog(page, 'Sync a node'), 'Close');
       await page.getByRole('link', { name: 'Jobs' }).click();
       const job = row(page, 'Jobs', 'Sync a node');
       await job.getByText(/ left$/).waitFor();
-      await checkLook('jobs');
+      await checkAppearance('jobs');
       await press(job, 'Cancel job');
       await confirm(page, /^Cancel the job/, 'Cancel the job');
       await job.getByText(/^Cancelled after/).waitFor();
@@ -293,12 +293,12 @@ describeInBrowser('the console of pgquorum up', (open) => {
       await sql('n2', `insert into names values ('two', '[2,2]', '{"name": "ann"}')`);
       await first.query('commit');
     });
-    const { page, checkLook } = await visit('clashes');
+    const { page, checkAppearance } = await visit('clashes');
     await press(row(page, 'Clashes', 'one and two'), /^Decide/);
     await dialog(page, /^Clash/)
       .getByText('"[2,2]"')
       .waitFor();
-    await checkLook('clash');
+    await checkAppearance('clash');
     await page.getByLabel('The row that stays', { exact: true }).selectOption('two');
     await press(page, 'Delete the other row');
     await page.getByText('No clashes').waitFor();
@@ -316,16 +316,16 @@ describeInBrowser('the console of pgquorum up', (open) => {
     );
     for (const id of ['replayed', 'discarded'])
       await sql('n1', `insert into parts values ('${id}', '[1,1]')`);
-    const { page, checkLook } = await visit('dead-letters');
+    const { page, checkAppearance } = await visit('dead-letters');
     await row(page, 'Dead letters', 'discarded').getByText('not on <b>this</b> node').waitFor();
-    await checkLook('dead-letters');
+    await checkAppearance('dead-letters');
     await sql('n2', 'drop trigger refuse on parts');
     await press(row(page, 'Dead letters', 'replayed'), /^Show/);
     await dialog(page, /^Dead letter/)
       .getByText('"replayed"')
       .first()
       .waitFor();
-    await checkLook('dead-letter');
+    await checkAppearance('dead-letter');
     await press(page, 'Replay');
     await page.getByText('The change is applied.').waitFor();
     await press(row(page, 'Dead letters', 'discarded'), /^Show/);
@@ -347,7 +347,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await page.getByLabel('Also compare the values of rows').check();
     await press(page, 'Start verification');
     await row(page, 'Differences', 'replayed').getByText('Same version, different values').waitFor();
-    await checkLook('verification');
+    await checkAppearance('verification');
     await page.getByLabel('Repair').selectOption('prefer:n1');
     await press(page, 'Start verification');
     await confirm(page, /^Overwrite/, 'Overwrite', 'n1');
@@ -373,7 +373,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     const replicas = async (): Promise<string[]> =>
       (await client.cluster.shards('spread')).map((one) => one.replicas[0]!);
     const [, crowded] = await replicas();
-    const { page, checkLook } = await visit('rebalancing');
+    const { page, checkAppearance } = await visit('rebalancing');
     await row(page, 'Hot shards', 'spread / 0').waitFor();
     await page.getByRole('radio', { name: 'Off' }).click();
     await page.getByText('Shards move only when you ask for it.').waitFor();
@@ -385,7 +385,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
 
     await press(page, 'Make a plan');
     await row(page, 'Steps', `Move ${crowded}`).first().waitFor();
-    await checkLook('rebalancing');
+    await checkAppearance('rebalancing');
     expect((await client.jobs.list({ kind: 'rebalance' })).items).toEqual([]);
     await press(page, 'Run the plan');
     await confirm(page, 'Run the rebalance?', 'Rebalance');
@@ -395,7 +395,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('a backup is made and verified, and restored under another name after a dry run', async () => {
-    const { page, checkLook } = await visit('backups');
+    const { page, checkAppearance } = await visit('backups');
     await page.getByText('No backups yet').waitFor();
     await press(page, 'Back up now');
     await page.getByLabel('Collection').selectOption('sample');
@@ -416,7 +416,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await page.getByLabel('Under another name').fill('other');
     await page.getByRole('button', { name: 'Dry run' }).waitFor();
     await page.getByLabel('Under another name').fill('copy');
-    await checkLook('restore');
+    await checkAppearance('restore');
     await press(page, 'Restore');
     await confirm(page, /^Restore to \d/, 'Restore now');
     await finish(page, 'Restore');
@@ -424,7 +424,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('a schedule begins the archive, with which deleted rows are restored to a moment', async () => {
-    const { page, checkLook } = await visit('backups');
+    const { page, checkAppearance } = await visit('backups');
     await press(page, 'Set a schedule');
     await page.getByLabel('Hours between backups').fill('6');
     await page.getByLabel('Each backup').selectOption('off');
@@ -445,7 +445,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await archivedPast(Date.now());
     await page.reload();
     await page.getByText('Restores up to').waitFor();
-    await checkLook('backups');
+    await checkAppearance('backups');
 
     await press(page, 'Restore to a moment');
     await page.getByLabel('Moment', { exact: true }).fill(moment.toISOString());
@@ -465,9 +465,9 @@ describeInBrowser('the console of pgquorum up', (open) => {
       holder: 'worker-7',
       ttlMs: 60_000,
     });
-    const { page, checkLook } = await visit('leases');
+    const { page, checkAppearance } = await visit('leases');
     await row(page, 'Leases', 'reports/nightly').getByText('worker-7').waitFor();
-    await checkLook('leases');
+    await checkAppearance('leases');
     await press(page, 'Release reports/nightly');
     await confirm(page, /^Release/, 'Release the lease');
     await page.getByText('No such lease is held').waitFor();
@@ -476,17 +476,17 @@ describeInBrowser('the console of pgquorum up', (open) => {
 
   test('the overview leads to a transaction in doubt, which is resolved in its list', async () => {
     const id = '01936f4e-8d0a-7a53-9a0c-5f0d2f6f6a11';
-    const { page, checkLook } = await visit('overview');
+    const { page, checkAppearance } = await visit('overview');
     await sql('n2', refuseRedoSql(id));
     try {
       for (const { name } of started.nodes)
         await sql(name, lostPartSql(id, { node: 'n2', collection: 'sample' }));
       await page.getByText(/cannot be settled on node n2/).waitFor();
       await page.getByRole('button', { name: 'Resolve the transaction' }).waitFor();
-      await checkLook('overview-in-doubt');
+      await checkAppearance('overview-in-doubt');
       await page.getByRole('link', { name: 'Show the transactions' }).click();
       await row(page, 'Transactions in doubt', id).getByText('refuses_redo').waitFor();
-      await checkLook('transactions');
+      await checkAppearance('transactions');
       await press(page, `Resolve ${id}`);
       await dialog(page, /^Resolve/).waitFor();
     } finally {
@@ -498,7 +498,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('events arrive live, are filtered and paused, and only the last ones are kept', async () => {
-    const { page, checkLook } = await visit('events');
+    const { page, checkAppearance } = await visit('events');
     const rows = page.getByRole('table', { name: 'Events' }).locator('tbody tr');
     // The stream has only what happens after it was opened.
     await eventually(
@@ -514,7 +514,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
       },
       { everyMs: 500 },
     );
-    await checkLook('events');
+    await checkAppearance('events');
     await press(page, 'Pause');
     for (const { name } of started.nodes)
       await sql(
@@ -550,7 +550,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
   test('a database is added once it is ready, changes its role, and is removed, and so is a witness', async () => {
     await using fresh = await startServers({ count: 2, fsync: true, originPrivileges: true });
     const url = new URL(fresh.nodes[0]!.url);
-    const { page, checkLook } = await visit('nodes');
+    const { page, checkAppearance } = await visit('nodes');
     await press(page, 'Add node');
     await page.getByLabel('Name').fill('n4');
     await page.getByLabel('Zone').fill('sydney');
@@ -562,7 +562,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
       .waitFor();
     expect(await page.getByLabel('Postgres URL').getAttribute('type')).toBe('password');
     expect(await page.locator('body').innerText()).not.toContain('a-wrong-password');
-    await checkLook('add-node');
+    await checkAppearance('add-node');
     await page.getByLabel('Postgres URL').fill(url.href);
     await page.getByLabel('Role').selectOption('learner');
     await press(page, 'Check and add');
@@ -589,7 +589,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await page.getByLabel('Name 1').fill('n5');
     // A removed node keeps its tables, so its database cannot join again.
     await page.getByLabel('Postgres URL 1').fill(fresh.nodes[1]!.url);
-    await checkLook('resize');
+    await checkAppearance('resize');
     await resize.getByRole('button', { name: 'Resize' }).click();
     await finish(page, 'Add or remove nodes');
     await row(page, 'Nodes', 'n5').waitFor();
@@ -637,11 +637,11 @@ describeInBrowser('the console of pgquorum up', (open) => {
 
   test('a node that is stopped on its page is removed as lost', async () => {
     await settled();
-    const { page, checkLook } = await visit('nodes');
+    const { page, checkAppearance } = await visit('nodes');
     await press(page, 'Stop n3');
     await confirm(page, 'Stop n3?', 'Stop the node');
     await row(page, 'Nodes', 'n3').getByText('Stopped').waitFor();
-    await checkLook('nodes-broken');
+    await checkAppearance('nodes-broken');
     await press(page, 'Manage n3');
     await press(page, 'Remove as lost');
     await confirm(page, 'Remove n3 as lost?', 'Remove as lost', 'n3');

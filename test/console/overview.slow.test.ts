@@ -130,7 +130,7 @@ describeInBrowser('the overview', (open) => {
 
   // The gateway's answer is multiplied, because 24 servers would starve the machine.
   test.each([8, 0])('24 nodes in %i replica sets are readable', async (count) => {
-    const { page, checkLook } = await open(urlOf(gateway));
+    const { page, checkAppearance } = await open(urlOf(gateway));
     const real = (await gateway.send('GET', '/v1/overview')).body as Overview;
     const nodes = Array.from({ length: 24 }, (_, at) => ({ ...real.nodes[at % 3]!, name: `n${at + 1}` }));
     const names = nodes.map(({ name }) => name);
@@ -154,11 +154,11 @@ describeInBrowser('the overview', (open) => {
       boxes.some((b) => a !== b && Math.abs(a!.x - b!.x) < a!.width && Math.abs(a!.y - b!.y) < a!.height),
     );
     expect([boxes.length, overlaps]).toEqual([24, []]);
-    await checkLook(`overview-24-nodes-${count}-sets`);
+    await checkAppearance(`overview-24-nodes-${count}-sets`);
   });
 
   test('an outage is shown as it happens, and so is its end', async () => {
-    const { page, checkLook } = await open(urlOf(gateway));
+    const { page, checkAppearance } = await open(urlOf(gateway));
     await isWell(page);
     await servers.nodes.at(-1)!.stop();
     try {
@@ -168,7 +168,7 @@ describeInBrowser('the overview', (open) => {
         .getByText(`pgquorum nodes remove ${last} --lost`, { exact: true })
         .last()
         .waitFor();
-      await checkLook('overview-outage');
+      await checkAppearance('overview-outage');
     } finally {
       await servers.nodes.at(-1)!.start();
     }
@@ -235,11 +235,11 @@ describeInBrowser('the overview', (open) => {
     await expectStatements('/v1/cluster/traffic?rangeMs=86400000', size.nodes);
     await expectStatements('/v1/collection-sizes', 3);
 
-    const { page, requests, checkLook } = await open(urlOf(gateway));
+    const { page, requests, checkAppearance } = await open(urlOf(gateway));
     const sinceLoad = () => page.evaluate<number>('performance.now()');
     await page.getByRole('img', { name: /^Lag of each node/ }).waitFor();
     report('the overview in the browser', await sinceLoad());
-    await checkLook('overview');
+    await checkAppearance('overview');
     const beganMs = await sinceLoad();
     await page.getByRole('navigation').getByRole('link', { name: 'Collections' }).click();
     await page.getByRole('link', { name: 'c2', exact: true }).waitFor();

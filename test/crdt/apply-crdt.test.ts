@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading } from '#testing/slot-reading.pg.ts';
 
 const conflicts: ConflictRules = {
@@ -13,7 +13,7 @@ const conflicts: ConflictRules = {
 };
 
 async function openCluster(count: number): Promise<TestCluster> {
-  const cluster = await foundTestCluster({ count });
+  const cluster = await initTestCluster({ count });
   await cluster.create('docs', { conflicts });
   return cluster;
 }
@@ -115,7 +115,8 @@ test('operations on a row that another node deleted leave a record, and count ag
   await cluster.stopEdges();
   await cluster.query(0, `select pgquorum.counter_add('docs', 'a', 'views', 10)`);
   await cluster.query(1, `delete from docs where id = 'a'`);
-  // The row is deleted and inserted again. The operation belongs to the old life of the row, so it does not count.
+  // The row is deleted and inserted again. The operation belongs to the old incarnation of the row, so it does not
+  // count.
   await cluster.query(0, `select pgquorum.counter_add('docs', 'b', 'views', 10)`);
   await cluster.query(2, `delete from docs where id = 'b'`);
   await cluster.query(2, `insert into docs values ('b', '[3,2,1]')`);

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { installStatements } from '#core/collections/install.ts';
-import { foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { valueOf, valuesOf } from '#core/model/crdt/values.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
@@ -32,7 +32,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
   let tables = 0;
 
   beforeAll(async () => {
-    cluster = await foundTestCluster({ count: 1, major });
+    cluster = await initTestCluster({ count: 1, major });
   });
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -150,7 +150,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     expect(Number(second.counter)).toBeGreaterThan(Number(first.counter));
   });
 
-  test('a request is carried out once, and answers the same when it is repeated', async () => {
+  test('a request is executed once, and answers the same when it is repeated', async () => {
     const name = await collection();
     const client = await cluster.client(0);
     const operations = { likes: { increment: 2 } };

@@ -7,7 +7,7 @@ import { expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
 import { installStatements } from '#core/collections/install.ts';
 import { CounterCompactor } from '#core/replication/folding/compactor.pg.ts';
-import { foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
 const conflicts: ConflictRules = { strategy: 'crdt', crdt: { views: 'g-counter', stock: 'pn-counter' } };
@@ -37,7 +37,7 @@ class Compactors implements AsyncDisposable {
 }
 
 async function openCluster(keys: number): Promise<TestCluster> {
-  const cluster = await foundTestCluster({ count: 3 });
+  const cluster = await initTestCluster({ count: 3 });
   await cluster.create('docs', { conflicts });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(0, $1) i`, [
     keys - 1,
@@ -267,7 +267,7 @@ test('a sequence that has gone back gives folds a dot of their own all the same'
 });
 
 test('keys of several columns, of types other than text, are found', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   const key = [
     { name: 'day', type: 'date' },
     { name: 'raw', type: 'bytea' },

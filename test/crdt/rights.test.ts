@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 
 describe.each([18, 16] as const)('on Postgres %i', (major) => {
   let cluster: TestCluster;
@@ -29,7 +29,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
   }
 
   beforeAll(async () => {
-    cluster = await foundTestCluster({ count: 1, major });
+    cluster = await initTestCluster({ count: 1, major });
     role = `crdt_${cluster.cluster}`;
     await cluster.asSuper(0, `create role ${role} login password 'plain'`);
     const url = new URL(cluster.servers[0]!.url);

@@ -15,7 +15,7 @@ import { testDefinition } from '#testing/cluster.pg.ts';
 import { serviceLinks } from '#testing/service-links.ts';
 import { withServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { AppProcess } from '../harness/processes.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
@@ -38,7 +38,7 @@ test('files beside the one file are found', async () => {
     const log = (await kafkaAvailable()).kind === 'available' ? 'kafka' : 'wal';
     const cluster = `built-${process.pid}`;
     const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    await foundCluster({ nodes, cluster, log });
+    await initCluster({ nodes, cluster, log });
     await createCollection({
       nodes,
       name: 'docs',

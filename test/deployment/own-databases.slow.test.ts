@@ -64,7 +64,7 @@ test('up starts in front of them, on free ports, and stops when told to, even wh
     start();
     const ready = await eventually('it is ready', () => {
       up.checkRunning();
-      return /^pgquorum ready: dashboard (\S+)\/ HTTP \1 gRPC (\S+)$/m.exec(said());
+      return /^pgquorum ready: console (\S+)\/ HTTP \1 gRPC (\S+)$/m.exec(said());
     });
     expect(said()).toContain(`port ${http.port} is in use: HTTP listens on port ${new URL(ready[1]!).port}`);
     expect(said()).toContain(`port ${grpc.port} is in use: gRPC listens on port ${ready[2]!.split(':')[1]}`);

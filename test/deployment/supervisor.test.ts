@@ -112,10 +112,10 @@ test('children do not outlive a supervisor that was killed', async () => {
     ['--input-type=module', '-e', script, join(folder, 'children.json')],
     { stdio: ['ignore', 'pipe', 'inherit'] },
   );
-  const told = await new Promise<string>((resolve) =>
+  const reported = await new Promise<string>((resolve) =>
     supervisor.stdout.once('data', (chunk: Buffer) => resolve(chunk.toString())),
   );
-  const running = told.split(' ').map((pid) => identify(Number(pid))!);
+  const running = reported.split(' ').map((pid) => identify(Number(pid))!);
   expect(running.every(isRunning)).toBe(true);
   supervisor.kill('SIGKILL');
   await eventually('both are gone', () => !running.some(isRunning));

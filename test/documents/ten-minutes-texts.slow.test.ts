@@ -31,7 +31,7 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
       await reader.follow('pgquorum up');
       const { http } = readClusterFile(join(reader.folder, '.pgquorum/cluster.json'))!;
 
-      const { page, checkLook } = await open(`${http}/`);
+      const { page, checkAppearance } = await open(`${http}/`);
       await page.getByRole('button', { name: 'Embed the sample' }).click();
       const matches = page.getByRole('table', { name: 'Matches' }).locator('tbody tr');
       await expect(matches.first().innerText()).resolves.toMatch(/Saturn is a giant planet whose rings/);
@@ -46,7 +46,7 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
         .filter({ hasText: answer.text })
         .locator('mark', { hasText: 'directory' })
         .waitFor();
-      await checkLook('passages');
+      await checkAppearance('passages');
       const head = `document.querySelector('.found > .flush > .card-head')`;
       expect(await page.evaluate(`${head}.scrollHeight - ${head}.clientHeight`)).toBe(0);
       const curl = await page
@@ -72,11 +72,11 @@ const cell = (text: string): string => `"${text.replaceAll('"', '""')}"`;
       await page.getByText('Imported 400 rows from more.csv').waitFor();
       await page.getByRole('tab', { name: 'Details' }).click();
       await page.getByRole('table', { name: 'Embedding by node' }).waitFor();
-      await checkLook('embedder');
+      await checkAppearance('embedder');
       await page.getByRole('tab', { name: 'Rows' }).click();
       await page.getByRole('button', { name: 'Count by value' }).click();
       await page.getByRole('table', { name: 'Values' }).getByRole('link').first().waitFor();
-      await checkLook('facets');
+      await checkAppearance('facets');
       await page.getByRole('table', { name: 'Values' }).getByRole('link').first().click();
       await page.waitForURL(/filter=.*module/);
       await page.close();

@@ -68,7 +68,7 @@ function sightedAsWritten(judged: Judged): void {
 }
 
 /**
- * Continuous verification compares all nodes during the test. If it had to repair a difference, replication has lost
+ * Anti-entropy compares all nodes during the test. If it had to repair a difference, replication has lost
  * something.
  */
 async function nothingMended({ cluster, tables, replaced }: Judged): Promise<void> {

@@ -187,7 +187,7 @@ test('without any node nothing is written and it says so, and the gateway stays 
   await eventually('writes work again', async () => (await upsert(gateway, ['b'])).status === 200);
 });
 
-test('a gateway starts without a node that was there when the cluster was founded, and not before', async () => {
+test('a gateway starts without a node that was there when the cluster was initialized, and not before', async () => {
   await using servers = await startServers();
   const settings = settingsFor(servers.nodes, 'degraded');
   const logger = createLogger({ app: 'test', level: 'silent' });

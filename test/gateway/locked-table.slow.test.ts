@@ -6,13 +6,13 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { AppProcess } from '../harness/processes.ts';
 import { startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 
 test('changes of other collections are applied, and those of the locked one when it is free', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'others'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs', 'others'] });
   const user = await cluster.client(1);
   await user.query('begin; lock table docs in access exclusive mode');
   // Hundreds of transactions. If the applier waited for the lock with each of them, it would take minutes.
@@ -35,7 +35,7 @@ test('changes of other collections are applied, and those of the locked one when
 });
 
 test('a replicator that looks at the table can be stopped', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-locked-'));
   const nodes = cluster.nodes.map(({ address }) => address);
   const replicator = new AppProcess(
@@ -78,7 +78,7 @@ describe('a gateway, while a table is locked', () => {
   const impatient = 'timeoutMs=2000';
 
   beforeAll(async () => {
-    cluster = await foundTestCluster({ count: 3 });
+    cluster = await initTestCluster({ count: 3 });
     const env = { PGQUORUM_CONSISTENCY_LEVEL: 'quorum', PGQUORUM_ZONE: cluster.servers[0]!.zone };
     gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env });
     cluster.replicate();

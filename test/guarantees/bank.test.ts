@@ -1,6 +1,6 @@
 /** Transactions arrive whole, and in the order of their origin. The chaos run has these tables under load. */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attach } from '../attach/attaching.ts';
 import * as schema from '../harness/workloads/shop-schema.ts';
@@ -15,7 +15,7 @@ async function write(cluster: TestCluster, ...calls: string[]): Promise<void> {
 }
 
 test('a row lock holds back its whole transaction, and the later ones of the same or linked tables', async () => {
-  await using cluster = await foundTestCluster({ count: 2, originPrivileges: true });
+  await using cluster = await initTestCluster({ count: 2, originPrivileges: true });
   await cluster.everywhere(`${schema.createTables}; ${schema.createFunctions}`);
   for (const table of schema.tables) await attach(cluster, table, { table: `public.${table}` });
   cluster.edge(0, 1);

@@ -2,7 +2,7 @@
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { allOperations } from '#api/catalog.ts';
 import { batchRows } from '#core/data/rows/changer.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
@@ -19,7 +19,7 @@ let gateway: TestGateway;
 beforeAll(async () => {
   servers = stack.use(await startServers());
   const settings = settingsFor(servers.nodes, cluster, env);
-  await foundCluster({ nodes: settings.nodes!, cluster, log: 'wal' });
+  await initCluster({ nodes: settings.nodes!, cluster, log: 'wal' });
   const replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
   stack.defer(() => replicator.close());
   gateway = stack.use(await startGateway({ nodes: servers.nodes, cluster, env }));

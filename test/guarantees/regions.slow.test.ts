@@ -1,6 +1,6 @@
 /** A request is repeated through gateways in three regions, while one of them is cut off and two clocks are slow. */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { settled } from '#core/postgres/settled.ts';
+import { awaitAll } from '#core/postgres/await-all.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -98,7 +98,7 @@ const behind = [20, 10, 0];
     } finally {
       for (const faults of inbound) faults.swallowFrom = null;
     }
-    await parted(around(apart.name), () => settled([firstTryApart(), retryApart()]));
+    await parted(around(apart.name), () => awaitAll([firstTryApart(), retryApart()]));
     await untilAlike();
     expect(await cluster.query(0, `select id from docs where id like '%-apart'`)).toEqual([]);
   });

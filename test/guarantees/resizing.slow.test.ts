@@ -63,7 +63,7 @@ test('no guarantee breaks while nodes join, leave, fail and are restored during 
   // The job is gone if it was stored on the restored node.
   if (unfinished.flat().length === 0) shrunk = await shrink();
   await shrunk();
-  cluster.places = run.founders;
+  cluster.places = run.initialNodes;
   for (const replicator of cluster.replicators.splice(3)) await replicator.stop();
   await run.goesOn();
   await finish(run);

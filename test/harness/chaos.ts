@@ -102,8 +102,8 @@ export const backupAct: Act = { faults: ['changes parked during a backup'] };
  * Each kind of fault once, in an order that the seed chooses. The first node runs the transactions. Backups begin near
  * the end, because most acts would begin a new one, and that takes longer than the act.
  */
-export function actsOf({ cluster, choice, founders }: Run, { withSpare = true } = {}): Act[] {
-  const spare = founders.length;
+export function actsOf({ cluster, choice, initialNodes }: Run, { withSpare = true } = {}): Act[] {
+  const spare = initialNodes.length;
   const acts: Act[] = [
     { faults: ['region cut off'], place: 0 },
     { faults: ['server frozen'] },
@@ -131,7 +131,7 @@ export function actsOf({ cluster, choice, founders }: Run, { withSpare = true } 
   return [...shuffled, backupAct, crash];
 }
 
-export interface Pace {
+export interface Tempo {
   /** Kinds of work that must go on during each act. */
   readonly available: readonly string[];
   /** The least time of an act, and of the pause after it. */
@@ -151,13 +151,13 @@ export const available = [
  * An act lasts until the others have done work without its node. It is over when all kinds of work go on again. So a
  * slow machine takes longer, and does the same.
  */
-export async function play(run: Run, acts: readonly Act[], pace: Pace): Promise<void> {
-  let place = run.choice.of(run.founders);
+export async function play(run: Run, acts: readonly Act[], tempo: Tempo): Promise<void> {
+  let place = run.choice.of(run.initialNodes);
   for (const act of acts) {
     // A node that fails again and again returns later each time. So the nodes take turns.
-    place = act.place ?? (place + 1) % run.founders.length;
-    if (place === pace.spared && act.faults.includes('replicator killed')) place += 1;
-    const [lastsMs, restsMs] = pace.timesMs?.(run.choice) ?? [0, 0];
+    place = act.place ?? (place + 1) % run.initialNodes.length;
+    if (place === tempo.spared && act.faults.includes('replicator killed')) place += 1;
+    const [lastsMs, pauseMs] = tempo.timesMs?.(run.choice) ?? [0, 0];
     run.say(`${run.cluster.nodes[place]!.name}: ${act.faults.join(', ')}`);
     await run.under(
       act.faults.map((name) => faults[name] ?? run.faults[name]!),
@@ -165,12 +165,15 @@ export async function play(run: Run, acts: readonly Act[], pace: Pace): Promise<
       async () => {
         // The only broker is needed for all replication.
         const isStalled = run.cluster.ownBrokers.length === 1 && act.faults[0]!.startsWith('broker');
-        await Promise.all([run.goesOn(isStalled ? ['contended writes'] : pace.available, 2), sleep(lastsMs)]);
+        await Promise.all([
+          run.goesOn(isStalled ? ['contended writes'] : tempo.available, 2),
+          sleep(lastsMs),
+        ]);
         run.say('  the clients have gone on');
       },
     );
     run.say('  the faults have ended');
-    await Promise.all([run.cluster.ready().then(() => run.goesOn()), sleep(restsMs)]);
+    await Promise.all([run.cluster.ready().then(() => run.goesOn()), sleep(pauseMs)]);
   }
 }
 

@@ -20,7 +20,7 @@ import { peersOf } from '#core/cluster/topology/edges.ts';
 import type { Topology } from '#core/cluster/topology/topology.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
@@ -230,7 +230,7 @@ export class Cluster implements AsyncDisposable {
 
   async initialize(): Promise<void> {
     const log = this.brokers.length > 0 ? 'kafka' : 'wal';
-    this.numbered = await foundCluster({ nodes: this.addresses(), cluster: this.name, log });
+    this.numbered = await initCluster({ nodes: this.addresses(), cluster: this.name, log });
   }
 
   regionOf(place: number): string {

@@ -136,7 +136,7 @@ export class Run implements AsyncDisposable {
   readonly options: RunOptions;
   readonly choice = new Choice(seed);
   /** The places of the nodes that stay for the whole run. */
-  readonly founders: readonly number[];
+  readonly initialNodes: readonly number[];
   /** The faults of the workloads. */
   readonly faults: Record<string, Fault> = {};
   /** Gateways that are frozen or cut off. Only loyal clients still use them. */
@@ -156,7 +156,7 @@ export class Run implements AsyncDisposable {
   #clients = 0;
 
   private constructor(cluster: Cluster, options: RunOptions) {
-    [this.cluster, this.options, this.founders] = [cluster, options, cluster.places];
+    [this.cluster, this.options, this.initialNodes] = [cluster, options, cluster.places];
   }
 
   /** Resolves when each kind of work has been done once. */

@@ -74,7 +74,7 @@ afterAll(async () => {
   await servers[Symbol.asyncDispose]();
 });
 
-test('a node that cannot carry out a decision for long is named, with the lock in its way', async () => {
+test('a node that cannot reconcile a decision for long is named, with the lock in its way', async () => {
   const user = new pg.Client({ connectionString: servers.nodes[2]!.url, application_name: 'a long write' });
   user.on('error', () => undefined); // the advice ends it
   await user.connect();

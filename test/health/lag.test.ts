@@ -23,7 +23,7 @@ let gateway: TestGateway;
 let replicator: INestApplicationContext;
 let client: GrpcClient;
 let lines: LogLine[];
-const told: { type: string; body: Record<string, unknown> }[] = [];
+const reported: { type: string; body: Record<string, unknown> }[] = [];
 
 beforeAll(async () => {
   gateway = await freshGateway({ count: 2, env });
@@ -33,7 +33,7 @@ beforeAll(async () => {
     types: ['replica-status', 'lag-exceeded', 'synced'],
   });
   stream.on('data', ({ type, bodyJson }: { type: string; bodyJson: string }) =>
-    told.push({ type, body: JSON.parse(bodyJson) as Record<string, unknown> }),
+    reported.push({ type, body: JSON.parse(bodyJson) as Record<string, unknown> }),
   );
   stream.on('error', () => undefined); // cancelled at the end
   const listening = listeningLogger();
@@ -75,9 +75,9 @@ const replicas = async (): Promise<Replica[]> =>
 const statuses = async (): Promise<string[]> => (await replicas()).map(({ status }) => status);
 const activeAgain = () =>
   eventually('both are active', async () => (await statuses()).every((status) => status === 'active'));
-const toldOf = (type: string, fields: Record<string, unknown>) =>
-  eventually(`${type} ${JSON.stringify(fields)} is told`, () =>
-    told.find(
+const reportedOf = (type: string, fields: Record<string, unknown>) =>
+  eventually(`${type} ${JSON.stringify(fields)} is reported`, () =>
+    reported.find(
       (one) =>
         one.type === type && Object.entries(fields).every(([field, value]) => one.body[field] === value),
     ),
@@ -101,12 +101,12 @@ const ready = async (): Promise<{ gateway: number; replicator: number }> => ({
 
 test('an idle cluster is active, and has no lag', async () => {
   await activeAgain();
-  for (const replica of ['n1', 'n2']) await toldOf('replica-status', { replica, status: 'active' });
+  for (const replica of ['n1', 'n2']) await reportedOf('replica-status', { replica, status: 'active' });
   for (const [from, to] of [
     ['n1', 'n2'],
     ['n2', 'n1'],
   ])
-    await toldOf('synced', { from, to });
+    await reportedOf('synced', { from, to });
   const before = await replicas();
   expect(before.map(({ lagMs }) => lagMs)).toEqual([expect.any(Number), expect.any(Number)]);
   await eventually('both have synced again, with nothing written', async () =>
@@ -132,11 +132,11 @@ test('batches are counted by their way', async () => {
   const ways = async (): Promise<number[]> => {
     const text = await metricsAt(port());
     const labels = { origin: 'n1', target: 'n2' };
-    return ['short', 'long', 'refused'].map(
-      (way) => metricIn(text, 'pgquorum_apply_batches_total', { ...labels, way }) ?? 0,
+    return ['fast', 'slow', 'refused'].map(
+      (path) => metricIn(text, 'pgquorum_apply_batches_total', { ...labels, path }) ?? 0,
     );
   };
-  const waysAfter = async (statement: string): Promise<number[]> => {
+  const pathsAfter = async (statement: string): Promise<number[]> => {
     const before = await ways();
     await gateway.sql(0, statement);
     return eventually('the batch is counted', async () => {
@@ -145,7 +145,7 @@ test('batches are counted by their way', async () => {
     });
   };
   await activeAgain();
-  expect(await waysAfter(`insert into docs (id) values ('way')`)).toEqual([1, 0, 0]);
+  expect(await pathsAfter(`insert into docs (id) values ('path')`)).toEqual([1, 0, 0]);
   // The session learns of the trigger only from the refusal.
   await gateway.sql(
     1,
@@ -153,8 +153,8 @@ test('batches are counted by their way', async () => {
     alter table docs enable always trigger idle`,
   );
   try {
-    expect(await waysAfter(`update docs set metadata = '{"n": 1}' where id = 'way'`)).toEqual([0, 0, 1]);
-    expect(await waysAfter(`delete from docs where id = 'way'`)).toEqual([0, 1, 0]);
+    expect(await pathsAfter(`update docs set metadata = '{"n": 1}' where id = 'path'`)).toEqual([0, 0, 1]);
+    expect(await pathsAfter(`delete from docs where id = 'path'`)).toEqual([0, 1, 0]);
   } finally {
     await gateway.sql(1, 'drop trigger idle on docs');
   }
@@ -195,18 +195,18 @@ test('what an edge applies is counted and timed, and a loop that breaks is count
 
 test('a stuck edge has growing lag, and all stay ready; when it moves again, it has synced', async () => {
   await activeAgain();
-  told.length = 0;
+  reported.length = 0;
   const user = new pg.Client(gateway.nodes[1]!.url);
   await user.connect();
   try {
     // Changes can be applied but not committed, because the progress cannot be written.
     await user.query('begin; lock table pgquorum.progress in exclusive mode');
     await gateway.sql(0, `insert into docs (id) select 'stuck' || i from generate_series(1, 7) i`);
-    const exceeded = await toldOf('lag-exceeded', { from: 'n1', to: 'n2', happened: 'exceeded' });
+    const exceeded = await reportedOf('lag-exceeded', { from: 'n1', to: 'n2', happened: 'exceeded' });
     expect(exceeded.body).toMatchObject({ limitMs: 5000, ms: expect.any(Number), bytes: expect.any(Number) });
     expect(exceeded.body['ms']).toBeGreaterThan(5000);
     await eventually('it is stuck', async () => (await statuses())[1] === 'lagging');
-    await toldOf('replica-status', { replica: 'n2', status: 'lagging', was: 'active' });
+    await reportedOf('replica-status', { replica: 'n2', status: 'lagging', was: 'active' });
     const first = await edge('n2');
     expect(first.changes).toBeGreaterThanOrEqual(7);
     await eventually('it lags by more', async () => (await edge('n2')).ms! > first.ms! + 500);
@@ -239,14 +239,14 @@ test('a stuck edge has growing lag, and all stay ready; when it moves again, it 
     await user.end();
   }
   await activeAgain();
-  await toldOf('lag-exceeded', { from: 'n1', to: 'n2', happened: 'over' });
-  await toldOf('replica-status', { replica: 'n2', status: 'active', was: 'lagging' });
-  await toldOf('synced', { from: 'n1', to: 'n2', was: 'lagging' });
+  await reportedOf('lag-exceeded', { from: 'n1', to: 'n2', happened: 'over' });
+  await reportedOf('replica-status', { replica: 'n2', status: 'active', was: 'lagging' });
+  await reportedOf('synced', { from: 'n1', to: 'n2', was: 'lagging' });
   await eventually('nothing is behind', async () => (await edge('n2')).changes === 0);
   expect(await gateway.sql(1, `select from docs where id like 'stuck%'`)).toHaveLength(7);
   await eventually('nothing waits', async () => (await counted('lane_changes')) === 0);
   // The same event is never repeated, although the lag is checked ten times per second.
-  const lags = told
+  const lags = reported
     .filter(({ type, body }) => type === 'lag-exceeded' && body['to'] === 'n2')
     .map(({ body }) => body['happened']);
   expect(lags.filter((one, at) => one === lags[at - 1])).toEqual([]);
@@ -254,31 +254,31 @@ test('a stuck edge has growing lag, and all stay ready; when it moves again, it 
 
 test('a collection that waits pauses the replica and is counted, and the cluster stays ready', async () => {
   await activeAgain();
-  told.length = 0;
+  reported.length = 0;
   const before = await counted('changes_set_aside_total', 'parked');
   await gateway.sql(0, 'alter table docs add lang text');
   await gateway.sql(0, `insert into docs (id, lang) values ('a', 'en'), ('b', 'de')`);
-  await toldOf('replica-status', { replica: 'n2', status: 'paused', was: 'active' });
+  await reportedOf('replica-status', { replica: 'n2', status: 'paused', was: 'active' });
   await eventually('two changes are missing', async () => (await edge('n2')).changes === 2);
   expect(await edge('n2')).toMatchObject({ state: 'paused', parked: 2 });
   expect(await counted('changes_set_aside_total', 'parked')).toBe(before + 2);
   expect(await ready()).toEqual({ gateway: 200, replicator: 200 });
   await gateway.sql(1, 'alter table docs add lang text');
-  await toldOf('replica-status', { replica: 'n2', status: 'active', was: 'paused' });
+  await reportedOf('replica-status', { replica: 'n2', status: 'active', was: 'paused' });
   expect(await edge('n2')).toMatchObject({ parked: 0 });
 });
 
 test('a node that joins, leaves or has missed changes says so', async () => {
   await activeAgain();
-  told.length = 0;
+  reported.length = 0;
   for (const status of ['joining', 'leaving']) {
     await gateway.sql(1, `update pgquorum.shard_role set role = $1 where shard = 0`, [status]);
-    await toldOf('replica-status', { replica: 'n2', status });
+    await reportedOf('replica-status', { replica: 'n2', status });
   }
   await gateway.sql(1, `update pgquorum.shard_role set role = 'replica'`);
   await activeAgain();
   await gateway.sql(1, `update pgquorum.source set problem = 'position_lost: the slot is gone'`);
-  await toldOf('replica-status', { replica: 'n2', status: 'resync' });
+  await reportedOf('replica-status', { replica: 'n2', status: 'resync' });
   await gateway.sql(1, 'update pgquorum.source set problem = null');
   await activeAgain();
 });

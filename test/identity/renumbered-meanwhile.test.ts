@@ -6,23 +6,23 @@ import { expect, test } from '@jest/globals';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 
 test('a spare number that was taken between two looks stays taken', async () => {
   await using fresh = await freshNodes({ count: 2 });
   const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-  const found = () => foundCluster({ nodes, cluster: fresh.cluster, log: 'wal' });
-  await found();
+  const init = () => initCluster({ nodes, cluster: fresh.cluster, log: 'wal' });
+  await init();
   const client = await connect(fresh.nodes[0]!, { application: 'test' });
   const watching = await connect(fresh.nodes[0]!, { application: 'test' });
   try {
-    // As if the node had not carried out the last decision about nodes.
+    // As if the node had not reconciled the last decision about nodes.
     await client.query('update pgquorum.node set members_index = 0');
     await client.query('begin');
     const taken = await client.query<{ number: number }>(
       'update pgquorum.node set former = number, number = spare, spare = null returning number',
     );
-    const again = found();
+    const again = init();
     await eventually('it waits for the row', async () => {
       const { rows } = await watching.query(
         `select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'

@@ -9,12 +9,12 @@ import { expect, jest, test } from '@jest/globals';
 import pg from 'pg';
 import { WalBudget } from '#core/changelog/wal/wal-budget.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { startServers, withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { rememberSql } from '#core/membership/identity/identity.pg.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
@@ -34,10 +34,7 @@ async function withTwo(
 ): Promise<void> {
   await withServers({ count: 2 }, async (servers) => {
     const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    const [first, second] = (await foundCluster({ nodes, cluster, log: 'wal' })) as [
-      ClusterNode,
-      ClusterNode,
-    ];
+    const [first, second] = (await initCluster({ nodes, cluster, log: 'wal' })) as [ClusterNode, ClusterNode];
     await createCollection({
       nodes,
       name: 'docs',
@@ -132,7 +129,7 @@ test('a standby that followed for long is promoted: what it was sent keeps its n
 });
 
 test('writes of a confirmed node keep their dots, and later writes have others, whatever their snapshot', async () => {
-  await using cluster = await foundTestCluster({ collections: ['docs'] });
+  await using cluster = await initTestCluster({ collections: ['docs'] });
   const node = cluster.nodes[0]!;
   const insert = `insert into docs (id, embedding) values ($1, '[1,2,3]')`;
   const write = (id: string) => cluster.query(0, insert, [id]);
@@ -225,7 +222,7 @@ test('a node that is put back to one copy again and again takes a number that no
 });
 
 test('a token that reaches another node late does not take the place of a newer one', async () => {
-  await using cluster = await foundTestCluster();
+  await using cluster = await initTestCluster();
   const [first, second] = cluster.nodes as [ClusterNode, ClusterNode];
   const remembered = async () =>
     (await cluster.query<{ token: string }>(1, 'select token from pgquorum.remembered'))[0];
@@ -239,7 +236,7 @@ test('a token that reaches another node late does not take the place of a newer 
 });
 
 test('what feeds the topic of a node keeps its slot, and no other one is made', async () => {
-  await using cluster = await foundTestCluster({ log: 'kafka' });
+  await using cluster = await initTestCluster({ log: 'kafka' });
   const slots = () =>
     cluster.query(
       0,
@@ -254,7 +251,7 @@ test('what feeds the topic of a node keeps its slot, and no other one is made', 
 });
 
 test('the slot of a peer that has another number is let go beyond the budget as well', async () => {
-  await using cluster = await foundTestCluster();
+  await using cluster = await initTestCluster();
   await renumber(cluster, 1);
   await cluster.found();
   const [origin, target] = cluster.nodes as [ClusterNode, ClusterNode];

@@ -10,14 +10,14 @@ import type { LogBatch } from '#core/model/changes/change.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
-import { markSlotPosition } from '#core/replication/resync/mark-position.pg.ts';
-import { saveMarkedPosition, readSourceState } from '#core/changelog/resync-state.pg.ts';
+import { pinSlotPosition } from '#core/replication/resync/pin-position.pg.ts';
+import { savePinnedPosition, readSourceState } from '#core/changelog/resync-state.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { copying } from '#testing/copier.pg.ts';
 import { confirming } from './confirming.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
@@ -29,7 +29,7 @@ const logger = createLogger({ app: 'test', level: 'silent' });
 test('a write of an unconfirmed server start is neither read nor copied before the confirmation', async () => {
   await withServers({ count: 2 }, async (servers) => {
     const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    const [origin, target] = await foundCluster({ nodes, cluster, log: 'wal' });
+    const [origin, target] = await initCluster({ nodes, cluster, log: 'wal' });
     await createCollection({ nodes, name: collection, definition: { ...testDefinition, shards: 1 } });
     await requireConfirmed(origin!);
     const control = await connect(target!.address, { application: 'test' });
@@ -76,7 +76,7 @@ test('a write of an unconfirmed server start is neither read nor copied before t
 test('no edge starts again from an unconfirmed server start, which would look like a restored server', async () => {
   await withServers({ count: 2 }, async (servers) => {
     const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    const [origin, target] = await foundCluster({ nodes, cluster, log: 'wal' });
+    const [origin, target] = await initCluster({ nodes, cluster, log: 'wal' });
     await createCollection({ nodes, name: collection, definition: { ...testDefinition, shards: 1 } });
     await servers.nodes[0]!.restart('immediate');
     await query(servers.nodes[0]!, `insert into public.${collection} values ('early', '[1,2,3]')`);
@@ -85,13 +85,13 @@ test('no edge starts again from an unconfirmed server start, which would look li
     const control = await connect(target!.address, { application: 'test' });
     try {
       const source = await readSourceState(control, edge);
-      const noted = markSlotPosition({ cluster, origin: origin!, target: target! }, source!, {
+      const noted = pinSlotPosition({ cluster, origin: origin!, target: target! }, source!, {
         signal: AbortSignal.timeout(60_000),
       });
       expect(await Promise.race([noted, sleep(1000, 'nothing')])).toBe('nothing');
 
       await using _ = confirming(origin!, [target!]);
-      await saveMarkedPosition(control, edge, await noted);
+      await savePinnedPosition(control, edge, await noted);
       await sleep(500);
       const now = await query(servers.nodes[0]!, 'select number, former from pgquorum.node');
       expect(now).toEqual([{ number: origin!.number, former: null }]);
@@ -104,7 +104,7 @@ test('no edge starts again from an unconfirmed server start, which would look li
 test('who reads from a server that stays unconfirmed is told why', async () => {
   await withServers({ count: 2 }, async (servers) => {
     const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    const [origin] = await foundCluster({ nodes, cluster, log: 'wal' });
+    const [origin] = await initCluster({ nodes, cluster, log: 'wal' });
     await servers.nodes[0]!.restart('immediate');
     await query(servers.nodes[0]!, `update pgquorum.node set identity_problem = 'nobody can be asked'`);
     await expect(requireConfirmed(origin!)).rejects.toMatchObject({

@@ -145,11 +145,11 @@ test('what is wrong with a line is told with its number and a code, and the othe
   ];
   const reports = await importLines(gateway, collection, lines.map(([text]) => text).join('\r\n'));
   expect(reports.at(-1)).toMatchObject({ line: 11, written: 2, failed: 8, done: true });
-  const told = reports.flatMap(({ errors = [] }) => errors);
-  expect(told.map((one) => [one.line, one.error.code])).toEqual(
+  const reported = reports.flatMap(({ errors = [] }) => errors);
+  expect(reported.map((one) => [one.line, one.error.code])).toEqual(
     lines.flatMap(([, code], at) => (code === null ? [] : [[at + 1, code]])),
   );
-  expect(told[2]).toMatchObject({ id: 'd' });
+  expect(reported[2]).toMatchObject({ id: 'd' });
   expect((await rowsOf(collection)).map(({ id }) => id).toSorted()).toEqual(['a', 'g']);
   const many = await importLines(gateway, collection, 'no\n'.repeat(1200));
   expect(many.flatMap(({ errors = [] }) => errors)).toHaveLength(100);
@@ -249,12 +249,12 @@ test('an import whose connection broke stops, and continues after the last repor
     await new Promise((resolve) => gone.signal.addEventListener('abort', resolve));
   };
   const answer = await openImport(gateway, collection, half(), { headers, signal: gone.signal });
-  let told: Report | undefined;
+  let reported: Report | undefined;
   for await (const report of linesOf<Report>(answer)) {
-    told = report;
+    reported = report;
     if (report.line === 2000) break;
   }
-  expect(told).toMatchObject({ line: 2000, written: 2000, done: false });
+  expect(reported).toMatchObject({ line: 2000, written: 2000, done: false });
   gone.abort();
   const before = await versionsOf(collection);
   expect(before.size).toBe(2000);

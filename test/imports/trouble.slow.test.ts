@@ -189,14 +189,14 @@ test('a gateway that ends tells its imports and exports, and another one goes on
   const closing = gateway[Symbol.asyncDispose]();
   const report = (await allOf(reports)).at(-1);
   expect(report).toMatchObject({ line: 500, done: false, error: { code: 'shutting_down', status: 503 } });
-  const told: unknown[] = [first.value, ...(await allOf(rows))];
-  expect(told.at(-1)).toMatchObject({
-    export: { complete: false, rows: told.length - 1, error: { code: 'shutting_down' } },
+  const reported: unknown[] = [first.value, ...(await allOf(rows))];
+  expect(reported.at(-1)).toMatchObject({
+    export: { complete: false, rows: reported.length - 1, error: { code: 'shutting_down' } },
   });
   await closing;
   gateway = await start();
-  const { id } = told.at(-2) as { id: string };
+  const { id } = reported.at(-2) as { id: string };
   const again = await openExport(gateway, 'large', { headers: as('root'), query: `?after=${id}` });
   const rest = await allOf(linesOf(again));
-  expect(told.length - 1 + rest.length - 1).toBe(400);
+  expect(reported.length - 1 + rest.length - 1).toBe(400);
 });

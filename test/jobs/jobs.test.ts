@@ -9,7 +9,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Job, JobHandle, JobWork } from '#core/jobs/job.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import { cancelJob, pruneJobs, readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
 import { steps, stepsTable } from './steps.ts';
@@ -18,7 +18,7 @@ let cluster: TestCluster;
 const stops: (() => Promise<void>)[] = [];
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 1 });
+  cluster = await initTestCluster({ count: 1 });
   await cluster.query(0, stepsTable);
 });
 

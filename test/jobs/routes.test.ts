@@ -5,7 +5,7 @@ import type { JobView } from '#core/jobs/job.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { settingsFor, startGateway, type Answer, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 

@@ -58,8 +58,8 @@ describeWithKafka('the topic of an origin', () => {
         ],
       }),
     );
-    const told: string[] = [];
-    await openWriter(log, { observer: { unsafe: ({ command }) => told.push(command) } });
+    const reported: string[] = [];
+    await openWriter(log, { observer: { unsafe: ({ command }) => reported.push(command) } });
     const { resources } = await withAdmin(log, (admin) =>
       admin.describeConfigs({ includeSynonyms: false, resources: [{ type: 2, name: log.topic }] }),
     );
@@ -71,7 +71,7 @@ describeWithKafka('the topic of an origin', () => {
       'max.message.bytes': '67108864',
       'message.timestamp.type': 'LogAppendTime',
     });
-    expect(told).toEqual([
+    expect(reported).toEqual([
       `kafka-configs --alter --entity-type topics --entity-name ${log.topic} --add-config retention.ms=604800000`,
     ]);
   });

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -43,7 +43,7 @@ describeWithKafka('through Kafka', () => {
     ({ brokers } = await sharedKafka());
     fresh = await freshNodes({ count: 2 });
     const listed = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    nodes = await foundCluster({ nodes: listed, cluster: fresh.cluster, log: 'kafka' });
+    nodes = await initCluster({ nodes: listed, cluster: fresh.cluster, log: 'kafka' });
     await createCollection({
       nodes: listed,
       name: 'docs',

@@ -4,7 +4,7 @@ import type pg from 'pg';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { readWriters, wishWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
+import { readWriters, transferWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';
@@ -30,7 +30,7 @@ const about = (collection: string): WriterRequest => ({
   waitMs: 60_000,
 });
 async function handTo(collection: string, to: string, shards?: number[]): Promise<void> {
-  expect(await wishWriter({ ...about(collection), to, shards, by: 'a test' })).toMatchObject({
+  expect(await transferWriter({ ...about(collection), to, shards, by: 'a test' })).toMatchObject({
     isReached: true,
   });
 }
@@ -115,7 +115,7 @@ test('shards are handed over under load without a failed request or a conflict',
 test('a hand-over waits for a transaction that has written', async () => {
   await create('patient');
   await handTo('patient', 'n1');
-  const wish = () => wishWriter({ ...about('patient'), to: 'n2', by: 'a test', waitMs: 0 });
+  const transfer = () => transferWriter({ ...about('patient'), to: 'n2', by: 'a test', waitMs: 0 });
   const node = cluster.nodes[0]!;
   await withConnection(node, { application: 'a test' }, (first) =>
     withConnection(node, { application: 'a test' }, async (second) => {
@@ -125,7 +125,7 @@ test('a hand-over waits for a transaction that has written', async () => {
         const { rows } = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
         open.set(rows[0]!.pid, client);
       }
-      expect(await wish()).toMatchObject({ isReached: false });
+      expect(await transfer()).toMatchObject({ isReached: false });
       while (open.size > 0) {
         const pid = await eventually('the log names a transaction in the way', () =>
           [...open.keys()].find((one) => cluster.log.includes(`is still open, in process ${one}`)),
@@ -146,7 +146,7 @@ test('a session that keeps the turn of the writers without writing does not stop
   await create('kept');
   await handTo('kept', 'n1');
   await withConnection(cluster.nodes[0]!, { application: 'a test' }, async (client) => {
-    await client.query(`select pg_advisory_lock_shared(pgquorum.writer_turn_key('kept'))`);
+    await client.query(`select pg_advisory_lock_shared(pgquorum.writer_lock_key('kept'))`);
     await handTo('kept', 'n2');
   });
 });

@@ -390,7 +390,7 @@ describe('a leased collection', () => {
   });
 
   test('gets the writer that an operator names, also after the time of the request is over', async () => {
-    const open = (writer: string) => ({ writer, open: true, wished: writer });
+    const open = (writer: string) => ({ writer, open: true, desired: writer });
     expect(await transfer({ to: 'n2', timeoutMs: long })).toMatchObject({
       body: { items: [open('n2'), open('n2')] },
     });
@@ -407,7 +407,7 @@ describe('a leased collection', () => {
       return true;
     });
     expect(await transfer({ to: null })).toMatchObject({
-      body: { items: [{ wished: null }, { wished: null }] },
+      body: { items: [{ desired: null }, { desired: null }] },
     });
     expect(await transfer({ to: 'nobody' })).toMatchObject(refused(404, 'node_not_found'));
     expect(await gateway.send('GET', '/v1/cluster/writers/docs')).toMatchObject(

@@ -1,10 +1,12 @@
-/** Finds and founds a cluster through a real DNS server. The tests follow one cluster, and depend on their order. */
+/**
+ * Finds and initializes a cluster through a real DNS server. The tests follow one cluster, and depend on their order.
+ */
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
-import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { type DnsServer, startDnsServer, type TestRecord } from '#testing/dns-server.ts';
 import { Guard } from '#embedded/guard.ts';
@@ -81,18 +83,20 @@ test('no records, no answer and a wrong password each have their own message', a
   );
 });
 
-test('an incomplete answer founds nothing', async () => {
+test('an incomplete answer initializes nothing', async () => {
   announce(0);
-  await expect(open()).rejects.toMatchObject(refusal('discovery_failed', 'set PGQUORUM_DISCOVERY_FOUNDERS'));
-  await expect(open({ PGQUORUM_DISCOVERY_FOUNDERS: '2' })).rejects.toMatchObject(
+  await expect(open()).rejects.toMatchObject(
+    refusal('discovery_failed', 'set PGQUORUM_DISCOVERY_INITIAL_NODES'),
+  );
+  await expect(open({ PGQUORUM_DISCOVERY_INITIAL_NODES: '2' })).rejects.toMatchObject(
     refusal('discovery_failed', 'DNS names 1 databases'),
   );
   expect(await sql(0, 'select from pgquorum.node')).toEqual([]);
 });
 
-test('programs that start together found one cluster from SRV records, and replicate in it', async () => {
+test('programs that start together initialize one cluster from SRV records, and replicate in it', async () => {
   announce(1, 0);
-  const config = { discovery: { url: srv, founders: 2, dnsServers: [dns.address] } };
+  const config = { discovery: { url: srv, initialNodes: 2, dnsServers: [dns.address] } };
   const programs = ['berlin', 'tokyo'].map((name) => new Replicator({ ...config, serves: [name] }));
   try {
     await Promise.all(programs.map((program) => program.start()));
@@ -124,9 +128,9 @@ test('A and AAAA records of one node are enough: it says its name, and its passw
   });
 });
 
-test('a database that appears in DNS later does not join, whatever number of founders is set', async () => {
+test('a database that appears in DNS later does not join, whatever number of initial nodes is set', async () => {
   announce(0, 1, 2);
-  expect(await open({ PGQUORUM_DISCOVERY_FOUNDERS: '3' })).toMatchObject({
+  expect(await open({ PGQUORUM_DISCOVERY_INITIAL_NODES: '3' })).toMatchObject({
     nodes: ['berlin', 'tokyo'],
     missing: [],
     said: [expect.stringMatching(/lima\.test port \d+, which is left out/)],
@@ -162,7 +166,7 @@ test('a process starts while a node that DNS names is down', async () => {
 
 test('databases of two clusters are refused, also if the clusters have the same id', async () => {
   announce(2);
-  expect(await open({ PGQUORUM_DISCOVERY_FOUNDERS: '1' })).toMatchObject({ nodes: ['lima'] });
+  expect(await open({ PGQUORUM_DISCOVERY_INITIAL_NODES: '1' })).toMatchObject({ nodes: ['lima'] });
   announce(1, 2);
   await expect(open()).rejects.toMatchObject(refusal('node_misfit', 'two clusters with the id default'));
   await expect(open({ PGQUORUM_CLUSTER: 'shop' })).rejects.toMatchObject(

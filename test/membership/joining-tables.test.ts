@@ -6,14 +6,14 @@ import { expect, test } from '@jest/globals';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 
 test('a column whose type is missing on a new node is left out there, and the cluster begins', async () => {
   await using fresh = await freshNodes({ count: 3 });
   const addresses = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
   const found = (count: number) =>
-    foundCluster({ nodes: addresses.slice(0, count), cluster: fresh.cluster, log: 'wal' });
+    initCluster({ nodes: addresses.slice(0, count), cluster: fresh.cluster, log: 'wal' });
   await found(2);
   for (const name of ['docs', 'chunks'])
     await createCollection({ nodes: addresses.slice(0, 2), name, definition: testDefinition });

@@ -11,7 +11,7 @@ import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { Prng } from '../simulation/prng.ts';
 import { convergedServers, readFinal } from '../harness/checkers/states.ts';
@@ -154,7 +154,7 @@ async function run(log: LogName, servers: Servers): Promise<void> {
   const brokers = log === 'kafka' ? (await sharedKafka()).brokers : null;
   const scene: Scene = { servers, cluster, nodes, brokers };
   const two = nodes.slice(0, 2);
-  const found = await foundCluster({ nodes: two, cluster, log });
+  const found = await initCluster({ nodes: two, cluster, log });
   for (const name of [collection, calm]) await createCollection({ nodes: two, name, definition });
   for (const name of [collection, calm])
     await query(

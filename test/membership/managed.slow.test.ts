@@ -4,7 +4,7 @@
  */
 import { readFileSync } from 'node:fs';
 import { expect, test } from '@jest/globals';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { inspectNodes } from '#core/membership/preflight/preflight.pg.ts';
 import { preflightReport } from '#core/membership/preflight/preflight.ts';
 import { setupOf } from '#core/membership/preflight/setup-script.ts';
@@ -64,7 +64,7 @@ async function prepare(managed: ManagedServer): Promise<void> {
     const words = /`([\w.]+)/.exec(switchOn)?.[1] ?? switchOn;
     const said = expect.stringContaining(words);
     expect(errors.map((one) => `${one.seen} ${one.why}`)).toEqual([said]);
-    await expect(foundCluster({ nodes: [managed.node], ...needs })).rejects.toMatchObject({ detail: said });
+    await expect(initCluster({ nodes: [managed.node], ...needs })).rejects.toMatchObject({ detail: said });
     await managed.switchOnLogicalReplication();
   }
   expect(await check(managed)).toMatchObject({ ok: true });

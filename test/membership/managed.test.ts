@@ -1,6 +1,6 @@
 /** Single differences of managed servers. managed.slow.test.ts has whole clusters with the rights of each provider. */
 import { expect, test } from '@jest/globals';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
@@ -35,14 +35,14 @@ test('the rows of a new partition run no trigger, although the catalog denies th
   expect(await query(node, 'select id::int from pgquorum.version_pay')).toEqual([{ id: 11 }]);
 });
 
-test('no cluster is founded while pgvector is in another schema than public', async () => {
+test('no cluster is initialized while pgvector is in another schema than public', async () => {
   await using fresh = await freshNodes({ count: 1, bare: true });
   const node = { ...fresh.nodes[0]!, weight: 1 };
   await query(
     { url: node.superUrl },
     'create schema extensions; alter extension vector set schema extensions',
   );
-  await expect(foundCluster({ nodes: [node], cluster: fresh.cluster, log: 'wal' })).rejects.toMatchObject({
+  await expect(initCluster({ nodes: [node], cluster: fresh.cluster, log: 'wal' })).rejects.toMatchObject({
     code: 'preflight_failed',
     detail: expect.stringContaining('alter extension vector set schema public'),
   });

@@ -4,9 +4,9 @@ import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { loadMigrations, migrate } from '#core/postgres/migrate.pg.ts';
 import { readMigration, type Migration } from '#core/postgres/migrations.ts';
-import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
 const addresses = (fresh: FreshNodes) =>
@@ -60,7 +60,7 @@ test('twenty foundings at once agree on numbers, slots and positions', async () 
   await using fresh = await freshNodes({ count: 3, bare: true });
   const nodes = addresses(fresh);
   const found = await Promise.all(
-    Array.from({ length: 20 }, () => foundCluster({ nodes, cluster: fresh.cluster, log: 'wal' })),
+    Array.from({ length: 20 }, () => initCluster({ nodes, cluster: fresh.cluster, log: 'wal' })),
   );
   for (const cluster of found)
     expect(cluster.map(({ name, number, spare }) => ({ name, number, spare }))).toEqual(
@@ -100,10 +100,10 @@ test('twenty foundings at once agree on numbers, slots and positions', async () 
   }
 });
 
-test('a founding that was killed between slot and position is finished by the next one', async () => {
+test('an initialization that was killed between slot and position is finished by the next one', async () => {
   await using fresh = await freshNodes({ count: 2, bare: true });
   const nodes = addresses(fresh);
-  await foundCluster({ nodes, cluster: fresh.cluster, log: 'wal' });
+  await initCluster({ nodes, cluster: fresh.cluster, log: 'wal' });
   const [origin, target] = fresh.nodes;
   // The state after a process has created the slot and died before it recorded this. Nobody can know to whom the slot
   // belongs.
@@ -116,7 +116,7 @@ test('a founding that was killed between slot and position is finished by the ne
     );
   const [before] = await one(origin!.url, slotOf);
   await one(origin!.url, (client) => client.query('update pgquorum.heartbeat set at = clock_timestamp()'));
-  await foundCluster({ nodes, cluster: fresh.cluster, log: 'wal' });
+  await initCluster({ nodes, cluster: fresh.cluster, log: 'wal' });
   const [after] = await one(origin!.url, slotOf);
   expect(after).not.toEqual(before);
   const sources = (client: pg.Client) =>
@@ -133,9 +133,9 @@ test('a founding that was killed between slot and position is finished by the ne
 test('a database of another cluster, name or change log is refused', async () => {
   await using fresh = await freshNodes({ count: 2, bare: true });
   const nodes = addresses(fresh);
-  await foundCluster({ nodes, cluster: fresh.cluster, log: 'wal' });
-  const refused = (options: Partial<Parameters<typeof foundCluster>[0]>) =>
-    expect(foundCluster({ nodes, cluster: fresh.cluster, log: 'wal', ...options })).rejects.toMatchObject({
+  await initCluster({ nodes, cluster: fresh.cluster, log: 'wal' });
+  const refused = (options: Partial<Parameters<typeof initCluster>[0]>) =>
+    expect(initCluster({ nodes, cluster: fresh.cluster, log: 'wal', ...options })).rejects.toMatchObject({
       code: 'node_misfit',
     });
   await refused({ cluster: 'another' });
@@ -146,12 +146,12 @@ test('a database of another cluster, name or change log is refused', async () =>
 test('older code accepts a later migration, unless that needs a version which it does not know', async () => {
   await using fresh = await freshNodes({ count: 1, bare: true });
   const known = await loadMigrations();
-  const found = () => foundCluster({ nodes: addresses(fresh), cluster: fresh.cluster, log: 'wal' });
+  const init = () => initCluster({ nodes: addresses(fresh), cluster: fresh.cluster, log: 'wal' });
   await one(fresh.nodes[0]!.url, async (client) => {
     await migrate(client, next(known, 'create table pgquorum.newer (a integer);'));
     expect(await migrate(client, known)).toEqual([]);
     await client.query('update pgquorum.migration set min_version = 99 where number > $1', [known.length]);
-    await expect(found()).rejects.toMatchObject({
+    await expect(init()).rejects.toMatchObject({
       code: 'program_too_old',
       detail: expect.stringContaining(`migration ${known.length + 1} of the database needs version 99`),
     });
@@ -181,13 +181,13 @@ test('a migration that waits for a table lets other statements pass, and runs wh
 
 test('a cluster of a development build is refused for its migrations, also if it lacks columns', async () => {
   await using fresh = await freshNodes({ count: 1 });
-  const found = () => foundCluster({ nodes: addresses(fresh), cluster: fresh.cluster, log: 'wal' });
-  await found();
+  const init = () => initCluster({ nodes: addresses(fresh), cluster: fresh.cluster, log: 'wal' });
+  await init();
   await one(fresh.nodes[0]!.url, (client) =>
     client.query(`alter table pgquorum.node rename zone to region; alter table pgquorum.migration drop min_version;
       update pgquorum.migration set checksum = 'other' where number = 13`),
   );
-  await expect(found()).rejects.toMatchObject({
+  await expect(init()).rejects.toMatchObject({
     code: 'migration_changed',
     detail: expect.stringMatching(/^migration 13 of this program differs .* pgquorum uninstall/),
   });

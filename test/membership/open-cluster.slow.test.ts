@@ -9,12 +9,12 @@ import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import { watchReturned } from '#core/membership/identity/returned.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
+import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { confirming } from '../identity/confirming.ts';
@@ -36,12 +36,12 @@ test('a node that is lost again and again while a process starts keeps it from n
   } as const;
   // The node answers the first check, and is gone again when the work starts.
   let lost = 0;
-  proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum founding') && (lost += 1) === 1;
+  proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum initialize') && (lost += 1) === 1;
   expect(await openCluster(options)).toMatchObject({ nodes: [{ number: 1 }, { number: 2 }], waiting: [] });
   expect(lost).toBe(2);
 
   lost = 0;
-  proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum founding') && (lost += 1) <= 3;
+  proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum initialize') && (lost += 1) <= 3;
   const opened = await openCluster(options);
   expect(lost).toBe(4);
   expect(opened.unreachable).toEqual([]);
@@ -51,7 +51,7 @@ test('a node that is lost again and again while a process starts keeps it from n
   ]);
 
   // The last attempt fails too.
-  proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum founding');
+  proxy.toServer.cutWithin = (piece) => piece.includes('pgquorum initialize');
   expect(await openCluster(options)).toMatchObject({ nodes: [{ number: 1 }, { number: 2 }], waiting: [] });
 
   proxy.heal();
@@ -71,7 +71,7 @@ test('an answer that is lost on its way holds up a start for seconds, not for ev
     cluster: fresh.cluster,
     log: 'wal',
   } as const;
-  await foundCluster(options);
+  await initCluster(options);
   let lost = 0;
   proxy.toServer.swallowFrom = (piece) => piece.includes('pg_advisory_lock') && (lost += 1) === 1;
   const opened = await openCluster(options);
@@ -80,9 +80,9 @@ test('an answer that is lost on its way holds up a start for seconds, not for ev
 });
 
 test('a node whose database is gone, new or closed delays no other; only an operator declares it lost', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   await using others = await freshNodes({ count: 1, bare: true });
-  await using foreign = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using foreign = await initTestCluster({ count: 3, collections: ['docs'] });
   // The members that it knows are not those of this cluster.
   await foreign.query(2, `update pgquorum.member set retired = true, change = 'lost' where name = 'n2'`);
   const third = cluster.servers[2]!;
@@ -149,7 +149,7 @@ test('a node whose database is gone, new or closed delays no other; only an oper
 });
 
 test('a new node that can not join holds up no start, and joins when it can', async () => {
-  await using cluster = await foundTestCluster({ collections: ['docs'] });
+  await using cluster = await initTestCluster({ collections: ['docs'] });
   await using fresh = await freshNodes({ count: 1 });
   const [first, second] = cluster.servers;
   await using proxy = await FaultProxy.beforeUrl(second!.url);
@@ -195,7 +195,7 @@ test('a new node that can not join holds up no start, and joins when it can', as
 });
 
 test('a node that was declared lost is told when it is back, also where no settings list it', async () => {
-  await using cluster = await foundTestCluster({ collections: ['docs'] });
+  await using cluster = await initTestCluster({ collections: ['docs'] });
   await using fresh = await freshNodes({ count: 1 });
   const [first, second] = cluster.nodes.map(({ address }) => address);
   const insert = `insert into docs (id, embedding) values ('late', '[1,2,3]')`;
@@ -212,7 +212,7 @@ test('a node that was declared lost is told when it is back, also where no setti
     removed: [{ name: 'n2' }],
   });
   const again = { ...second!, url: fresh.nodes[0]!.url };
-  await expect(foundCluster({ ...opening, nodes: [first!, again], adding: 'n2' })).rejects.toMatchObject({
+  await expect(initCluster({ ...opening, nodes: [first!, again], adding: 'n2' })).rejects.toMatchObject({
     code: 'node_exists',
   });
   const end = new AbortController();
@@ -250,7 +250,7 @@ test('a node that was declared lost is told when it is back, also where no setti
 });
 
 test('the old database of a node that has left does not take the place of a new node with its name', async () => {
-  await using cluster = await foundTestCluster({ collections: ['docs'] });
+  await using cluster = await initTestCluster({ collections: ['docs'] });
   await using fresh = await freshNodes({ count: 1 });
   const [first, second] = cluster.nodes.map(({ address }) => address);
   {
@@ -261,7 +261,7 @@ test('the old database of a node that has left does not take the place of a new 
   }
   const opening = { cluster: cluster.cluster, log: 'wal' } as const;
   await cluster.dropSlot(1, edgeSlot(cluster.cluster, cluster.nodes[1]!.number, cluster.nodes[0]!.number));
-  await foundCluster({ ...opening, nodes: [first!, { ...second!, url: fresh.nodes[0]!.url }], adding: 'n2' });
+  await initCluster({ ...opening, nodes: [first!, { ...second!, url: fresh.nodes[0]!.url }], adding: 'n2' });
   expect(await openCluster({ ...opening, nodes: [first!, second!] })).toMatchObject({
     nodes: [{ number: 1 }, { number: 5 }],
     unreachable: [{ name: 'n2', problem: expect.stringContaining('a removed node') }],
@@ -281,12 +281,12 @@ describe('a new node with the name and the address of a node that has left', () 
     const before = await readTopology(await cluster.client(0));
     const address = { ...second!, url };
     await cluster.dropSlot(1, edgeSlot(cluster.cluster, cluster.nodes[1]!.number, cluster.nodes[0]!.number));
-    await foundCluster({ cluster: cluster.cluster, log: 'wal', nodes: [first!, address], adding: 'n2' });
+    await initCluster({ cluster: cluster.cluster, log: 'wal', nodes: [first!, address], adding: 'n2' });
     return { address, before };
   }
 
   test('is not closed by a process that knows only of the removal', async () => {
-    await using cluster = await foundTestCluster({ collections: ['docs'] });
+    await using cluster = await initTestCluster({ collections: ['docs'] });
     await using fresh = await freshNodes({ count: 1 });
     const { address, before } = await replaceSecond(cluster, fresh.nodes[0]!.url);
     const lookAt = async (place: NodeAddress): Promise<void> => {
@@ -309,7 +309,7 @@ describe('a new node with the name and the address of a node that has left', () 
   });
 
   test('is not closed because a peer knows only of the removal', async () => {
-    await using cluster = await foundTestCluster({ collections: ['docs'] });
+    await using cluster = await initTestCluster({ collections: ['docs'] });
     await using fresh = await freshNodes({ count: 1 });
     const { address } = await replaceSecond(cluster, fresh.nodes[0]!.url);
     // A new node gets its identity before its peers are told of it.
@@ -326,7 +326,7 @@ describe('a new node with the name and the address of a node that has left', () 
 });
 
 test('a process that lists one node finds all others', async () => {
-  await using cluster = await foundTestCluster({ count: 3 });
+  await using cluster = await initTestCluster({ count: 3 });
   const opened = await openCluster({
     nodes: [cluster.nodes[1]!.address],
     cluster: cluster.cluster,

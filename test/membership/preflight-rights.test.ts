@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { readFunction } from '#core/data/conflicts/resolver-function.pg.ts';
 import { withClient, withDatabase } from '#embedded/database.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
@@ -116,7 +116,7 @@ test('in the database of an application, the grants that doctor names are enough
     'grant temporary on database "shop" to "pgquorum"',
   ]);
 
-  await expect(foundCluster({ nodes: [addressOf(url)], cluster: 'shop', log: 'wal' })).rejects.toMatchObject({
+  await expect(initCluster({ nodes: [addressOf(url)], cluster: 'shop', log: 'wal' })).rejects.toMatchObject({
     code: 'preflight_failed',
     detail: expect.stringContaining('alter role <role> replication'),
   });

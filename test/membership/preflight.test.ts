@@ -11,7 +11,7 @@ import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { foundOn } from '#testing/cluster.pg.ts';
+import { initOn } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers, type TestServer, type TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -94,7 +94,7 @@ test('a server that lacks everything is told so, and the statements that come wi
   ]);
   const before = await look(servers.nodes);
   expect(before.ok).toBe(false);
-  expect(before.nodes.map(({ reached, founded }) => [reached, founded])).toEqual([
+  expect(before.nodes.map(({ reached, initialized }) => [reached, initialized])).toEqual([
     [true, false],
     [true, false],
   ]);
@@ -134,13 +134,13 @@ test('a server that lacks everything is told so, and the statements that come wi
     ({ check, severity }) => check !== 'disk' || severity === 'advice',
   );
   expect(after).toEqual([]);
-  await using cluster = await foundOn(servers.nodes, { cluster: 'fly', collections: ['docs'] });
+  await using cluster = await initOn(servers.nodes, { cluster: 'fly', collections: ['docs'] });
   expect(cluster.nodes).toHaveLength(2);
 });
 
 test('a cluster that runs has no findings, and what happens to its tables is found and corrected', async () => {
   await using servers = await startServers({ count: 2, fsync: true, originPrivileges: true });
-  await using cluster = await foundOn(servers.nodes, { cluster: 'fly', collections: ['docs', 'more'] });
+  await using cluster = await initOn(servers.nodes, { cluster: 'fly', collections: ['docs', 'more'] });
   const known = new Set(['disk']);
   const findings = async (): Promise<Finding[]> =>
     (await look(servers.nodes)).findings.filter(({ check }) => !known.has(check));
@@ -172,7 +172,7 @@ test('a cluster that runs has no findings, and what happens to its tables is fou
 
 test('slots and senders that others use are missed, those of the cluster are not', async () => {
   await using servers = await startServers({ count: 2, settings: { max_replication_slots: '2' } });
-  await using cluster = await foundOn(servers.nodes, { cluster: 'fly', collections: [] });
+  await using cluster = await initOn(servers.nodes, { cluster: 'fly', collections: [] });
   const slots = async (name = 'fly'): Promise<string[]> =>
     (await look(servers.nodes, name)).findings.flatMap(({ check, seen }) =>
       check === 'max_replication_slots' ? [seen] : [],
@@ -265,7 +265,7 @@ test('the route makes a job whose result is the report; so does gRPC', async () 
       const { body } = await gateway.send('GET', `/v1/jobs/${job.id}`);
       return (body as { state: string }).state === 'done' ? (body as { result: PreflightReport }) : null;
     });
-    expect(done.result.nodes.map(({ name, reached, founded }) => [name, reached, founded])).toEqual([
+    expect(done.result.nodes.map(({ name, reached, initialized }) => [name, reached, initialized])).toEqual([
       ['n1', true, true],
       ['n2', true, true],
     ]);

@@ -19,8 +19,8 @@ export async function tracesOn(
 ): Promise<{ slots: string[]; publications: string[]; origins: number[]; names: string[] }> {
   const of = async (sql: string, values: unknown[] = []): Promise<string[]> =>
     (await cluster.query<{ one: string }>(node, sql, values)).map(({ one }) => one);
-  const founded = (await of(`select to_regclass('pgquorum.node')::text as one`))[0] !== null;
-  const origins = founded
+  const initialized = (await of(`select to_regclass('pgquorum.node')::text as one`))[0] !== null;
+  const origins = initialized
     ? await of(
         `select distinct origin::text as one
           from (select origin from pgquorum.source union all select origin from pgquorum.progress union all
@@ -37,7 +37,7 @@ export async function tracesOn(
     ),
     publications: await of('select pubname as one from pg_publication'),
     origins: origins.map(Number).sort((a, b) => a - b),
-    names: founded
+    names: initialized
       ? await of(
           `select distinct name as one from (select m.name from pgquorum.member m where not m.retired
             union all select r.name from pgquorum.remembered r) n order by 1`,

@@ -54,7 +54,7 @@ test('a join that is cancelled while it waits for a lock registers no node', asy
       await cluster.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', { name, url, zone })
     ).job);
     const waitsSql = `select from pg_stat_activity
-      where datname = current_database() and application_name = 'pgquorum founding' and wait_event = 'advisory'`;
+      where datname = current_database() and application_name = 'pgquorum initialize' and wait_event = 'advisory'`;
     await eventually('the job waits for the lock', async () => (await cluster.query(0, waitsSql)).length > 0);
     await cluster.call('DELETE', `/v1/jobs/${id}`);
   } finally {

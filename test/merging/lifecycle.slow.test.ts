@@ -11,7 +11,7 @@ import { jsonOfCli } from '../cli/run.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { baseBackup, copyFolder, identityOf } from '../identity/copies.ts';
 import { appUrl, asApp, quietly, startApplication } from '../schemas/application.ts';
-import { attachTable, concurrently, openConflicts, settledRows } from './tables.ts';
+import { attachTable, concurrently, openConflicts, convergedRows } from './tables.ts';
 
 const logs = await changeLogs(['kafka']);
 const add = (amount: number, where = 'id = 1'): string =>
@@ -59,7 +59,7 @@ describe.each(logs)('through %s', (log) => {
     await asApp(cluster, 0, `create table account (${account.columns}); insert into account ${account.rows}`);
     await eventually(
       'the table is everywhere',
-      async () => (await settledRows(cluster, 'account')).length === 2,
+      async () => (await convergedRows(cluster, 'account')).length === 2,
     );
   });
   afterAll(async () => {
@@ -81,7 +81,7 @@ describe.each(logs)('through %s', (log) => {
       add(2),
       `update account set city = 'b'`,
     );
-    expect(await settledRows(cluster, 'account')).toEqual(['(1,103,a,b)', '(2,100,a,b)']);
+    expect(await convergedRows(cluster, 'account')).toEqual(['(1,103,a,b)', '(2,100,a,b)']);
     await eventually('the API has the rules', async () => (await rules()).merge === 'columns');
     for (const breaking of [
       'add check (balance > 0)',
@@ -104,7 +104,7 @@ describe.each(logs)('through %s', (log) => {
     await hasMerged(cluster);
     await migrate('alter table account drop remark');
     const added = await stop();
-    expect(await settledRows(cluster, 'account', 'id, balance')).toEqual([`(1,${103 + added})`, '(2,100)']);
+    expect(await convergedRows(cluster, 'account', 'id, balance')).toEqual([`(1,${103 + added})`, '(2,100)']);
     expect(await openConflicts(cluster, 'account')).toEqual([]);
   });
 
@@ -123,7 +123,7 @@ describe.each(logs)('through %s', (log) => {
       add(2, 'id = 2'),
       `update account set name = 'c' where id = 2`,
     );
-    await settledRows(cluster, 'account');
+    await convergedRows(cluster, 'account');
     const writes = (await read()).filter(({ op }) => op === 'upsert');
     const hlcOf = ({ version }: Change): bigint => BigInt((version as { hlc: string }).hlc);
     const last = writes.reduce((a, b) => (hlcOf(a) < hlcOf(b) ? b : a));
@@ -139,7 +139,7 @@ describe.each(logs)('through %s', (log) => {
     await migrate('alter table account alter balance type numeric(30, 0)');
     for (const { id } of (await cluster.client().deadLetters.list()).items)
       await cluster.insist('POST', `/v1/dead-letters/${id}/replay`);
-    expect(await settledRows(cluster, 'account', 'id, balance')).toContain('(2,120000000000000000103)');
+    expect(await convergedRows(cluster, 'account', 'id, balance')).toContain('(2,120000000000000000103)');
   });
 
   test('the command line changes the rules, and a detach waits for the merges', async () => {
@@ -148,7 +148,7 @@ describe.each(logs)('through %s', (log) => {
     await cli('collections', 'change', 'account', '--merge-columns', 'off');
     expect(await rules()).toEqual({ strategy: 'lww', counters: ['balance'] });
     await cluster.query(0, 'update account set balance = 0');
-    await settledRows(cluster, 'account');
+    await convergedRows(cluster, 'account');
     const stop = keepAdding(cluster);
     await hasMerged(cluster);
     const added = await stop();
@@ -199,11 +199,11 @@ describe('on servers of their own', () => {
     await cluster.query(0, 'select pg_sleep(0.01)');
     cluster.regions.reconnect();
     await concurrently(cluster, add(1000), add(1000));
-    await settledRows(cluster, 'account');
+    await convergedRows(cluster, 'account');
     await archivedPast(Date.now());
     const { job } = await api.backups.restore({ to: { time: to.toISOString() } });
     expect(await cluster.finished(job.id)).toMatchObject({ state: 'done' });
-    expect(await settledRows(cluster, 'account')).toEqual(['(1,107,a,b)', '(2,100,a,b)']);
+    expect(await convergedRows(cluster, 'account')).toEqual(['(1,107,a,b)', '(2,100,a,b)']);
     await api.backups.deleteSchedule();
   });
 
@@ -211,7 +211,7 @@ describe('on servers of their own', () => {
     const server = cluster.servers[2]!;
     const [backup, { spare }] = [`${server.dataDir}-backup`, await identityOf(server)];
     await cluster.query(0, 'update account set balance = 0');
-    await settledRows(cluster, 'account');
+    await convergedRows(cluster, 'account');
     await cluster.query(2, add(5, 'true'));
     await baseBackup(server, backup, []);
     await cluster.query(2, `${add(40, 'true')}; update account set name = 'lost here'`);
@@ -220,7 +220,7 @@ describe('on servers of their own', () => {
       2,
       `select pgquorum.advance_dot(last_value + 1000) from pgquorum.dot; ${add(-1, 'true')}; ${add(1, 'true')}`,
     );
-    await settledRows(cluster, 'account');
+    await convergedRows(cluster, 'account');
     await cluster.replicators[2]!.stop();
     await server.stop();
     await copyFolder(backup, server.dataDir);
@@ -234,7 +234,7 @@ describe('on servers of their own', () => {
     await cluster.replicators[2]!.start();
     await eventually('it has its spare number', async () => (await identityOf(server)).number === spare);
     await cluster.ready();
-    expect(await settledRows(cluster, 'account')).toEqual([
+    expect(await convergedRows(cluster, 'account')).toEqual([
       '(1,345,"lost here",unconfirmed)',
       '(2,145,"lost here",b)',
       '(3,10,,)',
@@ -258,5 +258,8 @@ test('three nodes join under load, and on six nodes every increment counts', asy
   await cluster.ready();
   await concurrently(cluster, ...cluster.places.map((place) => add(1000 * 2 ** place)));
   await cluster.query(5, `call pgquorum.await_replicas('all', 120000)`);
-  expect(await settledRows(cluster, 'account', 'id, balance')).toEqual([`(1,${63_100 + added})`, '(2,100)']);
+  expect(await convergedRows(cluster, 'account', 'id, balance')).toEqual([
+    `(1,${63_100 + added})`,
+    '(2,100)',
+  ]);
 });

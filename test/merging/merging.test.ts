@@ -4,7 +4,7 @@ import { freePorts } from '#embedded/ports.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster, type Cluster } from '../harness/cluster.ts';
 import { followAdvice } from '../health/health-fixture.ts';
-import { attachTable, concurrently as atOnce, openConflicts, settledRows } from './tables.ts';
+import { attachTable, concurrently as atOnce, openConflicts, convergedRows } from './tables.ts';
 
 let cluster: Cluster;
 let metricsPort: number;
@@ -13,7 +13,7 @@ const concurrently = (...statements: (string | null)[]) => atOnce(cluster, ...st
 const change = (name: string, conflicts: object) =>
   cluster.gateway.send('PATCH', `/v1/collections/${name}`, { body: { conflicts } });
 const rowOf = async (name: string, id: number, columns: string): Promise<string | undefined> =>
-  (await settledRows(cluster, name, `id, ${columns}`)).find((row) => row.startsWith(`(${id},`));
+  (await convergedRows(cluster, name, `id, ${columns}`)).find((row) => row.startsWith(`(${id},`));
 const conflictsOf = async (name: string, id: number): Promise<string[]> =>
   (await openConflicts(cluster, name)).filter((line) => line.startsWith(`${id} `));
 
@@ -21,7 +21,7 @@ const conflictsOf = async (name: string, id: number): Promise<string[]> =>
 const isRenewed = (name: string) =>
   eventually(`the triggers of ${name} are renewed`, async () => {
     const sql = `select from pg_proc where proname = 'bump_update_${name}'
-      and prosrc like '%-- columns ' || pgquorum.columns_mark('${name}'::regclass) || '.%'`;
+      and prosrc like '%-- columns ' || pgquorum.columns_fingerprint('${name}'::regclass) || '.%'`;
     return (await cluster.everywhere(sql)).every(({ length }) => length === 1);
   });
 
@@ -98,7 +98,7 @@ describe('counters', () => {
     expect(await rowOf('account', 101, 'visits')).toBe('(101,4)');
     const first = hit.replace('101', '102');
     await concurrently(first, first);
-    await settledRows(cluster, 'account');
+    await convergedRows(cluster, 'account');
     const { items } = await cluster.client().conflicts.list({ collection: 'account', key: '102' });
     expect(items).toMatchObject([{ noise: false }]);
   });
@@ -148,9 +148,9 @@ describe('counters', () => {
     );
     await cluster.everywhere('drop function again cascade');
     await concurrently('update account set id = id + 1000 where id in (13, 14)');
-    await settledRows(cluster, 'account');
+    await convergedRows(cluster, 'account');
     await concurrently(add(1013, 1), add(1013, 2));
-    expect(await settledRows(cluster, 'account', 'id, balance')).toEqual(
+    expect(await convergedRows(cluster, 'account', 'id, balance')).toEqual(
       expect.arrayContaining(['(10,110.25)', '(11,111.50)', '(12,1211.75)', '(1013,103.00)']),
     );
   });
@@ -173,7 +173,7 @@ describe('counters', () => {
       create trigger touch before update on pair for each row execute function touch()`,
     );
     await concurrently('delete from owner', 'update pair set touched = touched + 10');
-    expect(await settledRows(cluster, 'pair')).toEqual(['(1,,,12)']);
+    expect(await convergedRows(cluster, 'pair')).toEqual(['(1,,,12)']);
   });
 
   test('a sum that does not fit is a dead letter until the column is widened', async () => {
@@ -278,18 +278,18 @@ describe('merged columns', () => {
     expect(await rowOf('page', 3, 'title, opens, low, views')).toBe('(3,first,1,1,5)');
     expect(await conflictsOf('page', 3)).toEqual([]);
     await cluster.query(1, set(3, 'views = views + 1, low = 2'));
-    await settledRows(cluster, 'page');
+    await convergedRows(cluster, 'page');
     await cluster.client().conflicts.restore(replaced!);
     expect(await rowOf('page', 3, 'title, opens, low, views')).toBe('(3,second,1,2,6)');
   });
 
   test('a conflict whose values survive is noise, and the next write closes it', async () => {
     await concurrently(set(4, `title = 'same', opens = 1`), set(4, `title = 'same', low = 1`));
-    await settledRows(cluster, 'page');
+    await convergedRows(cluster, 'page');
     const { items } = await cluster.client().conflicts.list({ collection: 'page', key: '4' });
     expect(items).toMatchObject([{ state: 'open', noise: true }]);
     await concurrently(null, null, set(4, 'views = 1'));
-    await settledRows(cluster, 'page');
+    await convergedRows(cluster, 'page');
     expect(await conflictsOf('page', 4)).toEqual([]);
   });
 
@@ -344,7 +344,7 @@ describe('merged columns', () => {
     const upsert = (embedding: number[]) =>
       cluster.client().vectors.upsert('page', [{ id: '8', embedding }], { consistency: 'one' });
     const { coordinator } = (await upsert([1, 2])).results[0] as { coordinator: string };
-    await settledRows(cluster, 'page');
+    await convergedRows(cluster, 'page');
     await using session = await cluster.session(coordinator === 'n1' ? 1 : 0);
     await session.query(`begin; ${set(8, 'views = views + 1')}`);
     await upsert([3, 4]);
@@ -383,7 +383,7 @@ describe('merged columns', () => {
     await cluster.endUsers();
     await isRenewed('page');
     await both(11);
-    expect(await settledRows(cluster, 'page', `id, "$body$ 'odd", heading, views`)).toEqual(
+    expect(await convergedRows(cluster, 'page', `id, "$body$ 'odd", heading, views`)).toEqual(
       expect.arrayContaining(['(10,1,new,2)', '(11,1,new,2)']),
     );
   });
@@ -405,8 +405,8 @@ test('health proposes counters for a table that loses writes, and they apply to 
     expect((await change('stock', { counters: ['quantity'], lostWrites: 'accept' })).status).toBe(200);
   });
   await concurrently(add, add, add.replace('stock', 'stock_0'));
-  expect(await settledRows(cluster, 'stock', 'distinct quantity')).toEqual(['(4)']);
+  expect(await convergedRows(cluster, 'stock', 'distinct quantity')).toEqual(['(4)']);
   expect((await change('stock', { counters: [] })).status).toBe(200);
   await concurrently(add, add);
-  expect(await settledRows(cluster, 'stock', 'distinct quantity')).toEqual(['(5)']);
+  expect(await convergedRows(cluster, 'stock', 'distinct quantity')).toEqual(['(5)']);
 });

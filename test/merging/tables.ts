@@ -38,7 +38,7 @@ export async function concurrently(cluster: Cluster, ...statements: (string | nu
 }
 
 /** Waits until all nodes have the same states, and returns the rows as texts. */
-export async function settledRows(cluster: Cluster, name: string, columns = '*'): Promise<string[]> {
+export async function convergedRows(cluster: Cluster, name: string, columns = '*'): Promise<string[]> {
   await cluster.caughtUp();
   await cluster.converged(name);
   const sql = `select r::text as line from (select ${columns} from ${name} order by 1) r`;

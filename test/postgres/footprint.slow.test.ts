@@ -20,7 +20,7 @@ import { functionsOnPage, namesOnPage, needOnPage } from './footprint-page.ts';
 const cluster = 'footprint';
 const running = new AsyncDisposableStack();
 let servers: Servers;
-let founders: readonly TestServer[];
+let initialNodes: readonly TestServer[];
 let objectsBefore: string[];
 let gateways: TestGateway[];
 let clients: PgquorumClient[];
@@ -79,15 +79,15 @@ beforeAll(async () => {
   });
   for (const node of servers.nodes)
     await query(node, 'drop publication pgquorum, pgquorum_thin; drop schema pgquorum cascade');
-  founders = servers.nodes.slice(0, 3);
-  objectsBefore = await objectsOf(founders[0]!);
+  initialNodes = servers.nodes.slice(0, 3);
+  objectsBefore = await objectsOf(initialNodes[0]!);
   const env = { PGQUORUM_BACKUP_TARGET: join(servers.folder, 'backups'), PGQUORUM_PG_BIN: pgBin };
-  const nodes = founders.map(({ name, url, zone }) => ({ name, url, zone }));
+  const nodes = initialNodes.map(({ name, url, zone }) => ({ name, url, zone }));
   replicatorEnv = { ...env, PGQUORUM_NODES: JSON.stringify(nodes), PGQUORUM_CLUSTER: cluster };
   // All processes start at once, on empty databases.
   startReplicator();
   gateways = await Promise.all(
-    founders
+    initialNodes
       .slice(0, 2)
       .map(({ zone }) => startGateway({ nodes, cluster, env: { ...env, PGQUORUM_ZONE: zone } })),
   );
@@ -142,11 +142,14 @@ async function writeConflicts(): Promise<void> {
   const upsert = `insert into docs values ($1, '[1,2,3]', $2) on conflict (id) do update set metadata = $2`;
   for (const id of [...keys('hot', 5), ...keys('hot', 5)])
     await Promise.all([
-      ...founders.map((node) => query(node, upsert, [id, { by: node.name }])),
+      ...initialNodes.map((node) => query(node, upsert, [id, { by: node.name }])),
       ...clients.map(({ vectors }, at) => vectors.upsert('docs', [{ id, embedding: [at, 1, 1] }])),
     ]);
-  await query(founders[0]!, `insert into docs select 'bulk' || i, '[1,2,3]' from generate_series(1, 100) i`);
-  await query(founders[1]!, `delete from docs where id = 'hot0'`);
+  await query(
+    initialNodes[0]!,
+    `insert into docs select 'bulk' || i, '[1,2,3]' from generate_series(1, 100) i`,
+  );
+  await query(initialNodes[1]!, `delete from docs where id = 'hot0'`);
 }
 
 const namesOf = async (node: TestServer, sql: string): Promise<string[]> =>
@@ -195,15 +198,15 @@ const isOfSlowMachine = (line: string): boolean =>
 test('three nodes under load have the slots, origins and connections that the page says', async () => {
   await writeThroughGateways();
   await writeConflicts();
-  await untilEqual(founders);
+  await untilEqual(initialNodes);
   await clients[1]!.collections.put('brief', { dimension: 3 });
   await cli('verify');
   await cli('collections', 'drop', 'brief', '--yes');
   await cli('backup');
-  await expectSlotsAndOrigins(founders);
+  await expectSlotsAndOrigins(initialNodes);
   const allowed =
     needOnPage('connections of all', 3) + gateways.length * needOnPage('connections of each', 3);
-  for (const node of founders) {
+  for (const node of initialNodes) {
     expect(connectionsOf(node).most).toBeGreaterThan(needOnPage('connections while idle', 3));
     expect(connectionsOf(node).most).toBeLessThanOrEqual(allowed);
   }
@@ -222,11 +225,11 @@ test('all that, a standby that takes over, and the stop leave no error and no wa
   await eventually('the standby has waited in vain', async () => {
     const sql = `select pid || ' ' || query_start as name from pg_stat_activity
       where query ~ '^select pgquorum.wait_for_lock'`;
-    for (const wait of await namesOf(founders[0]!, sql)) waits.add(wait);
+    for (const wait of await namesOf(initialNodes[0]!, sql)) waits.add(wait);
     return new Set([...waits].map((wait) => wait.split(' ')[0])).size < waits.size;
   });
   expect(await replicators[0]!.kill('SIGTERM')).toBe(0);
-  await query(founders[0]!, `insert into docs values ('after', '[1,2,3]')`);
+  await query(initialNodes[0]!, `insert into docs values ('after', '[1,2,3]')`);
   await untilEqual(servers.nodes);
   expect(await replicators[1]!.kill('SIGTERM')).toBe(0);
   await running.disposeAsync();
@@ -263,7 +266,7 @@ test('the page explains the name of each connection', () => {
 });
 
 test('the page lists exactly the objects that were created', async () => {
-  const node = founders[0]!;
+  const node = initialNodes[0]!;
   await asSuper(node, 'create role app');
   await asSuper(node, schemaChangeScript({ ownRole: new URL(node.url).username, migrationRole: 'app' }));
   const made = (await objectsOf(node))
@@ -276,10 +279,10 @@ test('the page lists exactly the objects that were created', async () => {
 test('the guard is the first trigger of a table, also beside names that begin with a digit or a sign', async () => {
   for (const name of ['0_first', '_first', 'A', '#1'])
     await query(
-      founders[1]!,
+      initialNodes[1]!,
       `create trigger "${name}" before update on docs for each row
         execute function suppress_redundant_updates_trigger()`,
     );
   const sql = `select tgname as name from pg_trigger where tgrelid = 'docs'::regclass order by tgname limit 1`;
-  expect(await namesOf(founders[1]!, sql)).toEqual(['!pgquorum_guard']);
+  expect(await namesOf(initialNodes[1]!, sql)).toEqual(['!pgquorum_guard']);
 });

@@ -33,9 +33,9 @@ const numbers = async (client: pg.Client): Promise<unknown> =>
 
 test('statements of a transaction have answers of their own, and the server sends them at once', () =>
   withTable(async (client) => {
-    let told = 0;
+    let reported = 0;
     const { connection } = client as unknown as { connection: EventEmitter };
-    connection.on('message', ({ name }: { name: string }) => (told += name === 'readyForQuery' ? 1 : 0));
+    connection.on('message', ({ name }: { name: string }) => (reported += name === 'readyForQuery' ? 1 : 0));
     const sent = [
       client.query('begin'),
       insert(client, 1),
@@ -43,13 +43,13 @@ test('statements of a transaction have answers of their own, and the server send
       insert(client, 3),
     ];
     expect(await outcomes(sent)).toEqual([undefined, 1, 3, 3]);
-    expect(told).toBe(2); // one for `begin`, and one for the others
+    expect(reported).toBe(2); // one for `begin`, and one for the others
     expect(await outcomes([insert(client, 4), client.query('commit'), insert(client, 5)])).toEqual([
       4,
       undefined,
       5,
     ]);
-    expect(told).toBe(5);
+    expect(reported).toBe(5);
     expect(await numbers(client)).toEqual([1, 3, 4, 5]);
   }));
 

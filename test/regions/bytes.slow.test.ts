@@ -2,11 +2,11 @@
 import { describe, expect, test } from '@jest/globals';
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
 import { SlotStream } from '#core/changelog/wal/slot.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { NodeCopy } from '#core/replication/copy/copy.pg.ts';
 import { Regions, type TrafficFilter } from '#embedded/regions.ts';
-import { foundOn, foundTestCluster, listeningLogger, TestCluster } from '#testing/cluster.pg.ts';
+import { initOn, initTestCluster, listeningLogger, TestCluster } from '#testing/cluster.pg.ts';
 import { startServers, type TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
@@ -147,7 +147,7 @@ async function expectJoinSendsEachRowOnce(scene: Scene): Promise<void> {
   await cluster.query(1, `delete from docs where id = 'everywhere1'`);
   await cluster.query(2, `update docs set metadata = '{"new": true}' where id = 'everywhere2'`);
   const nodes = cluster.servers.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-  await foundCluster({ nodes, cluster: 'bytes', log: 'wal' });
+  await initCluster({ nodes, cluster: 'bytes', log: 'wal' });
   scene.members = 4;
   regions.clearTraffic();
   await scene.replicate([3]);
@@ -168,7 +168,7 @@ async function expectJoinSendsEachRowOnce(scene: Scene): Promise<void> {
 test('a row crosses each link once with three nodes and with four, and a new node receives it once', async () => {
   await using servers = await startServers({ major: [18, 16, 18, 18], originPrivileges: true });
   {
-    await using three = await foundOn(servers.nodes.slice(0, 3), { cluster: 'bytes', collections: [] });
+    await using three = await initOn(servers.nodes.slice(0, 3), { cluster: 'bytes', collections: [] });
     await three.create('docs', { dimension: 768 });
   }
   await using cluster = new TestCluster(servers.nodes, { cluster: 'bytes', collections: [] });
@@ -182,7 +182,7 @@ test('a row crosses each link once with three nodes and with four, and a new nod
 });
 
 test('a copy asks for the next batches before the first one has arrived', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(0, `insert into docs select 'k' || n, '[1,2,3]' from generate_series(1, 190) n`);
   await using regions = await Regions.of(cluster.nodes.map(({ address }) => address));
   const [source, target] = [{ ...cluster.nodes[0]!, address: regions.seenFrom('n2')[0]! }, cluster.nodes[1]!];
@@ -226,14 +226,14 @@ describe('the WAL', () => {
   }
 
   test('has the time of each commit that replication applied, which the archive needs', async () => {
-    await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+    await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
     await using stack = new AsyncDisposableStack();
     const stream = stack.adopt(await openStream(cluster, 1), (one) => one.close());
     cluster.edge(0, 1);
     for (const statement of [
       `insert into docs values ('a', '[1,2,3]')`,
       `update docs set metadata = '{"short": "way"}'`,
-      // The target has another version of this key, so the change takes the long way.
+      // The target has another version of this key, so the change takes the slow path.
       `insert into docs values ('b', '[1,2,3]')`,
     ]) {
       const commitTimeMs = async (): Promise<number> => {
@@ -254,22 +254,22 @@ describe('the WAL', () => {
   });
 
   test('has no more origins than doctor counts on, however many gateways deliver at once', async () => {
-    await using cluster = await foundTestCluster({ count: 1 });
+    await using cluster = await initTestCluster({ count: 1 });
     await using stack = new AsyncDisposableStack();
     const options = { node: cluster.nodes[0]!.address, application: 'pgquorum test', originName: null };
     const deliver = async (left: number): Promise<boolean[]> => {
       if (left === 0) return [];
       const session = stack.adopt(await ApplySession.open(options), (one) => one.close());
-      return session.whileMarked(async () => {
+      return session.withReplicationOrigin(async () => {
         await session.client.query('select');
-        return [session.marked, ...(await deliver(left - 1))];
+        return [session.hasOrigin, ...(await deliver(left - 1))];
       });
     };
     expect(await deliver(4)).toEqual([true, true, false, false]);
   });
 
   test('of tables that are not replicated costs a reader a few messages a second, however many commits', async () => {
-    await using cluster = await foundTestCluster({ count: 2 });
+    await using cluster = await initTestCluster({ count: 2 });
     await using regions = await Regions.of(cluster.nodes.map(({ address }) => address));
     await using stack = new AsyncDisposableStack();
     const stream = stack.adopt(await openStream(cluster, 0, regions.seenFrom('n2')[0]!.url), (one) =>

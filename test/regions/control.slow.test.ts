@@ -45,7 +45,7 @@ const farTrips = (application: RegExp): number =>
 const onAll = async (sql: string): Promise<object[]> =>
   (await Promise.all([0, 1, 2].map((place) => cluster.query(place, sql)))).flat();
 
-interface Flight {
+interface Pipeline {
   readonly text: string;
   /** The round trips that the application had made to the node before. */
   readonly after: number;
@@ -53,11 +53,11 @@ interface Flight {
 
 /** Returns what the other regions send to the farthest node during `work`, and the proposals of that time. */
 async function watch(application: RegExp, work: () => Promise<unknown>) {
-  const flights: Flight[] = [];
+  const pipelines: Pipeline[] = [];
   await cluster.everywhere('delete from proposed');
   for (const from of ['n1', 'n2'])
     cluster.regions.link(from, 'n3').toServer.swallowFrom = (piece) => {
-      flights.push({ text: piece.toString('latin1'), after: farTrips(application) });
+      pipelines.push({ text: piece.toString('latin1'), after: farTrips(application) });
       return false;
     };
   scale(cluster, 0.1);
@@ -66,7 +66,7 @@ async function watch(application: RegExp, work: () => Promise<unknown>) {
   const trips = farTrips(application);
   const sql = `select distinct * from proposed where kind like '%-collection' or kind = 'alter-table'`;
   const proposed = await onAll(sql);
-  return { trips, proposed, sent: (pattern: RegExp) => flights.filter(({ text }) => pattern.test(text)) };
+  return { trips, proposed, sent: (pattern: RegExp) => pipelines.filter(({ text }) => pattern.test(text)) };
 }
 
 /** Repeats the request until the node leads. */

@@ -135,7 +135,7 @@ test('the first change after a pause does not wait for a new connection to its o
   await eventually('n1 has the row', async () => (await cluster.query(0, 'select from many_0')).length === 1);
   const placeOf = (text: string): number => sent.pieces.findIndex((piece) => piece.includes(text));
   await eventually('the session is opened for later changes', () => placeOf('re-read') >= 0);
-  expect(sent.pieces.slice(0, placeOf('re-read')).join()).toContain('columns_mark');
+  expect(sent.pieces.slice(0, placeOf('re-read')).join()).toContain('columns_fingerprint');
 });
 
 test('the first request after a pause finds a connection to a far node', async () => {
@@ -162,7 +162,7 @@ test('a process whose far nodes rest still sees that a node has caught up', asyn
   }));
   const nodes = new Nodes(far, { poolMax: 1, application: 'test' });
   try {
-    await eventually('the far nodes rest', () => nodes.all.slice(1).every((node) => node.isResting));
+    await eventually('the far nodes are idle', () => nodes.all.slice(1).every((node) => node.isIdle));
     await eventually('n1 has caught up', () => nodes.hasCaughtUp('n1', 'its return'));
   } finally {
     await nodes.close();

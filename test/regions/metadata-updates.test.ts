@@ -2,13 +2,13 @@
 import { expect, test } from '@jest/globals';
 import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
 import { Regions } from '#embedded/regions.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
 const rows = 40;
 
 test('an update of metadata at 768 dimensions costs no round trip, and at most 1,200 bytes', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension: 768 });
   await using regions = await Regions.of(cluster.nodes.map(({ address }) => address));
   const addresses = regions.seenFrom('n2');

@@ -1,7 +1,7 @@
 /** Counts what a patch costs that the gateway brings to the replicas itself. No replicator runs. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { Regions } from '#embedded/regions.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 
@@ -14,7 +14,7 @@ let regions: Regions<NodeUrl>;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2 });
+  cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
   regions = await Regions.of(cluster.servers.map(({ name, url, zone }) => ({ name, url, zone })));
   // The gateway is far from both nodes, so its reads are counted too.

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
 import { latestRequestsMax } from '#core/changelog/wal/reread.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { attachAll } from '../attach/attaching.ts';
@@ -86,7 +86,7 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
   let early: TestGateway;
 
   beforeAll(async () => {
-    cluster = stack.use(await foundTestCluster({ count: 3, collections: ['docs'] }));
+    cluster = stack.use(await initTestCluster({ count: 3, collections: ['docs'] }));
     await cluster.create('siblings', { conflicts: { strategy: 'vector-clock' } });
     await cluster.create('fields', { conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } });
     await cluster.create('resolved', { conflicts: { strategy: 'custom', resolver: 'sql:public.resolve' } });

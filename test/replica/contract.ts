@@ -326,7 +326,7 @@ export function replicaContract(subject: () => Subject): void {
     const arrives = async () =>
       (await on(1).awaitWrites(on(0).node, { collection: docs, keys: [key] })).has(key);
     expect([await arrives(), await areMet()]).toEqual([false, [false, false]]);
-    expect(on(1).paceFrom(on(0).node).isFast(monotonicMs())).toBe(false);
+    expect(on(1).latencyFrom(on(0).node).isFast(monotonicMs())).toBe(false);
     await replicate();
     expect(await areMet()).toEqual([true, true]);
     await eventually('the log counts again, and has brought the write', arrives);

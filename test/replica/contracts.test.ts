@@ -4,7 +4,7 @@ import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { MemoryCluster } from '../simulation/requests/cluster.ts';
 import { replicaContract, type Subject } from './contract.ts';
 import { decisionContract, transactionContract, type TransactionSubject } from './transaction-contract.ts';
@@ -22,7 +22,7 @@ describe('with Postgres,', () => {
   let subject: Subject & TransactionSubject;
   let decide: () => Promise<unknown>;
   beforeAll(async () => {
-    const cluster = stack.use(await foundTestCluster({ count: 2, collections: ['docs'] }));
+    const cluster = stack.use(await initTestCluster({ count: 2, collections: ['docs'] }));
     await cluster.create('counted', counter);
     const nodes = stack.adopt(new Nodes(cluster.nodes, { poolMax: 4 }), (one) => one.close());
     const logger = createLogger({ app: 'test', level: 'silent' });

@@ -5,7 +5,7 @@
 import { afterEach, expect, test } from '@jest/globals';
 import { randomBytes, randomUUID } from 'node:crypto';
 import type { CommitCommand } from '#core/cluster/topology/transaction-state.ts';
-import type { DecidedPart } from '#core/cluster/transactions/standing.ts';
+import type { DecidedPart } from '#core/cluster/transactions/part-progress.ts';
 import { encodeState } from '#core/cluster/transactions/write-set.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import { abortReasonOf, failureOf } from '#core/data/transactions/errors.ts';
@@ -173,7 +173,11 @@ export function transactionContract(subject: () => TransactionSubject): void {
   });
 
   test('a node refuses a transaction lease that it does not hold', async () => {
-    const using = (await begin()).useLeases(subject().docs, [itemOf('any').shard], [{ shard: 0, line: 1 }]);
+    const using = (await begin()).useLeases(
+      subject().docs,
+      [itemOf('any').shard],
+      [{ shard: 0, generation: 1 }],
+    );
     expect(await reasonOf(using)).toBe('topology');
   });
 }
@@ -208,12 +212,16 @@ export function decisionContract(subject: () => TransactionSubject): void {
   test('when transaction leases are needed, one node opens the lease, and only that one accepts it', async () => {
     const { docs, transactions } = subject();
     await transactions.requestLeases(docs);
-    const { line } = await eventually('the oldest node has opened the lease', async () => {
+    const { generation } = await eventually('the oldest node has opened the lease', async () => {
       const { isNeeded, leases } = await on(0).readLeases(docs, soon());
       return (isNeeded === true && leases.find(({ isOpen }) => isOpen)) || null;
     });
     const use = async (place: number) =>
-      (await begin(place)).useLeases(docs, [itemOf('any').shard], [{ shard: 0, line: line!.epoch }]);
+      (await begin(place)).useLeases(
+        docs,
+        [itemOf('any').shard],
+        [{ shard: 0, generation: generation!.epoch }],
+      );
     await use(0);
     expect(await reasonOf(use(1))).toBe('topology');
   });

@@ -1,6 +1,6 @@
 /** Copies whole states between nodes. Repair, resync and joining depend on this. */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { KeyTexts } from '#core/model/changes/change.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
@@ -49,7 +49,7 @@ const sum = (steps: readonly CopyStep[], of: 'read' | 'skipped' | 'written' | 'c
   steps.reduce((total, step) => total + step[of], 0);
 
 test('an empty node gets rows, tombstones, CRDT fields, open losers and closed records, on any major', async () => {
-  await using cluster = await foundTestCluster({ count: 3, major: [18, 16, 16] });
+  await using cluster = await initTestCluster({ count: 3, major: [18, 16, 16] });
   await cluster.create('docs', { conflicts: { strategy: 'crdt', crdt: { hits: 'pn-counter' } } });
   const edges = [cluster.edge(0, 1), cluster.edge(1, 0)];
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 40) i`);
@@ -84,7 +84,7 @@ test('an empty node gets rows, tombstones, CRDT fields, open losers and closed r
 });
 
 test('copies in both directions make two separate nodes equal, with records of concurrent writes on both', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   for (const place of [0, 1])
     await cluster.query(
       place,
@@ -101,7 +101,7 @@ test('copies in both directions make two separate nodes equal, with records of c
 });
 
 test('steps are bounded in rows and bytes, and a copy that was cut off goes on behind what it noted', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(
     0,
     `insert into docs select 'k' || i, '[1,2,3]', jsonb_build_object('t', repeat('x', case
@@ -148,7 +148,7 @@ test('steps are bounded in rows and bytes, and a copy that was cut off goes on b
 });
 
 test('a copy of a shard goes on behind a key, in the order of the key, and ends with the shard', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 100) i`);
   const keys = (
     await cluster.query<{ id: string }>(0, 'select id from pgquorum.version_docs where shard = 3 order by id')
@@ -166,7 +166,7 @@ test('a copy of a shard goes on behind a key, in the order of the key, and ends 
 });
 
 test('what was read is durable on the source before the target has it', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const writer = await cluster.client(0);
   await writer.query('set synchronous_commit = off');
   await writer.query(`insert into docs values ('k', '[1,2,3]')`);
@@ -183,7 +183,7 @@ test('what was read is durable on the source before the target has it', async ()
 });
 
 test('users write and lanes apply meanwhile: one writer leaves no conflict, and both sides end equal', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 300) i`);
   let writing = true;
@@ -208,7 +208,7 @@ test('users write and lanes apply meanwhile: one writer leaves no conflict, and 
 });
 
 test('the copy waits for a row that a user has locked, lists refused rows, and copies the rest', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(
     0,
     `insert into docs select 'k' || i, '[1,2,3]', jsonb_build_object('n', i) from generate_series(1, 10) i`,
@@ -246,7 +246,7 @@ test('the copy waits for a row that a user has locked, lists refused rows, and c
 });
 
 test('reading all shards returns every key once, by shard and key, however small the batches are', async () => {
-  await using cluster = await foundTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`);
   await cluster.query(0, `delete from docs where id in ('k7', 'k8')`);
   const expected = (
@@ -278,7 +278,7 @@ test('reading all shards returns every key once, by shard and key, however small
 });
 
 test('siblings that stay open under a later write are copied to who has that write already', async () => {
-  await using cluster = await foundTestCluster();
+  await using cluster = await initTestCluster();
   await cluster.create('docs', { conflicts: { strategy: 'vector-clock' } });
   for (const place of [0, 1])
     await cluster.query(place, `insert into docs values ('k', '[1,2,3]', '{"by":${place}}')`);
@@ -297,7 +297,7 @@ test('siblings that stay open under a later write are copied to who has that wri
 });
 
 test('a copy of what the target lacks leaves out equal states and shards that it does not hold', async () => {
-  await using cluster = await foundTestCluster({ count: 3, major: [18, 18, 16], collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, major: [18, 18, 16], collections: ['docs'] });
   await cluster.query(0, `insert into docs select 'k''\\' || i, '[1,2,3]' from generate_series(1, 40) i`);
   for (const place of [0, 1])
     await cluster.query(place, `insert into docs values ('both', '[1,2,${place}]')`);
@@ -326,7 +326,7 @@ test('a copy of what the target lacks leaves out equal states and shards that it
 });
 
 test('a row that is too long to be sent becomes a dead letter, and the others are copied', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   // The real limit is hundreds of megabytes.
   await cluster.query(
     0,

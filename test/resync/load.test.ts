@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { StatePlace } from '#core/model/changes/change.ts';
 import type { CopyStep } from '#core/replication/copy/copy.pg.ts';
-import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { copying } from '#testing/copier.pg.ts';
 
@@ -12,7 +12,7 @@ const batchRows = 10;
 const start = { shard: 0, after: null };
 
 let cluster: TestCluster;
-beforeAll(async () => void (cluster = await foundTestCluster({ count: 3, major: [18, 16, 16] })));
+beforeAll(async () => void (cluster = await initTestCluster({ count: 3, major: [18, 16, 16] })));
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 async function create(name: string): Promise<void> {
@@ -61,7 +61,8 @@ const stateOf = (place: number, name: string) =>
       `select t::text from ${name} t order by t.id`,
       `select v::text from pgquorum.version_${name} v order by v.id`,
       `select id, state, loser_row from pgquorum.conflict where collection = '${name}' order by id`,
-      `select key, request, origin, counter, hlc, clock, came_beaten from pgquorum.request where collection = '${name}'
+      `select key, request, origin, counter, hlc, clock, came_superseded from pgquorum.request
+        where collection = '${name}'
         order by 1, 2`,
     ].map((text) => cluster.query(place, text)),
   );

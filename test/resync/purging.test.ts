@@ -10,7 +10,7 @@ import {
   deleteTombstones,
   raiseHorizon,
 } from '#core/replication/purging/horizon.pg.ts';
-import { foundTestCluster, openWal, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, openWal, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
@@ -94,7 +94,7 @@ const records = (cluster: TestCluster, place: number) =>
   );
 
 test('a purged row that arrives again stays deleted, in a record on every node that can be restored', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const kept = replicateAndKeep(cluster);
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]', '{"n":1}')`);
   await cluster.caughtUp();
@@ -134,7 +134,7 @@ test('a purged row that arrives again stays deleted, in a record on every node t
 });
 
 test('a purged row can be restored where its key is absent, and counts as a new write everywhere', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   const kept = replicateAndKeep(cluster);
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]', '{"n":1}')`);
   await cluster.query(0, `delete from docs where id = 'k'`);
@@ -154,7 +154,7 @@ test('a purged row can be restored where its key is absent, and counts as a new 
 });
 
 test('a write of a node that has deleted a tombstone is no conflict where that still stands', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
   await cluster.query(0, `delete from docs where id = 'k'`);
@@ -176,7 +176,7 @@ test('a write of a node that has deleted a tombstone is no conflict where that s
 });
 
 test('an insert does not undo a purged deletion, even if another node had brought the row back', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { conflicts: { strategy: 'crdt', crdt: { n: 'pn-counter' } } });
   cluster.replicate();
   const both = `insert into docs values ('k', '[1,2,3]'), ('l', '[1,2,3]')`;
@@ -212,7 +212,7 @@ test('an insert does not undo a purged deletion, even if another node had brough
 });
 
 test('who asks to see a write of a key that was deleted and purged since is answered', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   const vectors = '/v1/collections/docs/vectors';
@@ -250,12 +250,12 @@ test('who asks to see a write of a key that was deleted and purged since is answ
 });
 
 test('a counter is told once every transaction that drew one up to it has ended', async () => {
-  await using cluster = await foundTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
   const [asking, writing] = [await cluster.client(0), await cluster.client(0)];
   const before = await readCommittedCounter(asking, signal);
   await writing.query(`begin; insert into docs values ('k', '[1,2,3]')`);
-  let told: number | null = null;
-  const asked = readCommittedCounter(asking, signal).then((counter) => (told = counter));
+  let reported: number | null = null;
+  const asked = readCommittedCounter(asking, signal).then((counter) => (reported = counter));
   const isAsking = async () =>
     (
       await cluster.query(
@@ -265,7 +265,7 @@ test('a counter is told once every transaction that drew one up to it has ended'
       )
     ).length > 0;
   await eventually('it looks for open transactions', isAsking);
-  expect(told).toBe(null);
+  expect(reported).toBe(null);
   await writing.query('commit');
   expect(await asked).toBeGreaterThan(before);
 });

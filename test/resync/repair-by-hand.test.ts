@@ -1,12 +1,12 @@
 /** Repairs that an operator may have to do by hand. Runs their statements on clusters that need them. */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { runVerify } from '../verify/run-verify.ts';
 
 test('a change that was put aside as a dead letter is published again', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   await cluster.query(1, `alter table docs add constraint small check (length(metadata::text) < 20)`);
   await cluster.query(
@@ -29,7 +29,7 @@ test('a change that was put aside as a dead letter is published again', async ()
 });
 
 test('rows that lack an exchange of unique values are repaired by a replay, and by verify', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   // Rows cannot be deleted for a moment, because the rows that refer to them would be deleted too.
   await cluster.everywhere(
     `alter table docs add place int not null unique;

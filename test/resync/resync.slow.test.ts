@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { Prng } from '../simulation/prng.ts';
@@ -155,7 +155,7 @@ async function invalidate(scene: Scene): Promise<void> {
 test('lost, recreated and invalidated slots and publications are repaired under writes and kills', async () => {
   await withServers({ count: 3 }, async (servers: Servers) => {
     const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    const found = await foundCluster({ nodes, cluster, log: 'wal' });
+    const found = await initCluster({ nodes, cluster, log: 'wal' });
     const numbers = new Map(found.map((node) => [node.name, node.number as number]));
     await createCollection({
       nodes,

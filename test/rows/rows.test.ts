@@ -5,7 +5,7 @@ import { metadataBytesMax } from '#core/replica/writes.ts';
 import { encodeToken } from '#core/replica/token.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import {
   PgquorumClient,
@@ -59,7 +59,7 @@ async function primaryOf(id: string, collection = 'notes'): Promise<number> {
 }
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 3 });
+  cluster = await initTestCluster({ count: 3 });
   gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   client = new PgquorumClient({ url: `http://127.0.0.1:${gateway.gateway.httpPort}` });
   await create('notes', { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
@@ -457,7 +457,7 @@ test('a list with a token reads a replica that has the write, and waits if there
   );
   const tokenOf = (id: string) =>
     encodeToken({ collection: 'notes', writes: [{ id, dot: dotOf(version!) }], positions: [] });
-  const filter = { told: 1 };
+  const filter = { reported: 1 };
   expect(await idsOf('notes', { filter })).toEqual([]);
   expect(await idsOf('notes', { filter, token: tokenOf('told') })).toEqual(['told']);
   expect((await post('notes/vectors/count?timeoutMs=200', { token: tokenOf('never') })).status).toBe(504);

@@ -1,6 +1,6 @@
 /** A cluster of three nodes whose schema `public` is replicated, and an application that owns that schema. */
 import { expect } from '@jest/globals';
-import { whileQuiet, type QuietOptions } from '#core/schema/changes/quiet.pg.ts';
+import { whileQuiesced, type QuiesceOptions } from '#core/schema/changes/quiesce.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
@@ -83,9 +83,9 @@ export async function atOnce(cluster: Cluster, ...statements: string[]): Promise
 export async function quietly(
   cluster: Cluster,
   work: () => Promise<unknown>,
-  options: Partial<QuietOptions> = {},
+  options: Partial<QuiesceOptions> = {},
 ): Promise<void> {
-  const { stillClosed } = await whileQuiet(
+  const { stillClosed } = await whileQuiesced(
     cluster.addresses(),
     { without: [], waitMs: 120_000, ...options },
     work,

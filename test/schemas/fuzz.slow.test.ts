@@ -169,7 +169,7 @@ class Round {
     }
     await eventually('all nodes are open', async () => {
       const found = await Promise.all(
-        cluster.places.map((node) => cluster.query(node, 'table pgquorum.quiet')),
+        cluster.places.map((node) => cluster.query(node, 'table pgquorum.quiesce')),
       );
       return found.flat().length === 0;
     });

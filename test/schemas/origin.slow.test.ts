@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
-import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
+import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { SchemaCluster } from '#core/schema/changes/switch.pg.ts';
 import { query } from '#testing/query.pg.ts';
@@ -307,7 +307,7 @@ test('the command opens a node that was restarted meanwhile, and names one that 
   const database = (at: number): string => new URL(node(at).url).pathname.slice(1);
   const server = { url: node(2).superUrl.replace(`/${database(2)}`, '/postgres') };
   const nodes = cluster.places.map((at) => ({ ...node(at), weight: 1 }));
-  const quiet = whileQuiet(nodes, { without: [], waitMs: 120_000 }, async () => {
+  const quiet = whileQuiesced(nodes, { without: [], waitMs: 120_000 }, async () => {
     await query(server, `alter database ${database(2)} allow_connections false`);
     for (const at of [1, 2])
       await query(
@@ -329,7 +329,7 @@ test('the outcome of the command is told, also if the schema node was restarted 
   const server = { url: node(0).superUrl.replace(`/${database}`, '/postgres') };
   const nodes = cluster.places.map((at) => ({ ...node(at), weight: 1 }));
   const interrupted = (comesBack: boolean) =>
-    whileQuiet(nodes, { without: [], waitMs: 120_000 }, async () => {
+    whileQuiesced(nodes, { without: [], waitMs: 120_000 }, async () => {
       await query(server, `alter database ${database} allow_connections ${comesBack}`);
       await query(
         server,
@@ -394,7 +394,7 @@ test('no other role reaches the machinery, whatever it sets', async () => {
   expect(await outcome(session.query('alter table thing drop price'))).toMatch(/^PQ064/);
   for (const sql of [
     `insert into pgquorum_ddl.pending values ('as_pgquorum', '{}', 'select')`,
-    `select pgquorum_ddl.tell_pgquorum('select')`,
+    `select pgquorum_ddl.call_pgquorum('select')`,
     `select pgquorum.run_schema_change('{}', 'select')`,
     'delete from pgquorum_ddl.replicated_schema',
     'delete from pgquorum.schema_change',

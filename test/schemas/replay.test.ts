@@ -1,6 +1,6 @@
 /** Replicated schema changes in their common case. The slow files beside this one have the others. */
 import { expect, test } from '@jest/globals';
-import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
+import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startCluster } from '../harness/cluster.ts';
@@ -41,7 +41,7 @@ test('another node repeats statements and rows in their order', async () => {
   );
 
   // The constraint holds only after the update.
-  await whileQuiet(cluster.addresses(), { without: [], waitMs: 120_000 }, async () => {
+  await whileQuiesced(cluster.addresses(), { without: [], waitMs: 120_000 }, async () => {
     await run(0, 'update item set price = 10; alter table item add constraint dear check (price >= 10)');
     const constraints = `select from pg_constraint where conname = 'dear'`;
     await eventually('n2 has the constraint', async () => (await run(1, constraints)).length === 1);

@@ -208,8 +208,8 @@ async function expectRecall(of: readonly Case[]): Promise<void> {
   for (const one of of) {
     const few = await recalls(one, fewSearches);
     const found = few.every(({ least, recall }) => recall >= least) ? few : await recalls(one, manySearches);
-    const told = found.map(({ node, k, recall }) => `${node} k=${k} ${recall.toFixed(3)}`);
-    if (isLarge) process.stderr.write(`recall, ${one.name}: ${told.join(', ')}\n`);
+    const reported = found.map(({ node, k, recall }) => `${node} k=${k} ${recall.toFixed(3)}`);
+    if (isLarge) process.stderr.write(`recall, ${one.name}: ${reported.join(', ')}\n`);
     all.push(...found);
   }
   expect(all.filter(({ least, recall }) => recall < least)).toEqual([]);

@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { JobView } from '#core/jobs/job.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { realEmbeddings, type RealEmbeddings } from '#testing/real-embeddings.ts';
@@ -136,7 +136,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
     const embeddings = (await (real as RealEmbeddings).rows(1000)).map(({ embedding }) => embedding);
     [rows, questions] = [embeddings.slice(20), embeddings.slice(0, 20)];
     servers = await startServers({ count: 3 });
-    await foundCluster({ nodes: settingsFor(servers.nodes, cluster).nodes!, cluster, log: 'wal' });
+    await initCluster({ nodes: settingsFor(servers.nodes, cluster).nodes!, cluster, log: 'wal' });
     await replicate();
     gateway = await startGateway({ nodes: servers.nodes, cluster });
   }, 600_000);

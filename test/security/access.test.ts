@@ -223,7 +223,7 @@ describe('a caller', () => {
 
   test('sees keys of rows only where it may read them', async () => {
     await addRecord(gateway, { collection: 'docs', key: 'a secret key', row: { id: 'a' }, counter: 9 });
-    const told = ['root', 'seer'].map((who) => {
+    const reported = ['root', 'seer'].map((who) => {
       const client = new GrpcClient(gateway.gateway.grpcPort, `${who}-key`);
       clients.set(`${who} listens`, client);
       const bodies: string[] = [];
@@ -237,11 +237,11 @@ describe('a caller', () => {
     await eventually('both are told', async () => {
       const record = { collection: 'docs', key: 'a secret key', row: { id: 'a' }, counter: ++counter };
       await addRecord(gateway, record);
-      return told.every(({ length }) => length > 0);
+      return reported.every(({ length }) => length > 0);
     });
-    expect(told[0]![0]).toContain('a secret key');
-    expect(JSON.parse(told[1]![0]!)).toMatchObject({ collection: 'docs', kind: expect.any(String) });
-    expect(told[1]!.join()).not.toContain('a secret key');
+    expect(reported[0]![0]).toContain('a secret key');
+    expect(JSON.parse(reported[1]![0]!)).toMatchObject({ collection: 'docs', kind: expect.any(String) });
+    expect(reported[1]!.join()).not.toContain('a secret key');
   });
 
   test('without topology:read sees no node, and all else', async () => {

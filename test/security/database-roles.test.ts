@@ -9,7 +9,7 @@ import { locks } from '#core/postgres/locks.ts';
 import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll } from '../attach/attaching.ts';
 
@@ -17,7 +17,7 @@ let cluster: TestCluster;
 const roles: string[] = [];
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 1 });
+  cluster = await initTestCluster({ count: 1 });
   await cluster.create('docs');
 });
 afterAll(async () => {

@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { listCollections } from '#core/collections/catalog.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll } from '../attach/attaching.ts';
 
@@ -18,7 +18,7 @@ const rows = (cluster: TestCluster, place: number) =>
   );
 
 test('a write of a row that its owner can not see is refused, not told to the others as a deletion', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]'), ('b', '[1,2,3]')`);
   await cluster.caughtUp();
@@ -42,7 +42,7 @@ test('a write of a row that its owner can not see is refused, not told to the ot
 });
 
 test('a row that apply can not see pauses its collection, and is not stamped as deleted', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]')`);
   cluster.replicate();
   await cluster.caughtUp();
@@ -69,7 +69,7 @@ test('a row that apply can not see pauses its collection, and is not stamped as 
 });
 
 test('a schema that our role may not use any more keeps no other collection from being replicated', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   for (const place of [0, 1]) {
     await cluster.asSuper(place, 'create schema closed; grant usage, create on schema closed to pgquorum');
     await cluster.query(place, 'create table closed.notes (id text primary key, v vector(3))');

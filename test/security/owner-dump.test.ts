@@ -4,7 +4,7 @@ import type pg from 'pg';
 import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { attachAll } from '../attach/attaching.ts';
@@ -21,7 +21,7 @@ const databaseOf = (url: string): string => new URL(url).pathname.slice(1);
 const dump = blockWith('own-backups', 'pg_dump --dbname');
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 1, originPrivileges: true });
+  cluster = await initTestCluster({ count: 1, originPrivileges: true });
   role = `app_${cluster.cluster}`;
   const { url } = cluster.servers[0]!;
   await cluster.asSuper(

@@ -122,10 +122,10 @@ test('each row is on the replicas of its shard and nowhere else, and is read and
   expect(nodes).toHaveLength(2);
   expect((await gateway.send('GET', '/v1/collections/parts')).body).toMatchObject({ rows: 60 });
   const shards = await gateway.send('GET', '/v1/cluster/shards/parts');
-  const told = (shards.body as { items: { rows: number }[] }).items;
-  expect(told.reduce((sum, { rows }) => sum + rows, 0)).toBe(60);
-  const { rows } = told[3]!;
-  expect(told[3]).toEqual({
+  const reported = (shards.body as { items: { rows: number }[] }).items;
+  expect(reported.reduce((sum, { rows }) => sum + rows, 0)).toBe(60);
+  const { rows } = reported[3]!;
+  expect(reported[3]).toEqual({
     id: 3,
     primary: 'n4',
     replicas: ['n4', 'n1'],

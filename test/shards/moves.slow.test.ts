@@ -182,11 +182,13 @@ test.each(cutAt)('a move that ends while it is %s goes on from there', async (at
   for (const { rows } of places) expect(rows.toSorted()).toEqual([args.to, entry!.replicas[1]!].toSorted());
   const [{ replicas }] = (await cluster.map(name)) as [ShardEntry];
   for (const client of cluster.clients) {
-    const told = await client.query(
+    const reported = await client.query(
       `select body from pgquorum.event where type = 'shard-moved' and body ->> 'collection' = $1`,
       [name],
     );
-    expect(told.rows).toEqual([{ body: { collection: name, shard: 0, before: entry!.replicas, replicas } }]);
+    expect(reported.rows).toEqual([
+      { body: { collection: name, shard: 0, before: entry!.replicas, replicas } },
+    ]);
   }
 });
 

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
 import type { JobView } from '#core/jobs/job.ts';
-import { Paces } from '#core/platform/bandwidth/pace.ts';
+import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { Mover, type MoverOptions } from '#core/shards/moves/mover.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
@@ -115,7 +115,7 @@ test('a move waits for a more urgent task, and takes the lease away from a less 
       owner: 'test',
       placement: { placement: 'rendezvous', virtualNodes: 150 },
       keysPerSecond: 0,
-      paces: new Paces({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now()),
+      limiters: new Limiters({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now()),
     });
   const start = async (from: string, to: string) => {
     const { body } = await gateway.send('POST', '/v1/cluster/shards/ranked/0/move', { body: { from, to } });

@@ -13,16 +13,16 @@ const definition = {
   index: { type: 'none' },
 };
 
-interface Told {
+interface Reported {
   readonly happened: string;
   readonly job?: string;
   readonly plan: RebalancePlan;
 }
 
-const told = (cluster: Cluster, node: number, cause: string): Promise<Told> =>
+const reported = (cluster: Cluster, node: number, cause: string): Promise<Reported> =>
   eventually(`there is an event because ${cause}`, async () => {
     const sql = `select body from pgquorum.event where type = 'rebalance' and body -> 'causes' ? $1`;
-    return (await cluster.query<{ body: Told }>(node, sql, [cause]))[0]?.body;
+    return (await cluster.query<{ body: Reported }>(node, sql, [cause]))[0]?.body;
   });
 
 const replicasOn = async (cluster: Cluster, node: number): Promise<string[][]> =>
@@ -58,21 +58,21 @@ test('after a join, `suggest` tells a plan and moves nothing, and `on` carries i
   const before = await replicasOn(cluster, 0);
   const { name, url, zone } = cluster.nodes[3]!;
   await cluster.call('POST', '/v1/replication/replicas', { name, url, zone, weight: 4 });
-  const suggested = await told(cluster, 0, 'n4 has joined');
+  const suggested = await reported(cluster, 0, 'n4 has joined');
   expect(suggested.happened).toBe('suggested');
   expect(suggested.plan.nodes[3]).toMatchObject({ name, before: { shards: 0 }, after: { shards: 3 } });
   expect(await replicasOn(cluster, 0)).toEqual(before);
   expect(await cluster.call('GET', '/v1/jobs?kind=rebalance')).toEqual({ items: [] });
 
   await setMode(cluster, 0, 'on');
-  const { job } = await told(cluster, 1, 'the mode is now on');
+  const { job } = await reported(cluster, 1, 'the mode is now on');
   expect(await cluster.finished(job!)).toMatchObject({ state: 'done', result: { moved: 3 } });
   expect((await placedExactly(cluster.nodes, 'docs', definition)).size).toBe(30);
   for (const replicas of await replicasOn(cluster, 0)) expect(replicas).toContain(name);
 });
 
 test('a node that is down for long is replaced, and its successor later gets what only that node had', async () => {
-  // Continuous verification would hide a gap.
+  // Anti-entropy would hide a gap.
   const env = { PGQUORUM_REBALANCE_AFTER_MS: '1000', PGQUORUM_VERIFY_ROWS_PER_S: '0' };
   await using cluster = await startCluster({
     servers: true,
@@ -111,7 +111,7 @@ test('a node that is down for long is replaced, and its successor later gets wha
   expect(await cluster.call('GET', '/v1/jobs?kind=rebalance')).toMatchObject({ items: [] });
 
   await setMode(cluster, target, 'on');
-  const { job, plan } = await told(cluster, target, 'the mode is now on');
+  const { job, plan } = await reported(cluster, target, 'the mode is now on');
   expect(plan.steps[0]).toMatchObject({ from: name, cause: 'failure' });
   expect(await cluster.finished(job!)).toMatchObject({ state: 'done', result: { skipped: 0 } });
   expect((await replicasOn(cluster, target)).flat()).not.toContain(name);
@@ -124,7 +124,7 @@ test('a node that is down for long is replaced, and its successor later gets wha
   await cluster.servers[failing]!.start();
   const states = await placedExactly(cluster.servers, 'docs', definition);
   expect([states.size, states.has(id)]).toEqual([31, true]);
-  expect((await told(cluster, target, `${name} is back`)).plan.steps).toMatchObject([
+  expect((await reported(cluster, target, `${name} is back`)).plan.steps).toMatchObject([
     { to: name },
     { to: name },
   ]);

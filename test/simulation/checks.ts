@@ -8,7 +8,7 @@ import { isOperation } from '#core/model/versioning/merge.ts';
 import { valuesOf } from '#core/model/crdt/values.ts';
 import type { NeededRow } from '#core/replication/apply/target/outcomes.ts';
 import { keyOf } from './message.ts';
-import { livesAlive, outcomeOf, valuesOf as fieldsOf, winnerOf, type ModelWrite } from './model.ts';
+import { incarnationsAlive, outcomeOf, valuesOf as fieldsOf, winnerOf, type ModelWrite } from './model.ts';
 import { fieldTypes, type SimNode } from './node.ts';
 import { shownChange } from './shown.ts';
 import type { World } from './world.ts';
@@ -294,13 +294,13 @@ function checkFields(world: World, node: SimNode, key: string): void {
         `the fields are ${JSON.stringify(found)}, of all operations they should be ${JSON.stringify(expected)}`,
     );
   }
-  const alive = livesAlive(world.ledger, key);
+  const alive = incarnationsAlive(world.ledger, key);
   const writes = [...world.ledger.of(key).values()];
   const records = [...node.recordsOf(key).values()].filter(({ loser }) => isOperation(loser));
-  for (const { id, life } of world.ledger.operationsOf(key).values()) {
+  for (const { id, incarnation } of world.ledger.operationsOf(key).values()) {
     const [origin, counter] = id.split('.').map(Number) as [number, number];
     hold(
-      (!version.deleted && alive.has(life)) ||
+      (!version.deleted && alive.has(incarnation)) ||
         writes.some((write) => write.history.has(id)) ||
         records.some(({ loser }) => loser.dot.origin === origin && loser.dot.counter >= counter),
       where,

@@ -70,7 +70,7 @@ async function playEach(
   setting: Setting = {},
 ): Promise<void> {
   for (let seed = first; seed < first + 5; seed += 1) {
-    const world = new World(seed, { founders: [voters, 0], ...setting });
+    const world = new World(seed, { initialNodes: [voters, 0], ...setting });
     await world.time.run(3000);
     await script(world).catch((cause: unknown) => Promise.reject(failureOf(world, seed, cause)));
   }
@@ -129,7 +129,7 @@ test('G11: leases go on when one of three nodes is gone and the server of anothe
     for (const { name } of [restarted, gone]) world.troubleWith(name, Infinity);
     world.destroy(gone);
     await expectGrants(world, 20_000);
-    restarted.stop({ isTold: true });
+    restarted.stop({ isReported: true });
     world.startServer(restarted);
     world.startMember(restarted);
     await world.time.run(29_000);
@@ -149,7 +149,7 @@ test('leases go on without one of three voters and all learners', () =>
       await world.time.run(5000);
       await expectGrants(world, 20_000);
     },
-    { founders: [3, 2] },
+    { initialNodes: [3, 2] },
   ));
 
 test('a holder whose answers all come late learns that somebody else has released its lease', () =>

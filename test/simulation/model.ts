@@ -12,8 +12,8 @@ export interface ModelWrite {
   readonly version: Version;
   readonly row: string | null;
   /**
-   * True if the write started a new life of the row: there was no row or a tombstone, and the write did not restore the
-   * deleted row.
+   * True if the write started a new incarnation of the row: there was no row or a tombstone, and the write did not
+   * restore the deleted row.
    */
   readonly insert: boolean;
   /** Ids of all writes and operations of the key that the node had seen, including this one. */
@@ -26,8 +26,8 @@ export interface ModelOperation {
   readonly operations: Operations;
   /** Ids of all writes and operations of the key that the node had seen, including this one. */
   readonly history: ReadonlySet<string>;
-  /** The insert that started the life of the row in which the operation was done. */
-  readonly life: string;
+  /** The insert that started the incarnation of the row in which the operation was done. */
+  readonly incarnation: string;
 }
 
 /** All writes that were ever committed, by key and id. */
@@ -147,8 +147,8 @@ export function outcomeOf(writes: readonly ModelWrite[]): {
   };
 }
 
-/** Lives of the row that no insert has seen. An insert replaces the lives that its node knew. */
-export function livesAlive(ledger: Ledger, key: string): ReadonlySet<string> {
+/** Incarnations of the row that no insert has seen. An insert replaces the incarnations that its node knew. */
+export function incarnationsAlive(ledger: Ledger, key: string): ReadonlySet<string> {
   const inserts = [...ledger.of(key).values()].filter((write) => write.insert);
   return new Set(
     inserts
@@ -164,9 +164,9 @@ export interface ModelValues {
 
 /** The values that the fields of a row must have after every operation has reached all nodes. */
 export function valuesOf(ledger: Ledger, key: string): ModelValues {
-  const alive = livesAlive(ledger, key);
+  const alive = incarnationsAlive(ledger, key);
   const operations = [...ledger.operationsOf(key).values()];
-  const counted = operations.filter(({ life }) => alive.has(life));
+  const counted = operations.filter(({ incarnation }) => alive.has(incarnation));
   let count = 0;
   const tags = new Set<string>();
   for (const one of counted) {

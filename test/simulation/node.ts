@@ -121,7 +121,7 @@ export class SimNode {
       readonly row: Row;
       readonly request: string | null;
       readonly now: HlcValue;
-      readonly lives?: 'kept';
+      readonly incarnations?: 'kept';
       /** The wide columns that an update does not set. */
       readonly keeps?: number;
       /** The key that the row had before the update. */
@@ -144,7 +144,7 @@ export class SimNode {
         deleted: write.row === null,
         row: write.row,
         request: write.request,
-        ...(hasFields(key) ? { lives: write.lives ?? 'new' } : {}),
+        ...(hasFields(key) ? { incarnations: write.incarnations ?? 'new' } : {}),
         purgeHorizon: this.horizon,
       },
     );
@@ -195,7 +195,7 @@ export class SimNode {
   restore(key: string, record: ConflictRecord, now: HlcValue): WalEntry[] {
     const old = this.versions.get(key)?.version ?? null;
     const replaced = this.rows.get(key) ?? null;
-    const messages = this.write(key, { row: record.row, request: null, now, lives: 'kept' }).filter(
+    const messages = this.write(key, { row: record.row, request: null, now, incarnations: 'kept' }).filter(
       (message) => message.kind !== 'conflict' || !sameDot(message.record.loser.dot, record.loser.dot),
     );
     if (old === null) return [...messages, this.advance(key, record.loser.dot, 'restored', now)];
@@ -223,7 +223,7 @@ export class SimNode {
   resolve(key: string, now: HlcValue): WalEntry[] {
     const dots = this.openRecords(key).map(({ loser }) => loser.dot);
     const row = this.rows.get(key) ?? `resolved at ${this.number}|short|short`;
-    const written = this.write(key, { row, request: null, now, lives: 'kept', keeps: allWide });
+    const written = this.write(key, { row, request: null, now, incarnations: 'kept', keeps: allWide });
     return [
       ...written.filter((message) => message.kind !== 'conflict'),
       ...dots.map((dot) => this.advance(key, dot, 'resolved', now)),
@@ -279,7 +279,7 @@ export class SimNode {
     if (needed.length > 0) return { needed, published };
     for (const { key, list, writes, heard, planned } of works) {
       const { version: before } = this.versions.get(key) ?? {};
-      published.push(...this.#carryOut(key, planned, writes));
+      published.push(...this.#execute(key, planned, writes));
       const { version: after } = this.versions.get(key) ?? {};
       if (before?.request != null && before.request !== after?.request)
         this.#hear(key, { ...before, request: before.request });
@@ -331,7 +331,7 @@ export class SimNode {
     return planned.plan.newLosers.some(({ loser }) => isOperation(loser.version)) ? planWith(all) : planned;
   }
 
-  #carryOut(key: string, { plan, rows }: WritesPlan, writes: readonly WriteChange[]): ConflictEntry[] {
+  #execute(key: string, { plan, rows }: WritesPlan, writes: readonly WriteChange[]): ConflictEntry[] {
     const stored = this.rows.get(key);
     const rowOf = ({ version, row }: Stamped<RowSource>): Row => {
       if (version.deleted) return null;

@@ -85,7 +85,7 @@ test('in any order, with repeats, loss and clock errors, all nodes end with equa
  * all nodes except one. On that node, a call restored one of its versions just before. Then a node that had purged the
  * row inserts it again, before it receives the restored version.
  */
-test('an insert takes the place of lives that were purged and are restored elsewhere', () => {
+test('an insert takes the place of incarnations that were purged and are restored elsewhere', () => {
   const insert = (node: number): Step => ({
     kind: 'write',
     node,

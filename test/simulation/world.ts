@@ -5,7 +5,7 @@
  */
 import { conflictChange } from '#core/model/changes/conflict-record.ts';
 import { hlcFromMs } from '#core/model/clocks/hlc.ts';
-import { currentLife } from '#core/model/crdt/state.ts';
+import { currentIncarnation } from '#core/model/crdt/state.ts';
 import { isOperation } from '#core/model/versioning/merge.ts';
 import type { Version } from '#core/model/versioning/version.ts';
 import { dotText, type HlcValue } from '#core/model/clocks/dot.ts';
@@ -207,8 +207,12 @@ export class World {
     const done = node.operate(key, operations, this.#now(node));
     if (done === null) return [];
     this.counts.operations += 1;
-    const life = currentLife(node.versions.get(key)!.version.crdt!);
-    const operation = this.ledger.operate(key, { id: dotText(done.dot), operations, life }, before.known);
+    const incarnation = currentIncarnation(node.versions.get(key)!.version.crdt!);
+    const operation = this.ledger.operate(
+      key,
+      { id: dotText(done.dot), operations, incarnation },
+      before.known,
+    );
     this.#setModel(node, key, { ...before, known: operation.history });
     this.trace.push(`operate ${key} at ${node.number}: ${operation.id} ${JSON.stringify(operations)}`);
     checkKey(this, node, key);

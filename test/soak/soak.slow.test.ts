@@ -18,7 +18,7 @@ import {
   play,
   startChaosCluster,
   workloads,
-  type Pace,
+  type Tempo,
 } from '../harness/chaos.ts';
 import { growth } from '../harness/checkers/growth.ts';
 import { preferBroker, raisePriority } from '../harness/priority.ts';
@@ -54,7 +54,7 @@ const env = {
   NODE_OPTIONS: `--expose-gc --import=${JSON.stringify(join(projectRoot, 'test/gateway/starvation/usage.mjs'))}`,
 };
 
-const pace: Pace = {
+const tempo: Tempo = {
   available,
   timesMs: (choice) => [choice.between(2, 45) * 1000, choice.between(20, 120) * 1000],
   spared: 0,
@@ -77,12 +77,12 @@ test(
     const run = await Run.start(cluster, [growth(heartbeatMs), ...workloads], { slowdown: 6, purges: true });
     if (priority === null) run.say('the links run without priority: with few cores, requests may time out');
     const endSeconds = run.seconds + minutes * 60;
-    await play(run, [backupAct], pace);
+    await play(run, [backupAct], tempo);
     // The spare node joins and leaves in the first round.
     for (let withSpare = true; run.seconds < endSeconds; withSpare = false)
       for (const act of actsOf(run, { withSpare })) {
-        const isVisiting = cluster.places.length > run.founders.length;
-        if (run.seconds < endSeconds || isVisiting) await play(run, [act], pace);
+        const isVisiting = cluster.places.length > run.initialNodes.length;
+        if (run.seconds < endSeconds || isVisiting) await play(run, [act], tempo);
       }
     await finish(run);
   },

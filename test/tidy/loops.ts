@@ -16,7 +16,7 @@ const exceptions: Readonly<Record<string, string>> = {
   'cluster/transactions/decide.ts': 'fails over between nodes',
   'replication/apply/parking/apply-in-parts.pg.ts': 'reacts to each kind of failure in another way',
   'replication/apply/transaction/transaction.pg.ts': 'reacts to each kind of failure in another way',
-  'platform/bandwidth/keep-pace.ts': 'waits for a time that is known',
+  'platform/bandwidth/backpressure.ts': 'waits for a time that is known',
   'libs/embedded/fault-proxy.ts': 'waits for a time that is known',
   'changelog/streams/channel.ts': 'waits for an event, with a limit',
   'data/imports/import.ts': 'reports progress',

@@ -18,7 +18,7 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
-import { foundOn, foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { initOn, initTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -126,7 +126,7 @@ const liveBalances = async (): Promise<Balances> => ({
 
 /** Restores into an empty cluster. Keeps only the warnings about transactions. */
 async function restored(request: RestoreRequest) {
-  await using fresh = await foundTestCluster({ count: 1 });
+  await using fresh = await initTestCluster({ count: 1 });
   const result = await restore(request, {
     target: await taking.target(),
     nodes: fresh.nodes,
@@ -171,7 +171,7 @@ const available = !('missing' in found);
         environment: (place): Readonly<Record<string, string>> => (place === 1 ? clock.environment : {}),
       }),
     );
-    cluster = held.use(await foundOn(servers.nodes, { cluster: 'bank', collections: [] }));
+    cluster = held.use(await initOn(servers.nodes, { cluster: 'bank', collections: [] }));
     taking = held.use(new Taking(cluster, { catchUpWithinMs: 100 }));
     const env = {
       ...archiveEnv(taking.folder),

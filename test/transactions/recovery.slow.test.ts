@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { pruneMarkers } from '#core/cluster/transactions/markers.pg.ts';
 import { settleTransactions } from '#core/cluster/transactions/settle.pg.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import type { Failpoint } from '#core/platform/faults/failpoint.ts';
@@ -78,7 +78,7 @@ async function restartReplicator(name?: Failpoint): Promise<void> {
 
 beforeAll(async () => {
   servers = await startServers({ count: 3 });
-  nodes = await foundCluster({ nodes: addresses(), cluster, log: 'wal' });
+  nodes = await initCluster({ nodes: addresses(), cluster, log: 'wal' });
   const shards = Array.from({ length: testDefinition.shards }, (_, shard) => shard);
   for (const [name, replicas] of [
     ['parts', shards.map((shard) => [`n${(shard % 3) + 1}`])],

@@ -4,7 +4,7 @@
  */
 import { randomUUID } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { inspectNodes, preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { preflightReport } from '#core/membership/preflight/preflight.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
@@ -45,7 +45,7 @@ function keyOn(place: number): string {
 
 beforeAll(async () => {
   servers = await startServers({ count: 3, settings: { max_prepared_transactions: '0' } });
-  await foundCluster({ nodes: settings().nodes!, cluster, log: 'wal' });
+  await initCluster({ nodes: settings().nodes!, cluster, log: 'wal' });
   replicator = await startReplicator(
     settings(),
     createLogger({ app: 'test', write: () => undefined, level: 'warn' }),

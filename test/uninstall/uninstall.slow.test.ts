@@ -10,7 +10,7 @@ import { addWitness } from '#core/membership/witness/witness.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
-import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -81,7 +81,7 @@ async function expectEverywhere(cluster: TestCluster, keys: readonly string[]): 
 }
 
 test('beside a gateway, a replicator, a witness and a writer, no write is lost and nothing comes back', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'], originPrivileges: true });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'], originPrivileges: true });
   await using spare = await freshNodes({ count: 1 });
   const witness = { ...spare.nodes[0]!, name: 'w', weight: 1 };
   const { logger, lines } = listeningLogger();
@@ -135,7 +135,7 @@ test('beside a gateway, a replicator, a witness and a writer, no write is lost a
 });
 
 test('killed at each step, it can be cancelled at first, and is finished by the next run', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate();
   await using writer = await keepWriting(cluster, 0);
   const reached = new Set<string>();
@@ -144,14 +144,14 @@ test('killed at each step, it can be cancelled at first, and is finished by the 
     reached.add(point.split(':')[0]!);
   };
   await killAt('uninstall-closed');
-  await killAt('uninstall-marked:2');
+  await killAt('uninstall-flagged:2');
   await expect(cluster.query(1, `insert into docs (id) values ('x')`)).rejects.toThrow('or with --cancel');
   expect(await command(cluster, ['--cancel'])).toMatchObject({
     end: 0,
     out: 'open to writes again: n2, n1\n',
   });
 
-  // The marks of the cancelled run must not let the next one skip the drain.
+  // The flags of the cancelled run must not let the next one skip the drain.
   await cluster.stopEdges();
   const written = writer.versioned.length;
   await eventually('the writer goes on', () => writer.versioned.length > written);
@@ -160,7 +160,7 @@ test('killed at each step, it can be cancelled at first, and is finished by the 
     err: expect.stringContaining('have not reached'),
   });
   cluster.replicate();
-  await killAt('uninstall-marked');
+  await killAt('uninstall-flagged');
   await killAt('uninstall-dropped');
   await cluster.stopEdges();
   expect(await command(cluster, ['--cancel'])).toMatchObject({
@@ -174,7 +174,7 @@ test('killed at each step, it can be cancelled at first, and is finished by the 
 });
 
 test('it refuses a collection in parts, and with force it changes only the listed node', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   const nodes = addressesOf(cluster);
   const definition = { ...testDefinition, shards: 2, replicationFactor: 1 };
   await createCollection({ nodes, name: 'docs', definition, place: () => [['n1'], ['n2']] });
@@ -194,7 +194,7 @@ test('it refuses a collection in parts, and with force it changes only the liste
 });
 
 test('the commands of the page make plain tables from a backup', async () => {
-  await using cluster = await foundTestCluster({ count: 1, collections: ['docs', 'more'] });
+  await using cluster = await initTestCluster({ count: 1, collections: ['docs', 'more'] });
   await cluster.query(
     0,
     `insert into docs values ('a', '[1,2,3]'); insert into more values ('b', '[4,5,6]')`,
@@ -221,7 +221,7 @@ test('the commands of the page make plain tables from a backup', async () => {
 });
 
 test('a long reader refuses it before any node is closed', async () => {
-  await using cluster = await foundTestCluster({ count: 1, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 1, collections: ['docs'] });
   await (await cluster.client(0)).query('begin; select from docs');
   await expect(
     uninstall({ nodes: addressesOf(cluster), cluster: cluster.cluster, waitMs: 0 }),

@@ -1,9 +1,9 @@
 /** `pgquorum uninstall` on one cluster: first what it refuses, then what it leaves. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { openCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { uninstall, type UninstallOptions } from '#core/membership/uninstall/uninstall.pg.ts';
 import { archiveSlot } from '#core/model/names.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attachAll, rowsOf } from '../attach/attaching.ts';
 import { blockWith, traces } from './pages.ts';
@@ -19,7 +19,7 @@ const refused = (reason: string, text: string) => ({
 });
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2 });
+  cluster = await initTestCluster({ count: 2 });
   await cluster.create('shop', {
     conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' }, models: ['small'] },
   });
@@ -127,7 +127,7 @@ test('a dry run changes nothing, and the real one leaves plain tables with all t
   await resuming;
 });
 
-test('a process that starts afterwards founds no cluster, until the statement of the page allows it', async () => {
+test('a process that starts afterwards initializes no cluster, until the statement of the page allows it', async () => {
   await cluster.stopEdges();
   const open = () => openCluster({ ...options(), log: 'wal' });
   await expect(open()).rejects.toMatchObject({ code: 'uninstalled' });
@@ -140,7 +140,7 @@ test('a process that starts afterwards founds no cluster, until the statement of
 });
 
 test('the dry run names the collections that lose their vector index', async () => {
-  await using other = await foundTestCluster({ count: 1 });
+  await using other = await initTestCluster({ count: 1 });
   await other.create('beside', { index: { type: 'async', m: 16, efConstruction: 64 } });
   await other.create('on_table', { index: { type: 'hnsw', m: 16, efConstruction: 64 } });
   const nodes = other.nodes.map(({ address }) => address);

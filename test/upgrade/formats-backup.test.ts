@@ -9,7 +9,7 @@ import { listArchive } from '#core/backup/archive/read.ts';
 import { readManifest } from '#core/backup/format/backups.ts';
 import { manifestName, type Manifest } from '#core/backup/format/manifest.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { Archiving } from '../backup/archiving.ts';
 import { lines, restoreInto, withFields } from '../backup/restoring.ts';
 import { Taking } from '../backup/taking.ts';
@@ -91,7 +91,7 @@ function writtenTo(root: string, { id, files, nodes }: Manifest): unknown {
 }
 
 test('its snapshot is restored, and a backup of the result has the same manifest and the same data', async () => {
-  await using empty = await foundTestCluster({ count: 1 });
+  await using empty = await initTestCluster({ count: 1 });
   expect(await restoreInto(empty, from, { to: 'snapshot' })).toMatchObject({ warnings: [] });
   expect(await contentOf(empty)).toEqual(contents[0]);
   using taking = new Taking(empty);
@@ -99,7 +99,7 @@ test('its snapshot is restored, and a backup of the result has the same manifest
 });
 
 test('its archive is replayed', async () => {
-  await using empty = await foundTestCluster({ count: 1 });
+  await using empty = await initTestCluster({ count: 1 });
   expect(await restoreInto(empty, from)).toMatchObject({ warnings: [] });
   expect(await contentOf(empty)).toEqual(contents[1]);
   expect(contents[1]).not.toEqual(contents[0]);

@@ -7,7 +7,7 @@ import { TransactionJoin, type RelationRole } from '#core/changelog/wal/join.ts'
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
 import type { Change, DataChange, WriteChange } from '#core/model/changes/change.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { startOf } from '#testing/slot-reading.pg.ts';
 import { golden, plain } from './golden.ts';
 import { createSample, firstWrites, laterWrites } from './sample-writes.ts';
@@ -16,7 +16,7 @@ let cluster: TestCluster;
 let written: Buffer[];
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2 });
+  cluster = await initTestCluster({ count: 2 });
   await createSample(cluster);
   await firstWrites(cluster);
   await laterWrites(cluster);

@@ -9,7 +9,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Report } from '#core/replication/verify/report.ts';
 import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
@@ -38,7 +38,7 @@ function runner(cluster: TestCluster, home = 0): () => Promise<void> {
 }
 
 test('a runner that is killed half-way leaves the job to the next, which continues after the last shard', async () => {
-  await using cluster = await foundTestCluster({ count: 3, major: [16, 18, 18], collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, major: [16, 18, 18], collections: ['docs'] });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 24) i`);
   await cluster.query(1, `insert into docs select 'k' || i, '[3,2,1]' from generate_series(17, 40) i`);
   await pretendCaughtUp(cluster);
@@ -92,7 +92,7 @@ test('a runner that is killed half-way leaves the job to the next, which continu
 });
 
 test('a job that is cancelled ends in the middle of its work', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 80) i`);
   await pretendCaughtUp(cluster);
   const abort = new AbortController();
@@ -109,7 +109,7 @@ test('a job that is cancelled ends in the middle of its work', async () => {
 });
 
 test('a node that is down is named in the report, and the others are compared', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
   await pretendCaughtUp(cluster);
   const [n1, n2, n3] = cluster.nodes;
@@ -139,7 +139,7 @@ test('a node that is down is named in the report, and the others are compared', 
 });
 
 test('it is asked for by HTTP and gRPC; bad requests are refused with the field that is wrong', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   const refused: [unknown, number, string][] = [
     [{ repair: 'fix' }, 400, 'invalid_request'],

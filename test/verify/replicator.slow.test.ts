@@ -10,7 +10,7 @@ import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { initCluster } from '#core/membership/startup/initialize.pg.ts';
 import { AppProcess } from '../harness/processes.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../support/metric-lines.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
@@ -27,7 +27,7 @@ async function run(servers: Servers, log: LogName): Promise<void> {
   const cluster = `verify-${randomUUID().slice(0, 8)}`;
   const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
   const brokers = log === 'kafka' ? (await sharedKafka()).brokers : null;
-  await foundCluster({ nodes, cluster, log });
+  await initCluster({ nodes, cluster, log });
   await createCollection({ nodes, name: 'docs', definition: testDefinition });
   const logFile = join(servers.folder, 'replicator.log');
   const replicator = new AppProcess(

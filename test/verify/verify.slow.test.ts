@@ -1,10 +1,10 @@
 /** Verification of three nodes: what it finds, what it repairs, and what it does not report as a difference. */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import type { Report } from '#core/replication/verify/report.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
 
-const founded = () => foundTestCluster({ count: 3, major: [18, 16, 18], collections: ['docs'] });
+const initialized = () => initTestCluster({ count: 3, major: [18, 16, 18], collections: ['docs'] });
 
 /** Runs SQL without firing the triggers: a session of pgquorum's own role that claims to be an applier. */
 async function behindTriggers(cluster: TestCluster, place: number, text: string): Promise<void> {
@@ -23,7 +23,7 @@ const byText = (a: unknown, b: unknown): number => (String(a) < String(b) ? -1 :
 const kinds = (report: Report) => report.listed.map((one) => [one.key, one.kind, one.outcome]).sort(byText);
 
 test('nodes that agree differ in nothing, on two majors, deep or not', async () => {
-  await using cluster = await founded();
+  await using cluster = await initialized();
   cluster.replicate();
   await cluster.query(
     0,
@@ -50,7 +50,7 @@ test('nodes that agree differ in nothing, on two majors, deep or not', async () 
 });
 
 test('a dry run reports each difference with what every node has, and changes nothing', async () => {
-  await using cluster = await founded();
+  await using cluster = await initialized();
   // Nothing is delivered. The progress is set to a later position, so that verification does not assume that changes
   // are still on their way.
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 3) i`);
@@ -81,7 +81,7 @@ test('a dry run reports each difference with what every node has, and changes no
 });
 
 test('merge repairs lost writes, deletes and conflict records both ways, in pages', async () => {
-  await using cluster = await founded();
+  await using cluster = await initialized();
   cluster.replicate();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 300) i`);
   await cluster.caughtUp();
@@ -106,7 +106,7 @@ test('merge repairs lost writes, deletes and conflict records both ways, in page
 });
 
 test('deep finds what was changed behind the triggers, and only the operator decides which row is right', async () => {
-  await using cluster = await founded();
+  await using cluster = await initialized();
   cluster.replicate();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 60) i`);
   await cluster.query(0, `delete from docs where id = 'k9'`);
@@ -178,7 +178,7 @@ test('deep finds what was changed behind the triggers, and only the operator dec
 });
 
 test('if the preferred node has lost the row, the row is deleted on all nodes', async () => {
-  await using cluster = await founded();
+  await using cluster = await initialized();
   cluster.replicate();
   await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
   await cluster.caughtUp();
@@ -191,7 +191,7 @@ test('if the preferred node has lost the row, the row is deleted on all nodes', 
 });
 
 test('while users write everywhere, nothing that is merely on its way is reported', async () => {
-  await using cluster = await founded();
+  await using cluster = await initialized();
   cluster.replicate();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 200) i`);
   let writing = true;

@@ -11,12 +11,12 @@ import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { LogPace } from '#core/replica/log-pace.ts';
+import { LogLatency } from '#core/replica/log-latency.ts';
 import type { AwaitedWrites } from '#core/replica/port.ts';
 import { ApplySessions } from '#core/replica/postgres/apply-sessions.pg.ts';
 import { ArrivalWatcher } from '#core/replica/postgres/arrivals.pg.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
 const collections = ['docs', 'other'];
@@ -28,7 +28,7 @@ let states: ReplicaStates;
 let directory: CollectionDirectory;
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 2, collections });
+  cluster = await initTestCluster({ count: 2, collections });
   nodes = new Nodes(cluster.nodes, { poolMax: 2 });
   directory = new CollectionDirectory(nodes);
 });
@@ -102,7 +102,7 @@ test('a write with an idempotency key counts only where its request is remembere
     keys: [request, keyedRequestId(randomBytes(16))].map((one) => ({ ...keys[0]!, request: one })),
   };
   const arrived = await eventually('the node answers in time', async () => {
-    const found = await watcher.wait(writes, new LogPace(() => 0));
+    const found = await watcher.wait(writes, new LogLatency(() => 0));
     return found.size > 0 && found;
   });
   expect([...arrived.keys()]).toEqual([writes.keys[0]]);
@@ -116,7 +116,7 @@ test('the question waits on the node, and is answered when the write arrives', a
     const writes = await insert(`awaited ${performance.now()}`, 'docs');
     let isOver = false;
     // This is the pace of a node that is very far away, so the question may wait for four seconds.
-    const waiting = watcher.wait(writes, new LogPace(() => 2000)).finally(() => (isOver = true));
+    const waiting = watcher.wait(writes, new LogLatency(() => 2000)).finally(() => (isOver = true));
     await eventually(
       'the question waits',
       async () => isOver || (await cluster.query(1, sleeping)).length > 0,
@@ -131,15 +131,16 @@ test('the question waits on the node, and is answered when the write arrives', a
 test('while the log stands still, writes do not wait for it, and they do again soon after it goes on', () =>
   withStates(async () => {
     const [source, target] = pair();
-    expect(states.paceOf(source, target).isFast(monotonicMs())).toBe(true);
+    expect(states.latencyOf(source, target).isFast(monotonicMs())).toBe(true);
     expect(await arrives('still')).toBe(false);
-    expect(states.paceOf(source, target).isFast(monotonicMs())).toBe(false);
+    expect(states.latencyOf(source, target).isFast(monotonicMs())).toBe(false);
     const edge = cluster.edge(0, 1);
     // On a busy machine, a write may arrive so late that the log rightly counts as slow again.
     await eventually(
       'the log is waited for again',
       async () =>
-        (await arrives(`again ${performance.now()}`)) && states.paceOf(source, target).isFast(monotonicMs()),
+        (await arrives(`again ${performance.now()}`)) &&
+        states.latencyOf(source, target).isFast(monotonicMs()),
     );
     await edge.stop();
   }));

@@ -19,7 +19,7 @@ import type { Replica } from '#core/replica/port.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
 import { PostgresReplica } from '#core/replica/postgres/replica.pg.ts';
 import type { KeyItem, WriteItem, NodeOutcome, RequestIdentity } from '#core/replica/writes.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
 let cluster: TestCluster;
@@ -30,7 +30,7 @@ let nodes: Nodes;
 const groups = new GroupCommit();
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 1 });
+  cluster = await initTestCluster({ count: 1 });
   await cluster.create('docs', { conflicts: { strategy: 'lww', models: ['old', 'new'] } });
   await cluster.query(
     0,

@@ -1,7 +1,7 @@
 /** Reads at QUORUM and ALL with read repair. No replicator runs, so nodes differ until a read repairs them. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { setTimeout as delay } from 'node:timers/promises';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 
@@ -12,7 +12,7 @@ let cluster: TestCluster;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 3 });
+  cluster = await initTestCluster({ count: 3 });
   gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   for (const [name, extra] of [
     ['notes', {}],

@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
@@ -19,7 +19,7 @@ let cluster: TestCluster;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 3 });
+  cluster = await initTestCluster({ count: 3 });
   gateway = await startGateway({
     nodes: cluster.servers,
     cluster: cluster.cluster,

@@ -3,7 +3,7 @@ import type pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundOn, type TestCluster } from '#testing/cluster.pg.ts';
+import { initOn, type TestCluster } from '#testing/cluster.pg.ts';
 import { confirming } from '../identity/confirming.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
@@ -41,7 +41,7 @@ let gateway: TestGateway;
 
 beforeAll(async () => {
   servers = await startServers();
-  cluster = await foundOn(servers.nodes, { cluster: 'levels', collections: [] });
+  cluster = await initOn(servers.nodes, { cluster: 'levels', collections: [] });
   gateway = await startGateway({
     nodes: servers.nodes,
     cluster: 'levels',

@@ -1,10 +1,10 @@
 /** The guarantee "ordered" in its simplest case. test/regions/quorum-writes.slow.test.ts has the others. */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 
 test('a write at QUORUM wins against an earlier one that its coordinator lacks, whatever the clocks say', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   const env = { PGQUORUM_ZONE: cluster.servers[0]!.zone };
   await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env });
   // n2 writes as if its clock were an hour ahead. Only n3 gets that write.

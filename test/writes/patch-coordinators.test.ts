@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
 import { eventually } from '#testing/wait.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 
@@ -34,7 +34,7 @@ const settled = async (cluster: TestCluster) => {
 };
 
 test('an increment that is repeated under its key on a second node counts once on both', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { conflicts });
   await using first = await gatewayWithout(cluster, 1);
   await using second = await gatewayWithout(cluster, 0);
@@ -99,7 +99,7 @@ test('an increment that is repeated under its key on a second node counts once o
 });
 
 test('a repeated compare-and-set that has lost is refused, and no other write is done twice', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await using first = await gatewayWithout(cluster, 1);
   await using second = await gatewayWithout(cluster, 0);
   await cluster.query(0, `insert into docs select unnest('{lost,buried,twice,plain}'::text[]), '[1,2,3]'`);
@@ -132,7 +132,7 @@ test('a repeated compare-and-set that has lost is refused, and no other write is
 });
 
 test('a repeat through another gateway is answered with what the first one did', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { conflicts });
   const start = (zone: string) =>
     startGateway({ cluster: cluster.cluster, nodes: cluster.servers, env: { PGQUORUM_ZONE: zone } });
@@ -167,7 +167,7 @@ test('a repeat through another gateway is answered with what the first one did',
 });
 
 test('when the answer to a commit is lost, a patch goes on elsewhere only if it can not count twice', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   await cluster.create('docs', { conflicts });
   const proxy = await FaultProxy.beforeUrl(cluster.servers[0]!.url);
   try {

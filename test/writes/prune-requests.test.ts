@@ -1,12 +1,12 @@
 /** A busy cluster remembers many requests. Forgetting the old ones must not read all others. */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
 
 const dayMs = 86_400_000;
 
 test('requests are forgotten after their time, and only those are read', async () => {
-  await using cluster = await foundTestCluster({ count: 1 });
+  await using cluster = await initTestCluster({ count: 1 });
   const client = await cluster.client(0);
   await client.query(
     `insert into pgquorum.request (collection, request, key, origin, counter, hlc, at)
@@ -30,7 +30,7 @@ test('requests are forgotten after their time, and only those are read', async (
 });
 
 test('requests without an idempotency key are forgotten when every log is applied beyond them', async () => {
-  await using cluster = await foundTestCluster({ count: 2 });
+  await using cluster = await initTestCluster({ count: 2 });
   const client = await cluster.client(0);
   await client.query(
     `insert into pgquorum.request (collection, request, key, origin, counter, hlc, at)

@@ -1,6 +1,6 @@
 /** Clients read their own writes (G7) through any gateway and from any node, with the token of a write. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
@@ -11,7 +11,7 @@ let gateways: TestGateway[];
 
 /** Each gateway is closest to another node. */
 beforeAll(async () => {
-  cluster = await foundTestCluster({ count: 3 });
+  cluster = await initTestCluster({ count: 3 });
   gateways = await Promise.all(
     cluster.servers.map((server) =>
       startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env: { PGQUORUM_ZONE: server.zone } }),

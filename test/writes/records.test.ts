@@ -7,7 +7,7 @@ import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs } from '#testing/change-logs.ts';
-import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/embedded.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
@@ -31,7 +31,7 @@ const remove = (gateway: TestGateway, body: object, level: string, retry = 'fals
   });
 
 test('without the change log, the gateway brings a record to as many nodes as the level needs', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   for (const [level, least] of [
     ['one', 1],
@@ -51,8 +51,8 @@ test('without the change log, the gateway brings a record to as many nodes as th
   });
 });
 
-test('of different plans under one key, only one that a majority has is carried out', async () => {
-  await using cluster = await foundTestCluster({ count: 3, collections: ['docs'] });
+test('of different plans under one key, only one that a majority has is executed', async () => {
+  await using cluster = await initTestCluster({ count: 3, collections: ['docs'] });
   await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   const body = { filter: { a: 1 } };
   const first = await remove(gateway, body, 'all');
@@ -81,7 +81,7 @@ test('of different plans under one key, only one that a majority has is carried 
 });
 
 test('the job of a write by filter starts after its record has reached the level, and only once', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   await cluster.everywhere(`insert into docs select n, '[1,2,3]' from generate_series(0, ${batchRows}) n`);
   const jobs = async () =>
@@ -104,7 +104,7 @@ test('the job of a write by filter starts after its record has reached the level
 });
 
 test('a node that may have lost records does not count for the majority of a repeat', async () => {
-  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using cluster = await initTestCluster({ count: 2, collections: ['docs'] });
   await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   await cluster.query(1, 'update pgquorum.node set started = null');
   const operations = [{ op: 'delete', collection: 'docs', ids: ['a'] }];
@@ -125,7 +125,7 @@ test.each(await changeLogs())(
   async (log) => {
     const env: Record<string, string> =
       log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join() } : {};
-    await using cluster = await foundTestCluster({ collections: ['docs'], log });
+    await using cluster = await initTestCluster({ collections: ['docs'], log });
     await using stack = new AsyncDisposableStack();
     const settings = settingsFor(cluster.servers, cluster.cluster, env);
     const replicator = await startReplicator(settings, createLogger({ app: 'test', level: 'silent' }));
@@ -154,7 +154,7 @@ test.each(await changeLogs())(
 );
 
 test('records are copied in pages with their age, and expire with the other requests', async () => {
-  await using cluster = await foundTestCluster();
+  await using cluster = await initTestCluster();
   const [source, target] = [await cluster.client(0), await cluster.client(1)];
   await source.query(`insert into pgquorum.request_record (request, kind, name, body_hash, content, at)
     select gen_random_uuid(), 'commit', n, '', repeat('x', case when n <= 3 then 3000000 else 1 end),

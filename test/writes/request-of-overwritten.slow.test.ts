@@ -4,7 +4,7 @@
  * have only the newest state of a key.
  */
 import { expect, test } from '@jest/globals';
-import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
+import { initTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { copying } from '#testing/copier.pg.ts';
 
 const dimension = 1024; // 4 kB, so it is stored out of line, and the WAL of an update that does not change it lacks it
@@ -46,7 +46,7 @@ test.each([
 ] as const)(
   'every node learns of a repeat that was overwritten before it was read again for %s',
   async (_, overrides) => {
-    await using cluster = await foundTestCluster({ count: 3 });
+    await using cluster = await initTestCluster({ count: 3 });
     await repeatElsewhere(cluster, { crdt: false });
     cluster.replicate(overrides);
     await cluster.applied();
@@ -67,7 +67,7 @@ test.each([
 test.each([false, true])(
   'a copy of whole states contains the requests of overwritten writes (CRDT fields: %s)',
   async (crdt) => {
-    await using cluster = await foundTestCluster({ count: 3 });
+    await using cluster = await initTestCluster({ count: 3 });
     await repeatElsewhere(cluster, { crdt });
     // The third node gets the first attempt through its log, and the rest through a copy.
     cluster.edge(0, 2);

@@ -135,14 +135,14 @@ export class Cli {
 
   /** Tells the user something that is not the result. */
   note(text: string): void {
-    this.#tell({ note: withoutPasswords(forTerminal(text, false)) }, text);
+    this.#emit({ note: withoutPasswords(forTerminal(text, false)) }, text);
   }
 
   warn(text: string): void {
-    this.#tell({ warning: withoutPasswords(text) }, `${yellow('warning:')} ${text}`);
+    this.#emit({ warning: withoutPasswords(text) }, `${yellow('warning:')} ${text}`);
   }
 
-  #tell(value: object, text: string): void {
+  #emit(value: object, text: string): void {
     const { stderr } = process;
     eraseBar();
     stderr.write(this.options.json ? jsonLine(value) : `${colored(stderr, withoutPasswords(text))}\n`);

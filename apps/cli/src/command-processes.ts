@@ -5,13 +5,13 @@
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 
-export const markVariable = 'LEASE_RUN_ID';
+export const runIdVariable = 'LEASE_RUN_ID';
 
 export interface CommandProcesses {
   /** The id of the first process, which is also that of its group and its session. */
   readonly leader: number;
-  /** The value of `markVariable` in its environment. */
-  readonly mark: string;
+  /** The value of `runIdVariable` in its environment. */
+  readonly runId: string;
 }
 
 /** A negative id means a process group. */
@@ -43,7 +43,7 @@ export function killAll(command: CommandProcesses): void {
   }
 }
 
-function find({ leader, mark }: CommandProcesses): { readonly pid: number; readonly group: number }[] {
+function find({ leader, runId }: CommandProcesses): { readonly pid: number; readonly group: number }[] {
   if (!existsSync('/proc/self/stat')) return [];
   return readdirSync('/proc')
     .filter((name) => /^\d+$/.test(name))
@@ -52,7 +52,7 @@ function find({ leader, mark }: CommandProcesses): { readonly pid: number; reado
       // The name of the program comes before these fields, in parentheses. It may contain spaces.
       const [, , group, session] = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
       const belongs =
-        Number(session) === leader || read(`/proc/${pid}/environ`).includes(`${markVariable}=${mark}\0`);
+        Number(session) === leader || read(`/proc/${pid}/environ`).includes(`${runIdVariable}=${runId}\0`);
       return belongs ? [{ pid: Number(pid), group: Number(group) }] : [];
     });
 }

@@ -7,7 +7,7 @@ import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 import { constants } from 'node:os';
 import { fileURLToPath } from 'node:url';
-import { killAll, markVariable, signalProcess, type CommandProcesses } from './command-processes.ts';
+import { killAll, runIdVariable, signalProcess, type CommandProcesses } from './command-processes.ts';
 
 const forwarded = ['SIGHUP', 'SIGINT', 'SIGQUIT', 'SIGTERM', 'SIGUSR2'] as const;
 
@@ -41,15 +41,15 @@ export async function runGuarded(
   const ignore = (): void => undefined;
   for (const name of forwarded) process.on(name, send);
   process.on('SIGTSTP', ignore);
-  const mark = randomUUID();
+  const runId = randomUUID();
   const child = spawn('/bin/sh', ['-c', script, 'pgquorum', ...command], {
-    env: { ...env, [markVariable]: mark },
+    env: { ...env, [runIdVariable]: runId },
     stdio: ['inherit', 'inherit', 'inherit', 'pipe'],
     detached: true,
   });
   const exited = once(child, 'exit') as Promise<[number | null, NodeJS.Signals]>;
   try {
-    const hasExpired = child.pid !== undefined && (await watch({ leader: child.pid, mark }, permit, exited));
+    const hasExpired = child.pid !== undefined && (await watch({ leader: child.pid, runId }, permit, exited));
     const [code, by] = await exited;
     return hasExpired ? null : (code ?? 128 + constants.signals[by]);
   } finally {
@@ -66,8 +66,8 @@ export async function runGuarded(
 async function watch(command: CommandProcesses, permit: Permit, exited: Promise<unknown>): Promise<boolean> {
   const deadline = (): string => String(machineMs() + permit.remainingMs);
   const program = fileURLToPath(new URL('watchdog.js', import.meta.url));
-  // Without an environment it has no mark. So it also does its work if this process is part of a guarded command.
-  const watchdog = spawn(process.execPath, [program, String(command.leader), command.mark, deadline()], {
+  // Without an environment it has no run id. So it also does its work if this process is part of a guarded command.
+  const watchdog = spawn(process.execPath, [program, String(command.leader), command.runId, deadline()], {
     env: {},
     stdio: ['pipe', 'pipe', 'inherit'],
     detached: true,

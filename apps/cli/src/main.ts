@@ -111,10 +111,10 @@ async function main(args: readonly string[]): Promise<number> {
       process.stdout.write(await (await import('./completion.ts')).completions(catalog, args.slice(2)));
       return exitCodes.done;
     }
-    const wish = (await import('./program.ts')).parse(catalog, args);
-    if (wish.kind !== 'call' || wish.command.serves !== true) endOnStrayErrors(isJson);
-    if (wish.kind === 'call') return await run(wish);
-    if (wish.kind === 'help') process.stdout.write(`${colored(process.stdout, wish.text)}\n`);
+    const parsed = (await import('./program.ts')).parse(catalog, args);
+    if (parsed.kind !== 'call' || parsed.command.serves !== true) endOnStrayErrors(isJson);
+    if (parsed.kind === 'call') return await run(parsed);
+    if (parsed.kind === 'help') process.stdout.write(`${colored(process.stdout, parsed.text)}\n`);
     else {
       const version = packageVersion();
       process.stdout.write(isJson ? jsonLine({ version }) : `pgquorum ${version}\n`);

@@ -24,14 +24,14 @@ export interface Call {
   readonly given: FrameOptions & Readonly<Record<string, unknown>>;
 }
 
-export type Wish = Call | { readonly kind: 'help'; readonly text: string } | { readonly kind: 'version' };
+export type Parsed = Call | { readonly kind: 'help'; readonly text: string } | { readonly kind: 'version' };
 
 /** Throws a usage error if the arguments are wrong. */
-export function parse(catalog: Catalog, args: readonly string[]): Wish {
+export function parse(catalog: Catalog, args: readonly string[]): Parsed {
   const root: Command = { use: 'pgquorum', about: '', examples: [], commands: Object.values(catalog).flat() };
   const helpOf = (path: readonly string[], command: Command): string =>
     command === root ? programHelp(catalog) : commandHelp(path.slice(0, -1), command);
-  let wish: Wish = { kind: 'version' };
+  let parsed: Parsed = { kind: 'version' };
   const add = (parser: Parser, command: Command, path: readonly string[]): void => {
     declare(parser, command, path);
     parser.configureHelp({
@@ -41,7 +41,7 @@ export function parse(catalog: Catalog, args: readonly string[]): Wish {
       },
     });
     parser.configureOutput({
-      writeOut: (text) => void (text !== '\n' && (wish = { kind: 'help', text })),
+      writeOut: (text) => void (text !== '\n' && (parsed = { kind: 'help', text })),
       outputError: () => undefined,
       getOutHasColors: () => true,
     });
@@ -51,7 +51,7 @@ export function parse(catalog: Catalog, args: readonly string[]): Wish {
       const words = /command\.{3}.$/.test(command.use) ? (parser.processedArgs.at(-1) as string[]) : [];
       if (words.length > 0 && args.at(-words.length - 1) !== '--')
         throw usageError('the command must follow --', helpHint(path));
-      wish = callOf(parser, command, path) ?? { kind: 'help', text: helpOf(path, command) };
+      parsed = callOf(parser, command, path) ?? { kind: 'help', text: helpOf(path, command) };
     });
     // Only the commands that the arguments name are built, which saves time at each start.
     for (const one of command.commands ?? [])
@@ -64,7 +64,7 @@ export function parse(catalog: Catalog, args: readonly string[]): Wish {
   } catch (cause) {
     if (!(cause instanceof CommanderError)) throw cause;
   }
-  return wish;
+  return parsed;
 }
 
 /** Every command accepts `--yes`, so that a script need not know which ones ask. */

@@ -2,15 +2,15 @@
  * Formats text for a terminal. Pure.
  *
  * Text may come from rows, so no control character of it may reach a terminal. Styles are therefore not escape
- * sequences but marks, which `forTerminal` replaces after it has made the text harmless.
+ * sequences but placeholders, which `forTerminal` replaces after it has made the text harmless.
  */
 import { wallClockMs } from '#core/platform/runtime.ts';
 import type { JobProgress } from '../../../libs/client/index.ts';
 import type { Upgrade } from '#core/cluster/versions/versions.ts';
 
-/** The marks are noncharacters of Unicode, from U+FDD0 on. Their order is that of these codes. */
+/** The placeholders are noncharacters of Unicode, from U+FDD0 on. Their order is that of these codes. */
 const styleCodes = [0, 1, 2, 31, 32, 33];
-const marks = /[\uFDD0-\uFDD5]/g;
+const placeholders = /[\uFDD0-\uFDD5]/g;
 const style = (at: number) => (text: string) => `${String.fromCodePoint(0xfdd0 + at)}${text}\uFDD0`;
 export const [bold, dim, red, green, yellow] = [style(1), style(2), style(3), style(4), style(5)];
 
@@ -30,7 +30,9 @@ export const oneLine = (text: string): string =>
 export const forTerminal = (text: string, hasColor: boolean): string =>
   text
     .replaceAll(controls, (one) => (one === '\n' ? one : escaped(one)))
-    .replaceAll(marks, (mark) => (hasColor ? `\u001B[${styleCodes[mark.charCodeAt(0) - 0xfdd0]}m` : ''));
+    .replaceAll(placeholders, (placeholder) =>
+      hasColor ? `\u001B[${styleCodes[placeholder.charCodeAt(0) - 0xfdd0]}m` : '',
+    );
 
 /** `JSON.stringify` leaves some control characters as they are. */
 export const jsonLine = (value: unknown): string =>
@@ -93,7 +95,7 @@ export function shortened(text: string, width: number): string {
     if ((left -= widthOf(one)) < 0) break;
     kept += one;
   }
-  return `${kept}…${kept.search(marks) < 0 ? '' : '\uFDD0'}`;
+  return `${kept}…${kept.search(placeholders) < 0 ? '' : '\uFDD0'}`;
 }
 
 /** Breaks the text into lines of the width, between words. */

@@ -2,7 +2,7 @@
  * Main file of the process that ends a guarded command (guarded-command.ts). It is a process of its own, so
  * that it also works while `pgquorum` is frozen, and after it was killed.
  *
- * Its arguments are the leader and the mark of the command, and a deadline. Each line of its input is a new deadline.
+ * Its arguments are the leader and the run id of the command, and a deadline. Each line of its input is a new deadline.
  * At the deadline, the command gets SIGTERM, and a little later SIGKILL. At the end of the input, it gets SIGKILL at
  * once. If the deadline has passed, the watchdog prints a line before it sends the first signal.
  */
@@ -14,8 +14,8 @@ import { machineMs } from './guarded-command.ts';
 /** The time between SIGTERM and SIGKILL. It is short, because the next holder of a lease may already be working. */
 const graceMs = 2000;
 
-const [leader, mark, first] = process.argv.slice(2);
-const command = { leader: Number(leader), mark: mark! };
+const [leader, runId, first] = process.argv.slice(2);
+const command = { leader: Number(leader), runId: runId! };
 let deadlineMs = 0;
 let timer: NodeJS.Timeout | undefined;
 let isEnding = false;

@@ -105,7 +105,7 @@ async function listen({
   app.useGlobalGuards(rights);
   app.useGlobalFilters(new ErrorFilter(sendError));
   metrics.watch(nodes, app.get(StatusBoard));
-  metrics.watchRoom(access.limits);
+  metrics.watchQueue(access.limits);
   metrics.watchLeases(app.get(RenewedLeases));
   const grpc = new GrpcServer({ settings, access, metrics, logger });
   app.connectMicroservice({ strategy: grpc }, { inheritAppConfig: true });

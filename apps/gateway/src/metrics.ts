@@ -159,15 +159,15 @@ export class GatewayMetrics {
     };
   }
 
-  watchRoom(room: { readonly running: number; readonly waiting: number }): void {
+  watchQueue(queue: { readonly running: number; readonly waiting: number }): void {
     const requests = new Gauge({
       name: 'pgquorum_requests',
       help: 'HTTP and gRPC requests that are in progress or in the queue, by state.',
       labelNames: ['state'],
       registers: [this.registry],
       collect: () => {
-        requests.set({ state: 'running' }, room.running);
-        requests.set({ state: 'waiting' }, room.waiting);
+        requests.set({ state: 'running' }, queue.running);
+        requests.set({ state: 'waiting' }, queue.waiting);
       },
     });
   }

@@ -17,12 +17,12 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.ts';
-import { Paces } from '#core/platform/bandwidth/pace.ts';
+import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { createRegistry } from '#core/platform/observability/metrics.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
-import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
-import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import type { InitOptions } from '#core/membership/startup/initialize.pg.ts';
+import { openCluster, type OpenedCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { ClusterView } from './cluster-view.ts';
 import { ReplicationMetrics } from './metrics.ts';
 import { StatusServer } from './status.server.ts';
@@ -97,7 +97,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
       `PGQUORUM_CHANGE_FORMAT=${settings.changeFormat} needs PGQUORUM_KAFKA_BROKERS`,
     );
   if (log === 'kafka') kafkaAddress(settings); // reports wrong Kafka settings before anything runs
-  const opening: FoundOptions = {
+  const opening: InitOptions = {
     nodes: await listedNodes(settings, (line) => logger.warn(line)),
     cluster: settings.cluster,
     log,
@@ -109,7 +109,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   logMissing(opened, logger);
   const served = servedOf(nodes, settings);
   const metrics = new ReplicationMetrics(createRegistry({ app: 'replicator', cluster: settings.cluster }));
-  const paces = new Paces(limitsOf(settings), () => monotonicMs());
+  const limiters = new Limiters(limitsOf(settings), () => monotonicMs());
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
   const nodesChanged = (): void => supervisor.nodesChanged();
   const members: Replication['members'] = new Set();
@@ -128,7 +128,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     opening,
     logger,
     metrics,
-    paces,
+    limiters,
     embedders: new Embedders(settings.embedders, metrics.registry),
     nodesChanged,
     sources: new Map(),

@@ -1,6 +1,6 @@
 /** Opens readers and writers of the change log that the settings name. It only combines the adapters of core. */
 import type pg from 'pg';
-import type { Pace } from '#core/platform/bandwidth/pace.ts';
+import type { Limiter } from '#core/platform/bandwidth/limiter.ts';
 import { setGeneration, setProblem, type EdgeStart } from '#core/changelog/progress.pg.ts';
 import { changeFormats } from '#core/platform/config/settings.ts';
 import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
@@ -19,11 +19,11 @@ import { timeoutSignal } from '#core/platform/runtime.ts';
 import { deleteTopics, topicEnd, topicEndIfAny } from '#core/changelog/kafka/topic.kafka.ts';
 import { hasAppliedTopic, type TopicApplied } from '#core/replication/resync/hand-over.pg.ts';
 import {
-  markSlotPosition,
-  markTopicPosition,
-  type MarkOptions,
-} from '#core/replication/resync/mark-position.pg.ts';
-import type { MarkedPosition, SourceState } from '#core/changelog/resync-state.pg.ts';
+  pinSlotPosition,
+  pinTopicPosition,
+  type PinOptions,
+} from '#core/replication/resync/pin-position.pg.ts';
+import type { PinnedPosition, SourceState } from '#core/changelog/resync-state.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
@@ -36,7 +36,7 @@ export function openWal(
   r: Replication,
   origin: ClusterNode,
   start: EdgeStart,
-  { pace, feeds = false }: { readonly pace?: Pace | undefined; readonly feeds?: boolean } = {},
+  { limiter, feeds = false }: { readonly limiter?: Limiter | undefined; readonly feeds?: boolean } = {},
 ): WalChangeLog {
   const { settings, logger, nodes } = r;
   if (start.source.slot === null)
@@ -51,7 +51,7 @@ export function openWal(
     publication: start.source.publication,
     kind: start.source.kind,
     transactionBytesMax: settings.transactionBytesMax,
-    pace,
+    limiter,
     ...(feeds ? { keepsBefore: true, fallback: elsewhereOf({ nodes, logger }, origin) } : { deltas: true }),
     onRowless: (collection, keys) =>
       logger.warn(
@@ -130,8 +130,8 @@ export async function openReader(
   from: { origin: ClusterNode; target: ClusterNode; start: EdgeStart; control: Pick<pg.Client, 'query'> },
 ): Promise<ChangeLogReader> {
   const { origin, target, start, control } = from;
-  const pace = replication.paces.of(origin.number, target.number);
-  if (replication.log === 'wal') return openWal(replication, origin, start, { pace });
+  const limiter = replication.limiters.of(origin.number, target.number);
+  if (replication.log === 'wal') return openWal(replication, origin, start, { limiter });
   const reader = new KafkaLogReader({
     kafka: kafkaOf(replication),
     topic: topicName(replication.settings.cluster, origin.name),
@@ -140,7 +140,7 @@ export async function openReader(
     generation: start.source.generation === '' ? null : start.source.generation,
     wholeBytesMax: replication.settings.wholeTransactionBytesMax,
     observer: observerOf(replication, 'reading', { control, origin: origin.number, log: 'kafka' }),
-    pace,
+    limiter,
   });
   return savingGeneration(reader, (generation) =>
     setGeneration(control, { origin: origin.number, log: 'kafka', generation }),
@@ -171,13 +171,13 @@ function savingGeneration(
 export function notePosition(
   replication: Replication,
   edge: { origin: ClusterNode; target: ClusterNode; source: SourceState },
-  wait: MarkOptions,
-): Promise<MarkedPosition> {
+  wait: PinOptions,
+): Promise<PinnedPosition> {
   const { origin, target, source } = edge;
   const { cluster } = replication.settings;
-  if (replication.log === 'wal') return markSlotPosition({ cluster, origin, target }, source, wait);
+  if (replication.log === 'wal') return pinSlotPosition({ cluster, origin, target }, source, wait);
   const end = () => topicEnd(kafkaOf(replication), topicName(cluster, origin.name));
-  return markTopicPosition(origin, end, wait);
+  return pinTopicPosition(origin, end, wait);
 }
 
 /** Opens the origin's own topic, to publish it in another format. */

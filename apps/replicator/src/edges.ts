@@ -35,7 +35,7 @@ export const applyChanges =
         idleProgressMs,
         logger: logger.child({ edge: `${origin.name} ${target.name}` }),
         onHealthy: healthy,
-        markPosition: (source, wait) => notePosition(r, { origin, target, source }, wait),
+        pinPosition: (source, wait) => notePosition(r, { origin, target, source }, wait),
         onResync: (resyncing) => metrics.resyncing.set(labels, resyncing ? 1 : 0),
         onSetAside: (outcome) => metrics.edge.setAside.inc({ ...labels, outcome }),
         onQueued: (changes) => metrics.edge.queued.set(labels, changes),
@@ -45,7 +45,7 @@ export const applyChanges =
           if (counts.merged !== undefined) metrics.merged.inc(labels, counts.merged);
           for (const { collection, kind } of counts.found)
             metrics.conflicts.inc({ ...labels, collection, kind });
-          if (counts.way !== undefined) metrics.edge.batches.inc({ ...labels, way: counts.way });
+          if (counts.path !== undefined) metrics.edge.batches.inc({ ...labels, path: counts.path });
           metrics.batchSeconds.observe(labels, durationMs / 1000);
         },
       },
@@ -56,7 +56,7 @@ export const applyChanges =
 export const copyMissed =
   (r: Replication): EdgeLoop =>
   async ({ signal, healthy }, origin, target) => {
-    const { settings, log, paces, logger, metrics } = r;
+    const { settings, log, limiters, logger, metrics } = r;
     const labels = { origin: origin.name, target: target.name };
     await requireConfirmed(target, signal);
     await runCopier(
@@ -66,7 +66,7 @@ export const copyMissed =
         target,
         log,
         keysPerSecond: settings.resyncKeysPerS,
-        paces,
+        limiters,
         logger: logger.child({ resync: `${origin.name} ${target.name}` }),
         ...(log === 'kafka'
           ? { ownTopicApplied: (aborting: AbortSignal) => readOwnTopicToEnd(r, target, origin, aborting) }

@@ -25,7 +25,7 @@ import type { Replication } from './tokens.ts';
 
 const forgetEveryMs = 60_000;
 /** The time between two rounds while the cluster is idle. */
-const restingMs = 20_000;
+const idleEveryMs = 20_000;
 const connection = { application: 'pgquorum housekeeping', answerWithinMs: 60_000 };
 const jobsKept = { keptMs: 7 * 86_400_000, keptMax: 10_000 };
 
@@ -37,7 +37,7 @@ export const runHousekeeping =
       let [forgotAt, ranAt] = [-Infinity, -Infinity];
       schedule.healthy?.();
       return every(schedule, async () => {
-        if (r.view.board.isResting && monotonicMs() - ranAt < restingMs) return;
+        if (r.view.board.isIdle && monotonicMs() - ranAt < idleEveryMs) return;
         ranAt = monotonicMs();
         if (monotonicMs() - forgotAt >= forgetEveryMs) {
           await forget(r, client, logger);

@@ -53,7 +53,7 @@ export function checkIndexes(r: Replication): (schedule: Schedule, node: Cluster
         await lock.check();
         // Opens a connection for each check only: there are no queries in between.
         await withConnection(node.address, connection, (client) =>
-          new IndexCheck(r, { node, client, later }).look(schedule.signal),
+          new IndexCheck(r, { node, client, later }).run(schedule.signal),
         );
         isFirst = false;
       });
@@ -75,7 +75,7 @@ class IndexCheck {
     this.#place = place;
   }
 
-  async look(signal: AbortSignal): Promise<void> {
+  async run(signal: AbortSignal): Promise<void> {
     const { node, client, later } = this.#place;
     for (const index of await vectorIndexes(client)) {
       const name = `${node.name} ${index.index}`;

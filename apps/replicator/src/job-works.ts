@@ -36,13 +36,13 @@ import type { Replication } from './tokens.ts';
 import { reembedWork } from '#core/data/embedding/reembed.pg.ts';
 import { reembedJob } from '#core/data/embedding/reembed.ts';
 
-export function shardSettings({ settings, paces, logger }: Replication): ShardJobSettings {
+export function shardSettings({ settings, limiters, logger }: Replication): ShardJobSettings {
   const { cluster, rebalance, rebalanceAfterMs, resyncKeysPerS: keysPerSecond } = settings;
-  return { cluster, logger, placement: settings, keysPerSecond, paces, rebalance, rebalanceAfterMs };
+  return { cluster, logger, placement: settings, keysPerSecond, limiters, rebalance, rebalanceAfterMs };
 }
 
 export function jobWorks(r: Replication): JobWorks {
-  const { settings, log, paces, logger } = r;
+  const { settings, log, limiters, logger } = r;
   const { cluster, clockDriftMaxMs, connectionsPerNode, openTransactionsMax, applyLanes } = settings;
   const needs = {
     cluster,
@@ -70,8 +70,8 @@ export function jobWorks(r: Replication): JobWorks {
   };
   return {
     ...addReplicaJob.runBy(works.add),
-    ...attachJob.runBy(attachWork({ cluster, logger, paces })),
-    ...attachSchemaJob.runBy(attachSchemaWork({ cluster, logger, paces, pgBin: settings.pgBin })),
+    ...attachJob.runBy(attachWork({ cluster, logger, limiters })),
+    ...attachSchemaJob.runBy(attachSchemaWork({ cluster, logger, limiters, pgBin: settings.pgBin })),
     ...backupJob.runBy(backupWork({ settings, logger })),
     ...verifyBackupJob.runBy(verifyBackupWork({ settings, logger, startNode: throwAwayNodes(settings) })),
     ...ddlJob.runBy(ddlWork),
@@ -89,6 +89,6 @@ export function jobWorks(r: Replication): JobWorks {
     ...bulkDecisionJob.runBy(bulkDecisionWork(settings)),
     ...restoreJob.runBy(restoreWork({ settings, logger })),
     ...syncJob.runBy(syncWork()),
-    ...verifyJob.runBy(verifyWork({ cluster, logger, paces })),
+    ...verifyJob.runBy(verifyWork({ cluster, logger, limiters })),
   };
 }

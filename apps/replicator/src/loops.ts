@@ -39,7 +39,7 @@ import type { Replication } from './tokens.ts';
 import { verifyShards } from './verifying.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import { Clashes } from '#core/data/clashes/clashes.pg.ts';
-import { runClashes } from '#core/data/clashes/settle.pg.ts';
+import { runClashes } from '#core/data/clashes/resolve.pg.ts';
 import { runReferenceChecks } from '#core/replication/verify/orphans.pg.ts';
 import { ResolverModules } from '#core/data/conflicts/resolver-modules.ts';
 import { runResolvers } from '#core/data/conflicts/resolvers.pg.ts';
@@ -220,7 +220,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     name: 'clashes',
     everyMs: 1000,
     does: 'applies what a clash of unique values has kept out, and resolves clashes if their collection asks for it',
-    run: settleClashes,
+    run: resolveClashes,
   },
   {
     name: 'references',
@@ -413,7 +413,7 @@ function recoverTransactions({ view, members, logger, metrics }: Replication) {
     runRecovery({ replicas: postgresDecisions(view.nodes), isFirst, logger, onEvent }, schedule);
 }
 
-function settleClashes({ nodes, view, settings, logger, metrics }: Replication) {
+function resolveClashes({ nodes, view, settings, logger, metrics }: Replication) {
   const clashes = new Clashes(settings.cluster, () => nodes);
   return (schedule: Schedule, node: ClusterNode): Promise<void> =>
     runClashes(

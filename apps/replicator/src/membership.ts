@@ -5,7 +5,7 @@ import { watchReturned } from '#core/membership/identity/returned.pg.ts';
 import { runAutomaticRebalance } from '#core/shards/rebalance/automatic.pg.ts';
 import { runShardUpkeep } from '#core/shards/moves/upkeep.pg.ts';
 import { watchIdentity } from '#core/membership/identity/identity.pg.ts';
-import { admitWaiting } from '#core/membership/founding/open-cluster.pg.ts';
+import { admitWaiting } from '#core/membership/startup/open-cluster.pg.ts';
 import { deleteRowsJob, patchRowsJob } from '#core/data/rows/change-job.pg.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
@@ -16,7 +16,7 @@ import { runControlMember, controlSettings } from '#core/cluster/control/member.
 import { openWitness } from '#core/membership/witness/witness.pg.ts';
 import type { TopologyNode } from '#core/cluster/topology/topology.ts';
 import { runNodeReconciler } from '#core/schema/reconcile-node.pg.ts';
-import { catchUpSchema } from '#core/membership/founding/survey.pg.ts';
+import { catchUpSchema } from '#core/membership/startup/survey.pg.ts';
 
 type ProcessLoop = (r: Replication) => (schedule: Schedule) => Promise<void>;
 type NodeLoop = (r: Replication) => (schedule: Schedule, node: ClusterNode) => Promise<void>;
@@ -44,7 +44,7 @@ const othersOf = (nodes: readonly ClusterNode[], { name }: ClusterNode): Cluster
 const runRaftMember =
   (r: Replication) =>
   (schedule: Schedule, { name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<void> => {
-    const memory = r.memories.get(name) ?? { marks: [] };
+    const memory = r.memories.get(name) ?? { nonces: [] };
     r.memories.set(name, memory);
     return runControlMember(
       {

@@ -140,8 +140,8 @@ function edgeMetrics(registry: Registry) {
     }),
     batches: new Counter({
       name: 'pgquorum_apply_batches_total',
-      help: 'Apply transactions by their way: short (one flight), long (read first), or refused (short, then long).',
-      labelNames: ['origin', 'target', 'way'] as const,
+      help: 'Apply transactions by their path: fast (one pipeline), slow (read first), or refused (fast, then slow).',
+      labelNames: ['origin', 'target', 'path'] as const,
       registers,
     }),
     rowByRow: new Counter({ ...rowByRowMetric, registers }),
@@ -221,7 +221,7 @@ const backupScheduleMetrics = (registry: Registry) => ({
   }),
 });
 
-/** Metrics of continuous verification. */
+/** Metrics of anti-entropy. */
 function verifyMetrics(registry: Registry) {
   const registers = [registry];
   const labelNames = ['collection'] as const;

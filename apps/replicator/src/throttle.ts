@@ -1,8 +1,8 @@
 /** Applies the latest bandwidth limits to edges, and reports when an edge is slowed down. */
 import type pg from 'pg';
 import { limitsOf, newest } from '#core/platform/bandwidth/limits.ts';
-import type { EdgePace } from '#core/platform/bandwidth/pace.ts';
-import { PaceWatch } from '#core/platform/bandwidth/pace-watch.pg.ts';
+import type { EdgeLimiter } from '#core/platform/bandwidth/limiter.ts';
+import { BandwidthWatch } from '#core/platform/bandwidth/watch.pg.ts';
 import { every, type Schedule } from '#core/platform/loops.ts';
 import type { Node } from '#core/cluster/nodes/node.pg.ts';
 import type { ClusterStatus } from '#core/health/status.pg.ts';
@@ -12,7 +12,7 @@ import type { Replication } from './tokens.ts';
 export function applyLimits(r: Replication): (schedule: Schedule) => Promise<void> {
   const measure = measuring(r);
   return (schedule) => {
-    const watch = new PaceWatch(r.paces);
+    const watch = new BandwidthWatch(r.limiters);
     return every(schedule, async () => {
       follow(r, await r.view.board.readRarely());
       measure();
@@ -25,33 +25,33 @@ const servedNow = ({ view, served }: Replication): Node[] =>
   view.nodes.live.filter(({ name }) => served.some((node) => node.name === name));
 
 function follow(r: Replication, { reports }: ClusterStatus): void {
-  const { settings, paces, logger } = r;
+  const { settings, limiters, logger } = r;
   const known = reports.flatMap(({ facts }) => (facts === null ? [] : [facts.limits]));
   if (known.length === 0) return; // no node is reachable: keep the current limits
   const stored = newest(known);
   const { bytesPerSecond, totalBytesPerSecond } = stored ?? limitsOf(settings);
-  const before = paces.limits;
+  const before = limiters.limits;
   if (before.bytesPerSecond !== bytesPerSecond || before.totalBytesPerSecond !== totalBytesPerSecond) {
-    paces.limit({ bytesPerSecond, totalBytesPerSecond });
+    limiters.limit({ bytesPerSecond, totalBytesPerSecond });
     logger.info({ bytesPerSecond, totalBytesPerSecond }, 'the bandwidth limits of edges have changed');
   }
 }
 
 /** Adds to the metrics what edges have read, and how long they were held back, since the last call. */
-function measuring({ view, paces, metrics }: Replication): () => void {
-  const measured = new Map<EdgePace, { readonly spent: number; readonly heldMs: number }>();
+function measuring({ view, limiters, metrics }: Replication): () => void {
+  const measured = new Map<EdgeLimiter, { readonly spent: number; readonly heldMs: number }>();
   const nameOf = (number: number): string => view.nodes.nameOf(number);
   return () => {
-    for (const { origin, target, pace } of paces.all) {
+    for (const { origin, target, limiter } of limiters.all) {
       const labels = { origin: nameOf(origin), target: nameOf(target) };
-      const { spent, heldMs } = pace;
-      const before = measured.get(pace) ?? { spent: 0, heldMs: 0 };
+      const { spent, heldMs } = limiter;
+      const before = measured.get(limiter) ?? { spent: 0, heldMs: 0 };
       metrics.edge.read.inc(labels, spent - before.spent);
       metrics.edge.held.inc(labels, Math.max(0, heldMs - before.heldMs) / 1000);
-      measured.set(pace, { spent, heldMs: Math.max(heldMs, before.heldMs) });
+      measured.set(limiter, { spent, heldMs: Math.max(heldMs, before.heldMs) });
     }
-    metrics.edge.limit.set({ of: 'edge' }, paces.limits.bytesPerSecond ?? 0);
-    metrics.edge.limit.set({ of: 'node' }, paces.limits.totalBytesPerSecond ?? 0);
+    metrics.edge.limit.set({ of: 'edge' }, limiters.limits.bytesPerSecond ?? 0);
+    metrics.edge.limit.set({ of: 'node' }, limiters.limits.totalBytesPerSecond ?? 0);
   };
 }
 

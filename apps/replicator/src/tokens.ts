@@ -1,11 +1,11 @@
 /** The shared dependencies of all loops, and the token under which they are injected. */
 import type { WantedSource } from '#core/cluster/control/sources.pg.ts';
-import type { Paces } from '#core/platform/bandwidth/pace.ts';
+import type { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode, WaitingNode } from '#core/postgres/cluster-node.ts';
-import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
+import type { InitOptions } from '#core/membership/startup/initialize.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
 import type { RaftMemory } from '#core/raft/storage.pg.ts';
 import type { ControlMember } from '#core/cluster/control/member.pg.ts';
@@ -23,13 +23,13 @@ export interface Replication {
   readonly metrics: ReplicationMetrics;
   readonly embedders: Embedders;
   /** The bandwidth limits of this process's edges. */
-  readonly paces: Paces;
+  readonly limiters: Limiters;
   /** The Raft members that this process runs now. */
   readonly members: Set<ControlMember>;
   /** Each member notes its last write here, so that it can recognize its database after a restart. By node name. */
   readonly memories: Map<string, RaftMemory>;
   /** The options with which this process found its cluster. */
-  readonly opening: FoundOptions;
+  readonly opening: InitOptions;
   /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. */
   readonly nodesChanged: () => void;
   /** The sources of each served node, by its name. Call `edgesChanged` after a change. */

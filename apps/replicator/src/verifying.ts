@@ -6,14 +6,14 @@ import { every, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
-import { verifyDue } from '#core/replication/verify/continuous.pg.ts';
+import { verifyDue } from '#core/replication/verify/anti-entropy.pg.ts';
 import type { PurgeBlocker } from '#core/replication/verify/purge.pg.ts';
 import { anyDueSql } from '#core/replication/verify/verified.pg.ts';
 import type { Replication } from './tokens.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 
 export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNode) => Promise<void> {
-  const { nodes, settings, paces, logger, metrics } = r;
+  const { nodes, settings, limiters, logger, metrics } = r;
   const reportPurging = purgingReporter(r);
   return (schedule, me) =>
     // Holds a lock, because the first full comparison takes hours.
@@ -38,7 +38,7 @@ export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNo
             graceMs: settings.tombstoneGraceMs,
             openedMs,
             areAllUp,
-            paces,
+            limiters,
             logger: logger.child({ verify: me.name }),
             onShard: (collection, { differences, repaired }) => {
               metrics.verify.differences.inc({ collection }, differences);

@@ -91,7 +91,7 @@ const writer = shows<WriterView>()(
       epoch: z.string().nullable(),
       since: time.nullable(),
       open: z.boolean().describe('False while the writer catches up, hands over, or cannot be reached.'),
-      wished: z.string().nullable().describe('The node that a transfer has named.'),
+      desired: z.string().nullable().describe('The node that a transfer has named.'),
     })
     .meta({ id: 'ShardWriter' }),
 );
@@ -205,7 +205,8 @@ export const leaseOperations = operations('leases', {
     answers: answer('In the order of the shards.', writers),
   },
   transferWriters: {
-    summary: 'Lets another node write shards of a leased collection. After a 504, the wish stays.',
+    summary:
+      'Lets another node write shards of a leased collection. After a 504, it stays the desired writer.',
     http: 'POST /v1/cluster/writers/{collection}/transfer',
     rpc: 'Cluster/TransferWriters',
     client: { byHand: 'cluster.transferWriters' },

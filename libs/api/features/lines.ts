@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import { operations } from '../operation.ts';
 import { embedding, inCollection, itemProblem, metadata, version } from '../schemas.ts';
-import { key, markedHeaders, token, vectorItem, writeQuery } from './vectors.ts';
+import { key, retryHeaders, token, vectorItem, writeQuery } from './vectors.ts';
 
 export const linesType = 'application/x-ndjson';
 
@@ -101,7 +101,7 @@ export const lineOperations = operations('streams', {
         .optional()
         .describe('Number of lines at the beginning to skip, because they were already imported.'),
     }),
-    headers: markedHeaders,
+    headers: retryHeaders,
     body: importItem,
     bodyType: linesType,
     answers: { 200: { description: 'One progress line per second.', schema: importReport, type: linesType } },

@@ -69,8 +69,8 @@ export const writeHeaders = leaseHeader.extend({
     ),
 });
 
-/** Transactions and writes by filter need no mark: they always ask all nodes for their key. */
-export const markedHeaders = writeHeaders.extend({
+/** Transactions and writes by filter need no flag: they always ask all nodes for their key. */
+export const retryHeaders = writeHeaders.extend({
   'Idempotency-Retry': z
     .enum(['true', 'false'])
     .optional()
@@ -342,7 +342,7 @@ export const vectorOperations = operations('vectors', {
     tenants: true,
     query: writeQuery,
     params: inCollection,
-    headers: markedHeaders,
+    headers: retryHeaders,
     body: upsertRequest,
     answers: answer('One result for each item, in the order of the items.', writeAnswer),
   },
@@ -358,7 +358,7 @@ export const vectorOperations = operations('vectors', {
     tenants: true,
     query: writeQuery,
     params: inCollection,
-    headers: markedHeaders,
+    headers: retryHeaders,
     fenced: true,
     writesByFilter: true,
     audit: {
@@ -424,7 +424,7 @@ export const vectorOperations = operations('vectors', {
     tenants: true,
     query: writeQuery,
     params: one,
-    headers: markedHeaders.extend(ifMatch.shape),
+    headers: retryHeaders.extend(ifMatch.shape),
     body: patchRequest,
     answers: answer('The changed vector.', writtenOne),
   },
@@ -438,7 +438,7 @@ export const vectorOperations = operations('vectors', {
     tenants: true,
     query: writeQuery,
     params: one,
-    headers: markedHeaders,
+    headers: retryHeaders,
     answers: answer('The version of the deletion.', writtenOne),
   },
 });

@@ -38,16 +38,16 @@ def failure(call) -> list[str]:
 
 
 def first_event() -> dict:
-    """A stream tells what happens after it was opened, and nobody says when that is: so it happens until it is told."""
+    """A stream tells what happens after it was opened, and nobody says when that is: so it happens until it is seen."""
     events = replication.Events(replication_messages.EventsRequest(types=["throttled"]), timeout=waits_s)
     with ThreadPoolExecutor() as threads:
-        told = threads.submit(next, events)
+        reported = threads.submit(next, events)
         limit = 10**9
-        while not told.done():
+        while not reported.done():
             limit += 1
             replication.SetThrottle(replication_messages.SetThrottleRequest(bytes_per_second=limit), timeout=waits_s)
     events.cancel()
-    return {"type": told.result().type, "happened": json.loads(told.result().body_json)["happened"]}
+    return {"type": reported.result().type, "happened": json.loads(reported.result().body_json)["happened"]}
 
 
 def changed_key() -> list[str]:

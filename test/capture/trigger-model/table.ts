@@ -82,12 +82,12 @@ export class ModelledTable {
   /** Counters of other nodes only have to be different. */
   #counter = 0;
 
-  readonly #hasLives: boolean;
+  readonly #hasIncarnations: boolean;
 
-  constructor(client: pg.Client, name: string, { hasLives }: { readonly hasLives: boolean }) {
+  constructor(client: pg.Client, name: string, { hasIncarnations }: { readonly hasIncarnations: boolean }) {
     this.#client = client;
     this.#name = name;
-    this.#hasLives = hasLives;
+    this.#hasIncarnations = hasIncarnations;
   }
 
   async take(step: Step): Promise<void> {
@@ -140,7 +140,7 @@ export class ModelledTable {
         deleted: !planned.rows.has(key),
         row: null,
         request,
-        ...(this.#hasLives ? { lives: 'new' } : {}),
+        ...(this.#hasIncarnations ? { incarnations: 'new' } : {}),
         purgeHorizon: this.#horizon,
       });
       states.set(key, state);

@@ -59,7 +59,7 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'removal-forgotten': 'leave',
   'removal-left': 'leave',
   'uninstall-closed': 'uninstall',
-  'uninstall-marked': 'uninstall',
+  'uninstall-flagged': 'uninstall',
   'uninstall-dropped': 'uninstall',
   'shard-planned': 'shards',
   'shard-chunk-copied': 'shards',

@@ -46,7 +46,7 @@ const leftSql = `select 'prepared ' || gid as what from pg_prepared_xacts where 
   union all select 'relayed request ' || id from pgquorum.gateway_message
   union all select 'parked change of ' || collection from pgquorum.parked
   union all select 'dead letter of ' || collection from pgquorum.dead_letter
-  union all select 'closed to writes' from pgquorum.quiet`;
+  union all select 'closed to writes' from pgquorum.quiesce`;
 
 export const nothingIsLeft: Checker = ({ cluster }) =>
   noRows(cluster, 'nothing is left', leftSql, async () => {

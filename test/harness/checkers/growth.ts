@@ -103,7 +103,7 @@ export const growth =
         [...cluster.gateways, ...replicators].filter(({ isAwake }) => isAwake).map(ofProgram),
       );
       const rows = new Map<string, number>();
-      for (const place of run.founders)
+      for (const place of run.initialNodes)
         await ofNode(cluster.nodes[place]!, rows).catch((cause: unknown) => {
           // A migration may have dropped a version table.
           if (!isExplained(cause) && sqlStateOf(cause) !== '42P01') throw cause;

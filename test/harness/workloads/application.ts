@@ -4,7 +4,7 @@
  */
 import { expect } from '@jest/globals';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
-import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
+import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { objectsOf } from '../../attach/schema-dump.ts';
 import { migrationRole, prepareForMigrations } from '../../schemas/application.ts';
@@ -43,7 +43,7 @@ export const application: Workload = async (run) => {
 
   /** Each node writes keys of its own, mostly new ones. All nodes write key 1. */
   async function write({ choice: own }: Client): Promise<boolean> {
-    const place = own.of(run.founders);
+    const place = own.of(run.initialNodes);
     const tables = await on<FuzzTable>(place, ownTablesSql);
     if (tables.length === 0) return false;
     const { name, key } = own.chance(60) ? tables[0]! : own.of(tables);
@@ -83,7 +83,7 @@ export const application: Workload = async (run) => {
   };
 
   const takeAway: Fault = async () => {
-    const { stillClosed } = await whileQuiet(
+    const { stillClosed } = await whileQuiesced(
       cluster.addresses(0),
       { without: [], waitMs: 240_000 },
       async () => {

@@ -8,8 +8,8 @@ import type { RestoreRequest } from '#core/backup/restore/restore-job.ts';
 import { restore } from '#core/backup/restore/restore.pg.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { settled } from '#core/postgres/settled.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { awaitAll } from '#core/postgres/await-all.ts';
+import { initTestCluster } from '#testing/cluster.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -42,7 +42,7 @@ export const backups: Workload = async (run) => {
     (scheduled ??= surely('backups have a schedule', () => api.backups.setSchedule(schedule)));
 
   async function restored(request: RestoreRequest) {
-    const fresh = cluster.use(await foundTestCluster({ count: 1 }));
+    const fresh = cluster.use(await initTestCluster({ count: 1 }));
     const result = await restore(request, {
       target: await openTarget({ backupTarget: cluster.env()['PGQUORUM_BACKUP_TARGET']! }),
       nodes: fresh.nodes,
@@ -119,7 +119,7 @@ export const backups: Workload = async (run) => {
     pauseMs: 0,
     faults: { 'changes parked during a backup': parkedDuringBackup },
     check: async () => {
-      await settled([checkNewest(), ...(saved?.requests ?? []).map(checkSaved)]);
+      await awaitAll([checkNewest(), ...(saved?.requests ?? []).map(checkSaved)]);
       await surely('the schedule ends', () => api.backups.deleteSchedule());
     },
   };

@@ -93,11 +93,12 @@ export const bank =
         const expected = new Map(ids.map((id) => [id, opening]));
         for (const { from, to, amount } of entries.values())
           expected.set(from, expected.get(from)! - amount).set(to, expected.get(to)! + amount);
-        const told = (outcome: Outcome) => [...outcomes].flatMap(([id, one]) => (one === outcome ? id : []));
+        const reported = (outcome: Outcome) =>
+          [...outcomes].flatMap(([id, one]) => (one === outcome ? id : []));
         const conflictsSql = 'select key from pgquorum.conflict where collection = $1 and key = any ($2)';
         expect({
-          lost: told('committed').filter((id) => !entries.has(id)),
-          refusedButThere: told('refused').filter((id) => entries.has(id)),
+          lost: reported('committed').filter((id) => !entries.has(id)),
+          refusedButThere: reported('refused').filter((id) => entries.has(id)),
           balances: ids.map((id) => balances.get(id)?.balance),
           conflicts: (await run.cluster.everywhere(conflictsSql, [accounts, ids])).flat(),
         }).toEqual({ lost: [], refusedButThere: [], balances: [...expected.values()], conflicts: [] });

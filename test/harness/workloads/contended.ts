@@ -82,14 +82,14 @@ export const contended =
       writerOf('legacy', [place], { gateway: null, prefix: `${name}-`, truncates: false, leaves: true }),
     );
     const isActive = async (place: number): Promise<boolean> =>
-      run.founders.includes(place) ||
+      run.initialNodes.includes(place) ||
       (await cluster.query(place, 'select from pgquorum.node where joining_since is null').catch(() => []))
         .length > 0; // it has left
 
     return {
       steps: {
-        'contended writes': writerOf('docs', run.founders, { truncates }),
-        'contended writes of an attached table': writerOf('legacy', run.founders, { truncates: false }),
+        'contended writes': writerOf('docs', run.initialNodes, { truncates }),
+        'contended writes of an attached table': writerOf('legacy', run.initialNodes, { truncates: false }),
         'writes of one node': async () => {
           const place = choice.chance(50) ? cluster.places.at(-1)! : choice.of(cluster.places);
           return (await isActive(place)) && onOneNode[place]!();

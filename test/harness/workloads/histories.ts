@@ -149,8 +149,8 @@ export const versionedWrites: Workload = async (run) => {
     const answer = await (kind === 'delete'
       ? api.vectors.delete(rows, key, patient).catch(unlessMissing)
       : upsert(api, rows, { id: key, embedding: null }, options));
-    const told = answer && ({ outcome: 'ok', version: answer.version as Answered } as const);
-    const event = (history[at] = { ...unknown, ended: performance.now(), ...told });
+    const reported = answer && ({ outcome: 'ok', version: answer.version as Answered } as const);
+    const event = (history[at] = { ...unknown, ended: performance.now(), ...reported });
     if (answer?.token != null) tokens.push({ write: event, token: answer.token });
     return true;
   }

@@ -23,7 +23,7 @@ export const pgbench: Workload = async (run) => {
     ]);
     return runProgram(file, args);
   };
-  for (const place of run.founders) {
+  for (const place of run.initialNodes) {
     expect(await bench(place, place === 0 ? '-i -q' : '-i -I dtp')).toMatchObject({ code: 0 });
     await cluster.query(
       place,
@@ -49,7 +49,7 @@ export const pgbench: Workload = async (run) => {
   };
   return {
     steps: Object.fromEntries(
-      run.founders.map((place) => [`pgbench on ${cluster.nodes[place]!.name}`, step(place)]),
+      run.initialNodes.map((place) => [`pgbench on ${cluster.nodes[place]!.name}`, step(place)]),
     ),
     pauseMs: 100,
     check: async () => {

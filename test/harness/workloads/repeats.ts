@@ -89,7 +89,7 @@ export const repeats: Workload = async (run) => {
         const by = choice.of([-2, 3, 3]);
         const [open, other] = by < 0 ? (['least', 'most'] as const) : (['most', 'least'] as const);
         const sql = `select pgquorum.counter_add($1, 'tally', 'stock', $2)`;
-        const add = () => run.cluster.query(choice.of(run.founders), sql, [counted, by]);
+        const add = () => run.cluster.query(choice.of(run.initialNodes), sql, [counted, by]);
         stock[open] += by;
         await add();
         stock[other] += by;

@@ -20,7 +20,7 @@ const vectorOf = (choice: Choice): number[] =>
   Array.from({ length: dimension }, () => choice.below(1000) / 1000);
 
 export const searches: Workload = async (run) => {
-  const { cluster, founders } = run;
+  const { cluster, initialNodes } = run;
   const name = await run.collection('searched');
   const rewrite = async ({ api, choice }: Client, first: number, count: number): Promise<boolean> => {
     const items = Array.from({ length: count }, (_, at): VectorItem => ({
@@ -50,7 +50,7 @@ export const searches: Workload = async (run) => {
 
   /** Other rows are linked while the transaction is open. The newest rows of a node include replicated ones. */
   const bySql = ({ choice }: Client): Promise<boolean> =>
-    withClient(cluster.nodes[choice.of(founders)]!, async (session) => {
+    withClient(cluster.nodes[choice.of(initialNodes)]!, async (session) => {
       const id = `new ${written++}`;
       await session.query('set pgquorum.scope = node; begin');
       await session.query(`insert into ${name} values ($1, $2, $3)`, [

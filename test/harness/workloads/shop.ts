@@ -11,7 +11,7 @@ import { attach } from './contended.ts';
 import * as schema from './shop-schema.ts';
 
 export const shop: Workload = async (run) => {
-  const { cluster, founders: homes } = run;
+  const { cluster, initialNodes: homes } = run;
   const nodes = cluster.nodes.map(({ url }) => {
     const inStore = new URL(url);
     inStore.searchParams.set('options', '-csearch_path=store,public');

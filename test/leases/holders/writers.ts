@@ -2,7 +2,7 @@
 import { expect } from '@jest/globals';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { readWriters, wishWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
+import { readWriters, transferWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../../harness/cluster.ts';
 
@@ -17,7 +17,7 @@ export class Writers implements AsyncDisposable {
 
   /** Hands over all shards that the node holds. */
   async handTo(collection: string, to: string): Promise<void> {
-    const outcome = await wishWriter({ ...this.#about(collection), to, by: 'a test' });
+    const outcome = await transferWriter({ ...this.#about(collection), to, by: 'a test' });
     expect(outcome).toMatchObject({ isReached: true });
   }
 

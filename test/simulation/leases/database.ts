@@ -16,7 +16,7 @@ export interface Backend {
   holds: string | null;
   /** The sessions whose locks it shares, once for each time that it took them. */
   readonly shares: string[];
-  end(options: { readonly isTold: boolean }): void;
+  end(options: { readonly isReported: boolean }): void;
 }
 
 /** The nodes to which leases keep a link. */
@@ -142,7 +142,7 @@ export class Database {
     for (const commit of this.#behindTurn.splice(0)) commit();
   }
 
-  stop({ isTold }: { readonly isTold: boolean }): void {
+  stop({ isReported }: { readonly isReported: boolean }): void {
     this.isUp = false;
     this.isCurrent = false;
     this.mayHaveLost = true;
@@ -151,7 +151,7 @@ export class Database {
     this.#behindTurn = [];
     this.member?.stop();
     this.disk.crash();
-    for (const backend of this.backends) backend.end({ isTold });
+    for (const backend of this.backends) backend.end({ isReported });
   }
 
   backUp(): void {

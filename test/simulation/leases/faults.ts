@@ -30,7 +30,7 @@ function stopServer(world: World, database: Database, meanwhile?: () => void): v
   const downMs = world.random.between(10, world.pick([100, 2000]));
   world.troubleWith(database.name, downMs);
   const takesPart = database.member !== undefined && !database.mayHaveLost;
-  database.stop({ isTold: world.random.chance(50) });
+  database.stop({ isReported: world.random.chance(50) });
   meanwhile?.();
   // Its replicator goes on, and finds its last write.
   if (takesPart && meanwhile === undefined && world.random.chance(30)) database.mayHaveLost = false;
@@ -44,7 +44,7 @@ function restartDuringOutage(world: World): void {
   if (away.isUp && !world.hasLoss && !world.hasAbsence) {
     const downMs = resumeAfterMs + 2 * faultMsMax;
     world.troubleWith(away.name, downMs);
-    away.stop({ isTold: world.random.chance(50) });
+    away.stop({ isReported: world.random.chance(50) });
     away.isAway = true;
     world.time.after(downMs, () => {
       away.isAway = false;
@@ -75,8 +75,8 @@ export const faults = {
     for (const { name } of nodes) world.laws.trouble(process, name, 0);
     for (const connection of world.connections) {
       if (connection.process !== process || !nodes.includes(connection.database)) continue;
-      if (world.random.chance(25)) connection.endClient({ isTold: false });
-      else connection.end({ isTold: world.random.chance(40) });
+      if (world.random.chance(25)) connection.endClient({ isReported: false });
+      else connection.end({ isReported: world.random.chance(40) });
     }
   },
   'cut routes': (world) => {

@@ -55,11 +55,11 @@ export class Member {
   }
 
   get isLeader(): boolean {
-    return this.#raft.standing.role === 'leader';
+    return this.#raft.softState.role === 'leader';
   }
 
   stop(): void {
-    this.#world.kill(this.#process, { isTold: true });
+    this.#world.kill(this.#process, { isReported: true });
     this.#database.member = undefined;
     this.#database.leaveTurn();
   }
@@ -170,7 +170,7 @@ export class Member {
         if (request.startsWith(`${this.#process.name} `)) this.#currentAt = Math.min(this.#currentAt, index);
       raft.advance();
     }
-    database.leader = raft.standing.leader ?? null;
+    database.leader = raft.softState.leader ?? null;
     if (this.#applied.index >= this.#currentAt) {
       this.#currentAt = Infinity;
       this.#write((done) => {

@@ -31,7 +31,7 @@ export const mistakes: Record<string, Setting & { readonly breaks: readonly Law[
   'a majority of the replicas is asked instead of all nodes': {
     breaks: ['fenced', 'handed on'],
     faults: ['partition', 'stalled tables'],
-    founders: [5, 0],
+    initialNodes: [5, 0],
     fencing: (_, network) => {
       const byReplicas = new Map<string, Fencing>();
       return (replicas) => {
@@ -74,7 +74,7 @@ export const mistakes: Record<string, Setting & { readonly breaks: readonly Law[
   'a restored node counts as current': {
     breaks: ['fenced', 'handed on', 'fresh reads'],
     faults: ['restore', 'stalled tables'],
-    founders: [3, 0],
+    initialNodes: [3, 0],
     network: (network) => withReports(network, (report) => ({ ...report, isCurrent: true })),
   },
   'a check has no turn': {
@@ -95,7 +95,7 @@ export const mistakes: Record<string, Setting & { readonly breaks: readonly Law[
   'a session is judged gone on a minority of the nodes': {
     breaks: ['kept', 'belief'],
     faults: ['dropped connections', 'restart'],
-    founders: [5, 0],
+    initialNodes: [5, 0],
     network: (network) => {
       const free = new Map<string, SessionState[]>();
       return withLinks(network, (link, name) => ({

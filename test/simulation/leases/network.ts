@@ -138,16 +138,16 @@ export class Connection implements LeaseLink, Backend {
   }
 
   close(): Promise<void> {
-    this.endClient({ isTold: true });
+    this.endClient({ isReported: true });
     return Promise.resolve();
   }
 
   /** Ends the client's end. If the server is not told, it keeps the locks until its idle timeout. */
-  endClient({ isTold }: { readonly isTold: boolean }): void {
+  endClient({ isReported }: { readonly isReported: boolean }): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#world.connections.delete(this);
-    if (isTold) this.#toServer(() => this.#endServer(false));
+    if (isReported) this.#toServer(() => this.#endServer(false));
     this.process.run(() => {
       for (const reject of this.#pending) reject(unreachable);
       this.#onLost?.();
@@ -155,23 +155,23 @@ export class Connection implements LeaseLink, Backend {
   }
 
   /** A fault ends the server's end. */
-  end({ isTold }: { readonly isTold: boolean }): void {
+  end({ isReported }: { readonly isReported: boolean }): void {
     if (this.holds !== null) this.#world.laws.lockTakenAway(this.holds);
-    this.#resets = isTold || this.#world.random.chance(50);
-    this.#endServer(isTold);
+    this.#resets = isReported || this.#world.random.chance(50);
+    this.#endServer(isReported);
   }
 
-  #endServer(isTold: boolean): void {
+  #endServer(isReported: boolean): void {
     this.#cancelIdle?.();
     this.holds = null;
     this.database.backends.delete(this);
-    if (isTold) this.#toClient(() => this.process.run(() => this.endClient({ isTold: false })));
+    if (isReported) this.#toClient(() => this.process.run(() => this.endClient({ isReported: false })));
   }
 
   #call<T>(work: () => T, withinMs = answerWithinMs): Promise<T> {
     if (this.#isClosed) return Promise.reject(unreachable);
     const { promise, resolve, reject } = Promise.withResolvers<T>();
-    const cancel = this.process.timers.after(withinMs, () => this.endClient({ isTold: true }));
+    const cancel = this.process.timers.after(withinMs, () => this.endClient({ isReported: true }));
     this.#pending.add(reject);
     this.#toServer(() => {
       if (!this.database.backends.has(this)) return this.#endServer(this.#resets);

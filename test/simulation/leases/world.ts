@@ -36,8 +36,8 @@ const patienceMs = 60_000;
 export interface Setting extends Mistake {
   /** The kinds of faults. Without it they are drawn. */
   readonly faults?: readonly Fault[];
-  /** How many voters and learners found the cluster. */
-  readonly founders?: readonly [voters: number, learners: number];
+  /** How many voters and learners initialize the cluster. */
+  readonly initialNodes?: readonly [voters: number, learners: number];
 }
 
 export class World {
@@ -71,7 +71,7 @@ export class World {
     this.#faults =
       setting.faults ?? Array.from({ length: this.random.between(2, 7) }, () => this.pick(kinds));
     this.#found(
-      ...(setting.founders ??
+      ...(setting.initialNodes ??
         this.pick([
           [3, 0],
           [3, 0],
@@ -156,7 +156,7 @@ export class World {
   }
 
   /** If its machine fails too, the servers are not told. */
-  kill(process: Process, options: { readonly isTold: boolean }): void {
+  kill(process: Process, options: { readonly isReported: boolean }): void {
     process.isDead = true;
     this.processes.delete(process);
     for (const connection of this.connections)
@@ -165,7 +165,7 @@ export class World {
 
   /** Kills a holder or a gateway, and starts another one. */
   replace(process: Process): void {
-    this.kill(process, { isTold: this.random.chance(70) });
+    this.kill(process, { isReported: this.random.chance(70) });
     for (const [at, gateway] of this.gateways.entries())
       if (gateway.process === process) this.gateways[at] = new Gateway(this);
     for (const [at, holder] of this.holders.entries())
@@ -188,7 +188,7 @@ export class World {
 
   destroy(database: Database): void {
     this.#destroyed.add(database);
-    database.stop({ isTold: false });
+    database.stop({ isReported: false });
   }
 
   startServer(database: Database): void {
@@ -285,7 +285,7 @@ export class World {
         process.start(() => holder.use(resource, { waitMs: Infinity, forMs: Infinity }));
       await require('a waiter gets the leases', () =>
         resources.every((resource) => leases().get(resource)?.holder === process.name));
-      this.kill(process, { isTold: this.random.chance(50) });
+      this.kill(process, { isReported: this.random.chance(50) });
     }
     await require('the leases of a dead process end on all nodes', () =>
       leases().size === 0 && this.nodes.every((node) => node.isCurrent && node.leases.leases.size === 0));

@@ -16,7 +16,7 @@ import {
   type TopologyNode,
 } from '#core/cluster/topology/topology.ts';
 import { TransactionDecisions, type TransactionCommand } from '#core/cluster/topology/transaction-state.ts';
-import { sharesOf } from '#core/cluster/transactions/standing.ts';
+import { sharesOf } from '#core/cluster/transactions/part-progress.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import { groupText, neededGroupsSetting, shardLease, transactionGroup } from '#core/collections/writers.ts';
 import { MemoryNode, type LogState } from '#core/data/transactions/memory-node.testing.ts';
@@ -25,7 +25,7 @@ import { until } from '#core/platform/loops.ts';
 import { monotonicMs, random, setTimer, sleep } from '#core/platform/runtime.ts';
 import { hasCondition } from '#core/postgres/sqlstate.ts';
 import type { MemoryStore } from '#core/replica/memory-store.testing.ts';
-import { holderOrder, leaseGroups } from '#core/shards/writers/wishes.ts';
+import { holderOrder, leaseGroups } from '#core/shards/writers/desired.ts';
 
 export interface Network {
   readonly latencyMs: number;
@@ -46,7 +46,7 @@ export class MemoryControl {
   readonly #network: Network;
   readonly #decisions = new TransactionDecisions();
   readonly #heardMs = new Map<string, number>();
-  #lines = 0;
+  #generations = 0;
 
   constructor(stores: readonly MemoryStore[], network: Network) {
     const nodes = new Map(
@@ -199,15 +199,15 @@ export class MemoryControl {
     }
   }
 
-  #grant(resource: string, { store }: MemoryNode, kept: Lease['line']): void {
+  #grant(resource: string, { store }: MemoryNode, kept: Lease['generation']): void {
     const { leases } = this.#log;
     const epoch = this.#log.index + 1;
     if (leases.has(resource)) this.counts[kept === null ? 'takeover' : 'hand-over'] += 1;
-    const line = kept ?? { epoch, number: (this.#lines += 1) };
+    const generation = kept ?? { epoch, number: (this.#generations += 1) };
     const lease = {
       resource,
       epoch,
-      line,
+      generation,
       holder: store.name,
       session: '',
       ticket: 0,
@@ -236,7 +236,7 @@ export class MemoryControl {
   }
 
   /** As `handOver`. */
-  async #handOver(holder: MemoryNode, { resource, line }: Lease, target: MemoryNode): Promise<void> {
+  async #handOver(holder: MemoryNode, { resource, generation }: Lease, target: MemoryNode): Promise<void> {
     const patience = { everyMs: tickMs, withinMs: handOverMs };
     holder.closedGates.add(resource);
     const isDrained = await until(
@@ -249,7 +249,7 @@ export class MemoryControl {
     const end = log.length;
     const hasAll = (): boolean => (target.store.tables.applied.get(number) ?? 0) >= end;
     if (isDrained && (await until(hasAll, patience)) && this.#hasMajority(name))
-      this.#grant(resource, target, line);
+      this.#grant(resource, target, generation);
     else await sleep(handOverMs);
   }
 }

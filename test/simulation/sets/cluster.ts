@@ -161,10 +161,10 @@ export class SetCluster {
               ),
             ),
         ),
-      lacksRoomFor: (peers) =>
+      lacksSlotsFor: (peers) =>
         on(({ tables }) => (tables.sources.size + peers > this.peersMax ? 'it has no slot' : null)),
-      standing: (place) => on((node) => node.standing(place)),
-      standingAlone: (place) => on((node) => node.standing(place)),
+      stateOf: (place) => on((node) => node.stateOf(place)),
+      stateUnlocked: (place) => on((node) => node.stateOf(place)),
       leftovers: () => on((node) => node.leftovers),
       recordMissed: ({ collection, origin }) =>
         on(({ tables }) => {
@@ -226,7 +226,7 @@ export class SetCluster {
     const [call, port, { topology, name }] = [this.callFrom(node.name), this.portOf(node.name), node];
     for (const place of node.leftovers) await this.tries(() => node.clean(entryOf(topology, place), call));
     for (const from of [...shardMaps(topology).values()].flat()) {
-      if (!from.replicas.includes(name) || node.standing(from)!.role !== 'joining') continue;
+      if (!from.replicas.includes(name) || node.stateOf(from)!.role !== 'joining') continue;
       const replicas = from.replicas.filter((one) => one !== name);
       await this.tries(() => changeEntry(port, { from, to: { replicas, next: null } }));
     }

@@ -9,7 +9,7 @@ import { holdersOf, roleAfter, shardText, type ShardEntry } from '#core/model/sh
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Barrier } from '#core/replication/drain/drain.ts';
 import { prepareEdge, type EdgeEnds, type HeldShards } from '#core/replication/resync/prepare-edge.ts';
-import type { ShardPlace, ShardStanding } from '#core/shards/moves/port.ts';
+import type { ShardPlace, ShardState } from '#core/shards/moves/port.ts';
 
 export interface Write extends ShardPlace {
   readonly id: number;
@@ -29,7 +29,7 @@ interface Source {
 
 /** All that a backup of the node has. */
 interface Tables {
-  readonly roles: Map<string, ShardStanding & ShardPlace>;
+  readonly roles: Map<string, ShardState & ShardPlace>;
   readonly rows: Map<string, Set<number>>;
   readonly sources: Map<string, Source>;
   readonly log: Write[];
@@ -60,7 +60,7 @@ export class SetNode {
     return rows.get(shardText(place))!;
   }
 
-  standing(place: ShardPlace): ShardStanding | null {
+  stateOf(place: ShardPlace): ShardState | null {
     return this.tables.roles.get(shardText(place)) ?? null;
   }
 
@@ -76,7 +76,7 @@ export class SetNode {
     );
   }
 
-  get leftovers(): (ShardPlace & ShardStanding)[] {
+  get leftovers(): (ShardPlace & ShardState)[] {
     return [...this.tables.roles.values()].filter(
       (one) => one.role === 'leaving' || (one.role === 'none' && this.rowsOf(one).size > 0),
     );
@@ -111,7 +111,7 @@ export class SetNode {
       if (live === this.topology.collections.get(collection)?.live) continue;
       for (let at = 0; at < live!.definition.shards; at++) {
         const place = { collection, shard: at as ShardNumber };
-        const [before, entry] = [this.standing(place), live!.map[at]];
+        const [before, entry] = [this.stateOf(place), live!.map[at]];
         if (before !== null && (entry?.epoch ?? 0) <= before.epoch) continue;
         const first = entry?.replicas.includes(this.name) === false ? 'none' : 'replica';
         const role = entry ? roleAfter(this.name, before ?? { role: first, epoch: 0 }, entry) : first;
@@ -149,7 +149,7 @@ export class SetNode {
     const writes = await call(origin, ({ tables }) => tables.log.slice(position));
     if (!isCurrent() || source.state !== 'valid' || source.position !== position) return;
     for (const write of writes) {
-      const role = this.standing(write)?.role;
+      const role = this.stateOf(write)?.role;
       if (role === undefined) break; // the collection is not here yet
       if (role !== 'none' && (!write.isSharded || covers(source.readKind, 'full')))
         this.rowsOf(write).add(write.id);
@@ -181,7 +181,7 @@ export class SetNode {
       }));
     return {
       source: () => Promise.resolve({ ...source, position: source.state }),
-      markPosition: () => call(origin, ({ tables }) => tables.log.length),
+      pinPosition: () => call(origin, ({ tables }) => tables.log.length),
       resumeAfterLoss: (position) => {
         Object.assign(source, { state: 'valid', position });
         for (const collection of this.topology.collections.keys()) source.missed.add(collection);
@@ -215,7 +215,7 @@ export class SetNode {
     let covered = [...this.rowsOf(entry)];
     for (const name of covered.length === 0 ? [] : holdersOf(entry))
       covered = await call(name, (holder) => {
-        const { role, epoch } = holder.standing(entry) ?? {};
+        const { role, epoch } = holder.stateOf(entry) ?? {};
         const holds = epoch === entry.epoch && (role === 'replica' || role === 'joining');
         return covered.filter((id) => holds && holder.rowsOf(entry).has(id));
       });

@@ -112,7 +112,7 @@ async function decideMany(
   for (const refusal of done.listed) cli.warn(`refused: ${JSON.stringify(refusal)}`);
   cli.print(
     done,
-    `${action}d ${counted(done.settled, 'conflict')}${done.refused === 0 ? '' : `, ${done.refused} refused`}`,
+    `${action}d ${counted(done.decided, 'conflict')}${done.refused === 0 ? '' : `, ${done.refused} refused`}`,
   );
   return done.refused === 0 ? exitCodes.done : exitCodes.failed;
 }

@@ -33,7 +33,10 @@ const options = {
   consistency,
 };
 
-type Wish = Given<typeof options> & { readonly collection: string; readonly file: readonly string[] };
+type ImportOptions = Given<typeof options> & {
+  readonly collection: string;
+  readonly file: readonly string[];
+};
 
 export const importFiles = command({
   use: 'import <collection> <file...>',
@@ -51,19 +54,20 @@ export const importFiles = command({
     'pgquorum import articles articles.csv --create --text body',
     'pgquorum import docs - < docs.ndjson',
   ],
-  run: async (wish, cli) => {
-    if (wish.rowNumbers && wish.id !== undefined)
+  run: async (given, cli) => {
+    if (given.rowNumbers && given.id !== undefined)
       throw usageError('--id and --row-numbers exclude each other');
-    if (wish.text !== undefined && wish.embedding !== undefined)
+    if (given.text !== undefined && given.embedding !== undefined)
       throw usageError('--embedding and --text exclude each other');
-    if (wish.with !== undefined && wish.file.length > 1) throw usageError('--with belongs to a single file');
+    if (given.with !== undefined && given.file.length > 1)
+      throw usageError('--with belongs to a single file');
     for (const name of ['metric', 'endpoint'] as const)
-      if (wish[name] !== undefined && !wish.create) throw usageError(`--${name} needs --create`);
+      if (given[name] !== undefined && !given.create) throw usageError(`--${name} needs --create`);
     const { ColumnError, FileError } = await import('../../../../libs/files/table.ts');
     try {
       // A misspelled name is found before anything is written.
-      const files = await Promise.all(wish.file.map(fileAt));
-      return await (wish.dryRun ? preview(wish, files, cli) : write(wish, files, cli));
+      const files = await Promise.all(given.file.map(fileAt));
+      return await (given.dryRun ? preview(given, files, cli) : write(given, files, cli));
     } catch (cause) {
       if (!(cause instanceof FileError)) throw cause;
       const more =
@@ -96,13 +100,13 @@ async function fileAt(path: string): Promise<DataFile> {
 const webStream = (chunks: AsyncIterable<Uint8Array>): ReadableStream<Uint8Array> =>
   ReadableStream.from(chunks);
 
-async function open(wish: Wish, file: DataFile, into?: Collection): Promise<Source> {
+async function open(given: ImportOptions, file: DataFile, into?: Collection): Promise<Source> {
   const { openSource } = await import('../../../../libs/files/source.ts');
-  const { embedding, metadata, idPrefix } = wish;
-  const side = wish.with === undefined ? undefined : await fileAt(wish.with);
-  const texts = { text: wish.text, field: into?.definition.embedder?.field };
+  const { embedding, metadata, idPrefix } = given;
+  const side = given.with === undefined ? undefined : await fileAt(given.with);
+  const texts = { text: given.text, field: into?.definition.embedder?.field };
   return openSource(file, {
-    id: wish.rowNumbers ? null : wish.id,
+    id: given.rowNumbers ? null : given.id,
     embedding,
     metadata,
     idPrefix,
@@ -118,9 +122,9 @@ const described = ({ name, format, id, embedding, text: texts, shape }: Source):
       (shape?.dimension === undefined ? '' : ` (${counted(shape.dimension, 'dimension')})`),
   );
 
-async function preview(wish: Wish, files: readonly DataFile[], cli: Cli): Promise<void> {
+async function preview(given: ImportOptions, files: readonly DataFile[], cli: Cli): Promise<void> {
   for (const file of files) {
-    const source = await open(wish, file);
+    const source = await open(given, file);
     await source.close();
     const { name, format, total, columns, id, embedding, shape } = source;
     const rows = source.sample.slice(0, 5).map((one) => {
@@ -136,7 +140,7 @@ async function preview(wish: Wish, files: readonly DataFile[], cli: Cli): Promis
 }
 
 async function created(
-  { collection: name, create, metric, endpoint }: Wish,
+  { collection: name, create, metric, endpoint }: ImportOptions,
   source: Source,
   cli: Cli,
 ): Promise<Collection> {
@@ -156,7 +160,7 @@ async function created(
 }
 
 /** The rows of an earlier file without ids have the same numbers. */
-async function confirmNumbers({ collection, idPrefix = '' }: Wish, cli: Cli): Promise<void> {
+async function confirmNumbers({ collection, idPrefix = '' }: ImportOptions, cli: Cli): Promise<void> {
   if (cli.options.yes === true) return;
   const { isTaken } = await import('../../../../libs/files/import.ts');
   if (await isTaken(cli.client, collection, `${idPrefix}0`))
@@ -166,21 +170,21 @@ async function confirmNumbers({ collection, idPrefix = '' }: Wish, cli: Cli): Pr
     );
 }
 
-async function write(wish: Wish, files: readonly DataFile[], cli: Cli): Promise<number> {
+async function write(given: ImportOptions, files: readonly DataFile[], cli: Cli): Promise<number> {
   const { importSource } = await import('../../../../libs/files/import.ts');
-  let collection = (await cli.client.collections.list()).find(({ name }) => name === wish.collection);
+  let collection = (await cli.client.collections.list()).find(({ name }) => name === given.collection);
   let last: FileProgress | undefined;
   for (const [at, file] of files.entries()) {
-    const source = await open(wish, file, collection);
+    const source = await open(given, file, collection);
     try {
       cli.note(described(source));
-      collection ??= await created(wish, source, cli);
-      if (source.id === null && at === 0) await confirmNumbers(wish, cli);
+      collection ??= await created(given, source, cli);
+      if (source.id === null && at === 0) await confirmNumbers(given, cli);
       using bar = cli.progress(files.length === 1 ? 'import' : `file ${at + 1} of ${files.length}`);
       bar.update({ done: 0, total: source.total, unit: 'rows' });
       const onProgress = (rows: Pick<FileProgress, 'done' | 'total'>) =>
         bar.update({ ...rows, unit: 'rows' });
-      const sent = { before: last, consistency: wish.consistency, onProgress };
+      const sent = { before: last, consistency: given.consistency, onProgress };
       for await (const progress of importSource(cli.client, collection, source, sent)) {
         const { failures } = progress;
         for (const one of cli.options.json ? [] : failures.slice(last?.failures.length))
@@ -196,7 +200,7 @@ async function write(wish: Wish, files: readonly DataFile[], cli: Cli): Promise<
     }
   }
   const { written, failed, failures } = last!;
-  const summary = `imported ${counted(written, 'row')} into ${wish.collection}`;
+  const summary = `imported ${counted(written, 'row')} into ${given.collection}`;
   cli.print(
     { written, failed, failures },
     failed === 0 ? summary : `${summary}; ${countText(failed)} failed`,

@@ -189,7 +189,7 @@ export const writers = command({
         OPEN: (one) => one.open,
         EPOCH: (one) => one.epoch,
         SINCE: (one) => one.since,
-        WISHED: (one) => one.wished,
+        DESIRED: (one) => one.desired,
       },
       'no writer',
     );

@@ -53,7 +53,7 @@ async function read(cli: Cli): Promise<Status> {
       (nodes ?? discovery) === undefined
         ? 'These are the embedded nodes. If their process has ended, start it again with pgquorum up.'
         : 'pgquorum doctor checks each database. If they answer but lack the tables of pgquorum, the cluster ' +
-          'is not founded yet, or was uninstalled.';
+          'is not initialized yet, or was uninstalled.';
     throw new CommandError(failure.code, failure.detail, { ...failure, hint });
   });
 }

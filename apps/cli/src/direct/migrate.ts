@@ -1,7 +1,7 @@
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
 import { addKeySql } from '#core/schema/attach/attach-refusals.ts';
-import { whileQuiet, type QuietOptions } from '#core/schema/changes/quiet.pg.ts';
+import { whileQuiesced, type QuiesceOptions } from '#core/schema/changes/quiesce.pg.ts';
 import type { Cli } from '../cli.ts';
 import { runGuarded } from '../guarded-command.ts';
 import { environmentWith } from '../settings.ts';
@@ -24,21 +24,21 @@ export async function migrateNodes(cli: Cli): Promise<void> {
 /** Standard output belongs to the command, so all messages go to standard error. */
 export async function runMigration(
   command: readonly string[],
-  options: QuietOptions,
+  options: QuiesceOptions,
   cli: Cli,
 ): Promise<number> {
   const print = (text: string, outcome: object): void =>
     void process.stderr.write(cli.options.json ? jsonLine(outcome) : `pgquorum: ${text}\n`);
-  const { result, stillClosed, keyless } = await whileQuiet(
+  const { result, stillClosed, keyless } = await whileQuiesced(
     await writableNodesOf(cli.settings),
     options,
-    (quiet) => {
-      const { schemaNode, closed } = quiet;
+    (quiesced) => {
+      const { schemaNode, closed } = quiesced;
       print(`the schema node is ${schemaNode}; writers wait on: ${closed.join(', ')}`, {
         schemaNode,
         closed,
       });
-      return runGuarded(command, { env: environmentWith({ SCHEMA_NODE: schemaNode }), permit: quiet });
+      return runGuarded(command, { env: environmentWith({ SCHEMA_NODE: schemaNode }), permit: quiesced });
     },
   );
   for (const one of keyless) {

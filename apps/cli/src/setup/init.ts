@@ -28,11 +28,11 @@ export async function init(
     const checked = await check(nodes, given.role, cli);
     const isReady = checked.every((one) => one.isReady);
     if (!cli.options.json) cli.print(null, checked.map(nodeText).join('\n\n'));
-    const wish = isReady ? 'save' : mayAsk ? await askHowToGoOn() : 'end';
-    if (wish === 'change') nodes = await askForNodes();
-    if (wish === 'change' || wish === 'check') continue;
-    if (wish === 'save') await save(nodes, cli);
-    const file = wish === 'save' ? settingsFile : null;
+    const choice = isReady ? 'save' : mayAsk ? await askHowToGoOn() : 'end';
+    if (choice === 'change') nodes = await askForNodes();
+    if (choice === 'change' || choice === 'check') continue;
+    if (choice === 'save') await save(nodes, cli);
+    const file = choice === 'save' ? settingsFile : null;
     cli.print({ ok: isReady, nodes: checked, file }, `\n${lastWords(isReady, file, nodes.length)}`);
     return isReady ? exitCodes.done : exitCodes.failed;
   }

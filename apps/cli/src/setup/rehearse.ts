@@ -6,7 +6,7 @@ import { createInterface } from 'node:readline';
 import { text } from 'node:stream/consumers';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { libpqVariables } from '#core/postgres/connect.pg.ts';
-import { whileQuiet } from '#core/schema/changes/quiet.pg.ts';
+import { whileQuiesced } from '#core/schema/changes/quiesce.pg.ts';
 import { readRisks, startRehearsal, type Rehearsal, type Risk } from '#embedded/rehearsal.pg.ts';
 import type { Health, SchemaPlan } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
@@ -131,7 +131,7 @@ async function migrate(
   const changes = async () => (await cli.client.replication.schemaChanges()).nodes[0]!.number;
   const before = await changes();
   const env = { ...inherited(), ...libpqVariables({ url: appUrl }), DATABASE_URL: appUrl };
-  const { result, stillClosed } = await whileQuiet(
+  const { result, stillClosed } = await whileQuiesced(
     nodes,
     { without: [], waitMs: migrationWaitMs },
     (permit) => runGuarded(command, { env, permit }),

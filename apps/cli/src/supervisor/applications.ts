@@ -36,7 +36,7 @@ export interface ApplicationsOptions {
   readonly regions: Regions<NodeAddress> | undefined;
   /** All nodes and witnesses of the cluster. */
   readonly nodes: readonly { readonly name: string }[];
-  /** Carries out the gateway's requests about the embedded nodes, if there are any. */
+  /** Executes the gateway's requests about the embedded nodes, if there are any. */
   readonly onRequest: AskSupervisor | undefined;
   readonly model: LocalModel | undefined;
   readonly print: (line: string) => void;

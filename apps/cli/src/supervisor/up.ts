@@ -1,7 +1,7 @@
 /**
  * `pgquorum up`, which `npm start` runs. It starts the embedded nodes (unless the settings name databases of the
- * user), founds the cluster, and then starts the replicators and the gateway. SIGINT and SIGTERM stop everything: first
- * the gateway, then the replicators, then the nodes.
+ * user), initializes the cluster, and then starts the replicators and the gateway. SIGINT and SIGTERM stop everything:
+ * first the gateway, then the replicators, then the nodes.
  */
 import { roundTripsOf } from '#core/platform/config/round-trips.ts';
 import { settingsTable, type NodeAddress, type Settings } from '#core/platform/config/settings.ts';
@@ -13,12 +13,12 @@ import { Regions } from '#embedded/regions.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { clearUninstallMark } from '#core/postgres/uninstalled.pg.ts';
+import { clearUninstallFlag } from '#core/postgres/uninstalled.pg.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
 import { witnessesOf, type Topology } from '#core/cluster/topology/topology.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
-import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import type { InitOptions } from '#core/membership/startup/initialize.pg.ts';
+import { openCluster, type OpenedCluster } from '#core/membership/startup/open-cluster.pg.ts';
 import { CommandError, usageError } from '../exit.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from './applications.ts';
@@ -105,7 +105,7 @@ async function openRegions(
   return regions;
 }
 
-const openingOf = (settings: Settings, nodes: readonly NodeAddress[], signal: AbortSignal): FoundOptions => ({
+const openingOf = (settings: Settings, nodes: readonly NodeAddress[], signal: AbortSignal): InitOptions => ({
   nodes,
   cluster: settings.cluster,
   log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
@@ -151,7 +151,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder, given: Up
         listed,
         regions,
         nodes: [...nodes, ...witnessesOf(topology)],
-        onRequest: servers?.carryOut.bind(servers),
+        onRequest: servers?.execute.bind(servers),
         print,
         onChange: (pids) => note({ children: pids }),
       });
@@ -212,7 +212,7 @@ async function serve(
   });
   try {
     writeAddresses(watched.all);
-    const ready = `pgquorum ready: dashboard ${http}/ HTTP ${http} gRPC ${grpc}`;
+    const ready = `pgquorum ready: console ${http}/ HTTP ${http} gRPC ${grpc}`;
     process.stdout.write(`${isJson ? JSON.stringify({ ready: true, http, grpc }) : ready}\n`);
     await stop.requested;
   } finally {
@@ -268,8 +268,8 @@ function stopSignal(): StopSignal {
 }
 
 /** This command starts all processes of embedded nodes. So no older one runs, and it ends an upgrade by itself. */
-async function openEmbedded(opening: FoundOptions, { root }: DataFolder): Promise<OpenedCluster> {
-  const opened = await openOrFoundAgain(opening).catch((cause: unknown) => {
+async function openEmbedded(opening: InitOptions, { root }: DataFolder): Promise<OpenedCluster> {
+  const opened = await openOrInitAgain(opening).catch((cause: unknown) => {
     if (hasCode(cause, 'node_misfit'))
       throw new CommandError(cause.code, cause.detail, {
         hint:
@@ -291,16 +291,16 @@ async function openEmbedded(opening: FoundOptions, { root }: DataFolder): Promis
 }
 
 /** Embedded nodes run only with this command, so nobody else could allow a new installation after an uninstall. */
-const openOrFoundAgain: typeof openCluster = async (opening) => {
+const openOrInitAgain: typeof openCluster = async (opening) => {
   try {
     return await openCluster(opening);
   } catch (cause) {
     if (!hasCode(cause, 'uninstalled')) throw cause;
     print(
-      'pgquorum was uninstalled from the embedded nodes: founding a new cluster beside their plain tables',
+      'pgquorum was uninstalled from the embedded nodes: initializing a new cluster beside their plain tables',
     );
     for (const node of opening.nodes)
-      await withConnection(node, { application: 'pgquorum up' }, clearUninstallMark);
+      await withConnection(node, { application: 'pgquorum up' }, clearUninstallFlag);
     return openCluster(opening);
   }
 };

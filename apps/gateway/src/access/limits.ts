@@ -5,7 +5,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Slot } from '../serving/caller.ts';
 import { callerOf, type Identity } from './identity.ts';
-import { WaitingRoom, type Leave } from '#core/platform/requests/waiting-room.ts';
+import { AdmissionQueue, type Leave } from '#core/platform/requests/admission-queue.ts';
 import { clearTimer, monotonicMs, setTimer } from '#core/platform/runtime.ts';
 
 export type LimitSettings = Pick<
@@ -32,36 +32,36 @@ const small = { bytes: 512 * 1024, rows: 100 };
 const slowBodyMs = 500;
 
 export class Limits {
-  readonly #room: WaitingRoom;
+  readonly #queue: AdmissionQueue;
   /** For requests that wait for other zones. Null if the gateway has no zone. */
-  readonly #remoteRoom: WaitingRoom | null;
-  readonly #transactionRoom: WaitingRoom;
+  readonly #remoteQueue: AdmissionQueue | null;
+  readonly #transactionQueue: AdmissionQueue;
   /** For requests whose body arrives slowly. */
-  readonly #slowRoom: WaitingRoom;
+  readonly #slowQueue: AdmissionQueue;
   readonly #rates: CallRates | null;
 
   constructor({ rateLimitPerS: perS, rateLimitBurst, ...settings }: LimitSettings) {
     const { requestsMax, requestsWaitingMax: waitingMax, requestsWaitMs: waitMs } = settings;
     const limits = { runningMax: requestsMax, waitingMax, waitMs };
-    this.#room = new WaitingRoom(limits);
-    this.#slowRoom = new WaitingRoom(limits);
-    this.#remoteRoom = settings.zone === undefined ? null : new WaitingRoom(limits);
+    this.#queue = new AdmissionQueue(limits);
+    this.#slowQueue = new AdmissionQueue(limits);
+    this.#remoteQueue = settings.zone === undefined ? null : new AdmissionQueue(limits);
     // One caller gets half of the slots. That is enough even if each open transaction waits for a lock.
     const runningMax = requestsMax + 2 * settings.openTransactionsMax;
-    this.#transactionRoom = new WaitingRoom({ runningMax, waitingMax, waitMs });
+    this.#transactionQueue = new AdmissionQueue({ runningMax, waitingMax, waitMs });
     this.#rates = perS === undefined ? null : new CallRates({ perS, burst: rateLimitBurst ?? perS });
   }
 
   get running(): number {
-    return this.#room.running + this.#slowRoom.running + (this.#remoteRoom?.running ?? 0);
+    return this.#queue.running + this.#slowQueue.running + (this.#remoteQueue?.running ?? 0);
   }
 
   get waiting(): number {
-    return this.#room.waiting + (this.#remoteRoom?.waiting ?? 0);
+    return this.#queue.waiting + (this.#remoteQueue?.waiting ?? 0);
   }
 
   /**
-   * `first` releases the slot that the request has got in `roomOf`. Streams have none. A request that is slow to send
+   * `first` releases the slot that the request has got in `queueOf`. Streams have none. A request that is slow to send
    * its body moves to other slots, so that it holds up nobody who has sent theirs. If these are taken, `refuse` is
    * called, and must stop the reading.
    */
@@ -70,7 +70,7 @@ export class Limits {
     let leave = first;
     let isAside = false;
     const onSlow = (): void => {
-      const place = this.#slowRoom.enterNow(caller);
+      const place = this.#slowQueue.enterNow(caller);
       if (place === null)
         return refuse!(new PgquorumError('overloaded', 'too many bodies are arriving slowly'));
       leave?.();
@@ -87,10 +87,10 @@ export class Limits {
         if (first === undefined) leave?.();
       },
       moveAside: async ({ bytes, rows }, gone) => {
-        if (this.#remoteRoom === null || first === undefined || isAside) return;
+        if (this.#remoteQueue === null || first === undefined || isAside) return;
         const before = leave!;
         if (bytes <= small.bytes && rows <= small.rows) before();
-        leave = await this.#remoteRoom.enter(gone, caller);
+        leave = await this.#remoteQueue.enter(gone, caller);
         isAside = true;
         before();
       },
@@ -98,8 +98,8 @@ export class Limits {
   }
 
   /** Open transactions have slots of their own. All other slots may be taken by requests that wait for their locks. */
-  roomOf(operation: Operation | undefined): WaitingRoom {
-    return operation?.inTransaction === undefined ? this.#room : this.#transactionRoom;
+  queueOf(operation: Operation | undefined): AdmissionQueue {
+    return operation?.inTransaction === undefined ? this.#queue : this.#transactionQueue;
   }
 
   /** Throws `rate_limited`. */

@@ -10,7 +10,7 @@ import { plainOperation, throwPlain } from '#core/data/tenants/plain.ts';
 import type { Capability, Rights } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { mapInTurns } from '#core/platform/event-loop/turns.ts';
+import { mapInSlices } from '#core/platform/event-loop/time-slices.ts';
 import { valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import { isObject, valuesIn } from '#core/platform/requests/fields.ts';
 import { ownerOf } from '#core/platform/requests/shares.ts';
@@ -141,7 +141,7 @@ export class TransactionsController {
     const valuesMax = this.settings.wholeTransactionBytesMax / 4 + valuesMaxOf(this.settings);
     const pieces = operations.flatMap(({ vectors, ...rest }) => [rest, vectors].flat());
     let left = valuesMax;
-    await mapInTurns(pieces, (piece) => (left -= valuesIn(piece, left, 8)));
+    await mapInSlices(pieces, (piece) => (left -= valuesIn(piece, left, 8)));
     if (left < 0)
       throw new PgquorumError(
         'transaction_too_large',

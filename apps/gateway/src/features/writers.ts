@@ -2,7 +2,7 @@
 import { Controller, Inject, type OnModuleDestroy } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { readWriters, wishWriter } from '#core/shards/writers/requests.pg.ts';
+import { readWriters, transferWriter } from '#core/shards/writers/requests.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
@@ -31,7 +31,7 @@ export class WritersController implements OnModuleDestroy {
     { collection, to, shards, timeoutMs }: Input<'transferWriters'>,
     caller: Call,
   ): Promise<Result<'transferWriters'>> {
-    const wish = {
+    const transfer = {
       ...this.#about(collection),
       to,
       shards,
@@ -39,12 +39,12 @@ export class WritersController implements OnModuleDestroy {
       by: caller.principal,
     };
     const { writers, isReached } = await this.#transfers.during(caller, (signal) =>
-      wishWriter({ ...wish, signal }),
+      transferWriter({ ...transfer, signal }),
     );
     if (isReached) return { items: writers };
     throw new PgquorumError(
       'timeout',
-      `${to} does not write the shards of ${collection} yet; the wish stays, and the node takes them over as ` +
+      `${to} does not write the shards of ${collection} yet; it stays the desired writer, and takes them over as ` +
         'soon as it can',
     );
   }

@@ -91,7 +91,9 @@ export class Admission {
     // The library serves reflection, so no handler of ours would release the slot.
     if (path.startsWith('grpc.reflection.')) return;
     const first =
-      operation?.stream === true ? undefined : await limits.roomOf(operation).enter(gone, callerOf(identity));
+      operation?.stream === true
+        ? undefined
+        : await limits.queueOf(operation).enter(gone, callerOf(identity));
     const slot = limits.hold(first, identity, refuse);
     const timer = setTimer(
       () => refuse(new PgquorumError('timeout', `no message arrived within ${messageWithinMs} ms`)),

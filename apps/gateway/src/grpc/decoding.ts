@@ -6,7 +6,7 @@ import protobuf, { type Field, type Reader, type Type } from 'protobufjs';
 import { ParsedJson, snakeCase } from '#api/wire.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { readJsonBytes, sparseWeight, type ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
-import { Turn } from '#core/platform/event-loop/turns.ts';
+import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
 
 /** How the fields of a decoded message look. */
 const conversion = { longs: String, enums: String };
@@ -15,7 +15,7 @@ const delimited = 2;
 const startOfGroup = 3;
 const valueOfEntry = 2;
 
-/** Messages whose decoding has used up a turn. */
+/** Messages whose decoding has used up a time slice. */
 const large = new WeakSet<object>();
 const largeBytes = 1024 * 1024;
 
@@ -82,17 +82,17 @@ type Message = Record<string, unknown>;
 
 /** Replaces each text of JSON in a decoded message by its value. Errors wait until the field is read. */
 export async function parseJsonFields(type: Type, message: object, budget: ValueBudget): Promise<void> {
-  const turn = new Turn();
-  if (large.has(message)) await turn.next();
+  const slice = new TimeSlice();
+  if (large.has(message)) await slice.next();
   for (const [owner, field] of jsonFieldsOf(type, message as Message)) {
-    if (turn.isOver) await turn.next();
+    if (slice.isOver) await slice.next();
     const text = owner[field] as string;
     const options = {
       name: snakeCase(field),
       hasUniqueNames: field === 'filterJson',
       isData: true,
       budget,
-      turn,
+      slice,
     };
     owner[field] = await readJsonBytes(Buffer.from(text), options).then(
       (value) => new ParsedJson(text, value),

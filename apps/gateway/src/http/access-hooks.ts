@@ -6,7 +6,7 @@ import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
 import { operationOfRoute } from '#api/catalog.ts';
 import type { Operation } from '#api/operation.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import type { Leave, WaitingRoom } from '#core/platform/requests/waiting-room.ts';
+import type { Leave, AdmissionQueue } from '#core/platform/requests/admission-queue.ts';
 import type { Claimant } from '#core/platform/requests/shares.ts';
 import type { Access } from '../access/access.ts';
 import type { AuditLog } from '../access/audit.ts';
@@ -105,12 +105,12 @@ async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits:
   if (operation!.stream === true && !hasBody) return;
   // The framework would wait for the body for ever, and never run the hook that releases the slot.
   if (reply.raw.closed) throw new PgquorumError('timeout', 'the caller closed the request');
-  const room = limits.roomOf(operation);
+  const queue = limits.queueOf(operation);
   const caller = callerOf(identity!);
   const first =
     operation!.stream === true
       ? undefined
-      : (room.enterNow(caller) ?? (await waitForSlot(reply, room, caller)));
+      : (queue.enterNow(caller) ?? (await waitForSlot(reply, queue, caller)));
   const refuse = (error: PgquorumError): void => void reply.header('connection', 'close').send(error);
   const slot = limits.hold(first, identity!, hasBody ? refuse : undefined);
   request.slot = slot;
@@ -125,11 +125,11 @@ async function acquireSlot(request: FastifyRequest, reply: FastifyReply, limits:
 }
 
 /** If the caller disconnects, the request stops waiting. */
-async function waitForSlot(reply: FastifyReply, room: WaitingRoom, caller: Claimant): Promise<Leave> {
+async function waitForSlot(reply: FastifyReply, queue: AdmissionQueue, caller: Claimant): Promise<Leave> {
   const gone = new AbortController();
   const leaveRow = (): void => gone.abort();
   reply.raw.once('close', leaveRow);
-  const leave = await room.enter(gone.signal, caller);
+  const leave = await queue.enter(gone.signal, caller);
   reply.raw.off('close', leaveRow);
   return leave;
 }

@@ -19,8 +19,8 @@ export function identityOf({ identity }: FastifyRequest): Identity {
 const idempotencyKeyOf = ({ headers }: FastifyRequest): string | null =>
   headers['idempotency-key']?.toString() ?? null;
 
-const isRetryOf = ({ headers: { 'idempotency-retry': mark } }: FastifyRequest): boolean | undefined =>
-  mark === undefined ? undefined : oneOf('Idempotency-Retry', mark, ['true', 'false']) === 'true';
+const isRetryOf = ({ headers: { 'idempotency-retry': flag } }: FastifyRequest): boolean | undefined =>
+  flag === undefined ? undefined : oneOf('Idempotency-Retry', flag, ['true', 'false']) === 'true';
 
 export const readCall = (request: FastifyRequest): ReadCall => ({
   caller: {

@@ -13,7 +13,7 @@ import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { readJsonBytes, ValueBudget, valuesMaxOf } from '#core/platform/event-loop/bounded-json.ts';
 import { jsonParts } from '#core/platform/requests/json-text.ts';
-import { Turn } from '#core/platform/event-loop/turns.ts';
+import { TimeSlice } from '#core/platform/event-loop/time-slices.ts';
 import { clearTimer, randomId, setRepeatingTimer } from '#core/platform/runtime.ts';
 import type { Access } from '../access/access.ts';
 import { httpsOptions } from '../access/transport.ts';
@@ -127,7 +127,7 @@ export function createHttpAdapter(options: HttpServerOptions): {
 const largeAnswerLength = 4 * 1024 * 1024;
 const chunkLength = 256 * 1024;
 
-/** A large answer is sent in turns. Fastify takes a stream here too, although its types do not say so. */
+/** A large answer is sent in time slices. Fastify takes a stream here too, although its types do not say so. */
 function serialize(answer: unknown): string | Readable {
   const parts = jsonParts(answer);
   const length = parts.reduce((sum, part) => sum + part.length, 0);
@@ -135,14 +135,14 @@ function serialize(answer: unknown): string | Readable {
 }
 
 async function* chunksOf(parts: readonly string[]): AsyncGenerator<string, void> {
-  const turn = new Turn();
+  const slice = new TimeSlice();
   let chunk = '';
   for (const part of parts) {
     chunk += part;
     if (chunk.length < chunkLength) continue;
     yield chunk;
     chunk = '';
-    if (turn.isOver) await turn.next();
+    if (slice.isOver) await slice.next();
   }
   yield chunk;
 }

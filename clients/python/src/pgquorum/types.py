@@ -1985,7 +1985,7 @@ class ShardWriter(TypedDict):
     since: str | None
     open: bool
     """False while the writer catches up, hands over, or cannot be reached."""
-    wished: str | None
+    desired: str | None
     """The node that a transfer has named."""
 
 

@@ -168,7 +168,7 @@ export async function beginResyncWithin(client: Client, options: BeginOptions): 
   return begins;
 }
 
-export interface MarkedPosition {
+export interface PinnedPosition {
   readonly slot: string | null;
   readonly publication: number | null;
   readonly generation: string;
@@ -181,7 +181,7 @@ export interface MarkedPosition {
 export async function storePosition(
   client: Client,
   { origin, log }: SourceId,
-  noted: MarkedPosition,
+  noted: PinnedPosition,
 ): Promise<void> {
   await client.query('delete from pgquorum.progress where origin = $1 and log = $2', [origin, log]);
   await client.query(
@@ -198,13 +198,13 @@ export async function storePosition(
 }
 
 /**
- * Stores the marked position, from which the log is read from now on, and starts copying. Everything that the origin
+ * Stores the pinned position, from which the log is read from now on, and starts copying. Everything that the origin
  * commits after this position arrives through the log.
  */
-export async function saveMarkedPosition(
+export async function savePinnedPosition(
   client: Client,
   { origin, log }: SourceId,
-  noted: MarkedPosition,
+  noted: PinnedPosition,
 ): Promise<void> {
   await transaction(client, async () => {
     await storePosition(client, { origin, log }, noted);

@@ -19,16 +19,17 @@ import { writeStep } from '../model/versioning/derived.ts';
 
 /** The columns that a table has on one node. */
 export interface TableShape {
-  /** See `columnsMarkSql`. */
-  readonly mark: string;
+  /** See `columnsFingerprintSql`. */
+  readonly fingerprint: string;
   /** Those that can be written, without the key. */
   readonly columns: readonly string[];
   /** Those of them whose type fits a counter. */
   readonly numbers: readonly string[];
 }
 
-export const isShapeCurrentSql = ({ schema, table }: CollectionTable, { mark }: TableShape): string =>
-  `pgquorum.planned_columns_mark(${quoteText(quoteTable({ schema, name: table }))}::regclass) = ${quoteText(mark)}`;
+export const isShapeCurrentSql = ({ schema, table }: CollectionTable, { fingerprint }: TableShape): string =>
+  `pgquorum.planned_columns_fingerprint(${quoteText(quoteTable({ schema, name: table }))}::regclass) = ` +
+  quoteText(fingerprint);
 
 /**
  * The changes between the rows `o` and `n`, as pgquorum.columns_after takes them. It compares bytes, so a type needs no

@@ -17,15 +17,15 @@ export const epochSql = (name: string): string =>
   `coalesce((select o.epoch from pgquorum.reconciled o where o.collection = ${name}), 0)`;
 
 /** Leaves room for 67 million takeovers, and for 137 billion commands in the Raft log. */
-const lineBits = 26n;
+const generationBits = 26n;
 
-export const versionEpoch = (collectionEpoch: number, line = 0): bigint =>
-  (BigInt(collectionEpoch) << lineBits) | BigInt(line);
+export const versionEpoch = (collectionEpoch: number, generation = 0): bigint =>
+  (BigInt(collectionEpoch) << generationBits) | BigInt(generation);
 
 /** SQL: `versionEpoch` of a collection on this node. */
-export const versionEpochSql = (name: string): string => `(${epochSql(name)} << ${lineBits})`;
+export const versionEpochSql = (name: string): string => `(${epochSql(name)} << ${generationBits})`;
 
-export const collectionEpochOf = ({ epoch }: Pick<Version, 'epoch'>): bigint => epoch >> lineBits;
+export const collectionEpochOf = ({ epoch }: Pick<Version, 'epoch'>): bigint => epoch >> generationBits;
 
 /**
  * Whether a version was written in a collection that is dropped. Throws `schema_drift` if it belongs to a later

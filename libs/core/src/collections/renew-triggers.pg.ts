@@ -4,7 +4,7 @@
  * statement on.
  */
 import type pg from 'pg';
-import { settled } from '../postgres/settled.ts';
+import { awaitAll } from '../postgres/await-all.ts';
 import { transaction } from '../postgres/transaction.pg.ts';
 import { listCollections, lockCollections, readCollection, tryLockCollections } from './catalog.pg.ts';
 import {
@@ -16,24 +16,25 @@ import {
 } from './trigger.ts';
 import { generationsSql } from './vector-index.ts';
 import { mergesSql } from '../model/changes/conflict-record.ts';
-import { columnsMarkSql } from './columns-mark.ts';
+import { columnsFingerprintSql } from './columns-fingerprint.ts';
 import { columnsFrom } from '../postgres/columns.pg.ts';
 import { quoteText } from '../postgres/identifier.ts';
 
 /** SQL: the TableShape of a row `c` of pgquorum.collection. Null unless its columns merge. */
 const shapeSql = `case when ${mergesSql('c.definition')} then (
-  select jsonb_build_object('mark', ${columnsMarkSql('c.relation')},
+  select jsonb_build_object('fingerprint', ${columnsFingerprintSql('c.relation')},
     'columns', coalesce(jsonb_agg(a.name order by a.number), '[]'),
     'numbers', coalesce(jsonb_agg(a.name)
       filter (where a."typeOid" = any ('{int2,int4,int8,numeric}'::regtype[])), '[]'))
   from ${columnsFrom('typeOid', 'generated')} a
   where a.relation = c.relation and a.generated = '' and a.name::text <> all (c.key_columns)
-  having ${columnsMarkSql('c.relation')} is not null) end`;
+  having ${columnsFingerprintSql('c.relation')} is not null) end`;
 
 /** SQL: whether a table with counters or merged columns was altered after its trigger function was made. */
 export const hasOldShapeSql = `exists (select from pgquorum.collection c
   where case when ${mergesSql('c.definition')} then (
-    select strpos(left(p.prosrc, 100), format(${quoteText(shapeLine('%s'))}, ${columnsMarkSql('c.relation')})) = 0
+    select strpos(left(p.prosrc, 100),
+      format(${quoteText(shapeLine('%s'))}, ${columnsFingerprintSql('c.relation')})) = 0
     from pg_proc p where p.oid = to_regproc(format('pgquorum.%I', 'bump_update_' || c.name))
       and pg_get_userbyid(p.proowner) = session_user) end)`;
 
@@ -66,7 +67,7 @@ export async function renewTriggers(client: pg.Client, { waits = true } = {}): P
  * has changed these in the same transaction, and holds the collections lock.
  */
 export async function replaceTriggerFunctions(client: pg.Client, name: string): Promise<void> {
-  const [collection, { rows }] = await settled([
+  const [collection, { rows }] = await awaitAll([
     readCollection(client, name),
     client.query<NodeOptions & { ownRole: string }>(
       `select session_user::text as "ownRole", ${generationsSql('$1')} as generations,

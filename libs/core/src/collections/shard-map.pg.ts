@@ -4,7 +4,7 @@ import { locks } from '../postgres/locks.ts';
 import { transactionWith } from '../postgres/transaction.pg.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import { roleAfter, type ShardEntry, type ShardMap, type ShardRole } from '../model/shards/entry.ts';
-import { settled } from '../postgres/settled.ts';
+import { awaitAll } from '../postgres/await-all.ts';
 import { hasCondition } from '../postgres/sqlstate.ts';
 import type { CollectionTable } from './definition.ts';
 import { versionTable } from './trigger.ts';
@@ -118,7 +118,7 @@ export async function putEntry(client: Client, entry: ShardEntry, role: ShardRol
      update pgquorum.shard_role set role = $3, epoch = $4 where collection = $1 and shard = $2`,
     [collection, shard, role, epoch],
   );
-  await settled([put, opened]);
+  await awaitAll([put, opened]);
 }
 
 /**
@@ -128,7 +128,7 @@ export async function putEntry(client: Client, entry: ShardEntry, role: ShardRol
 export async function putMap(client: Client, me: string, map: ShardMap): Promise<void> {
   const roleIn = ({ replicas, next }: ShardEntry): ShardRole =>
     replicas.includes(me) ? 'replica' : next?.includes(me) === true ? 'joining' : 'none';
-  await settled(map.map((entry) => putEntry(client, entry, roleIn(entry))));
+  await awaitAll(map.map((entry) => putEntry(client, entry, roleIn(entry))));
 }
 
 const briefWait = { settings: { lock_timeout: '2s' } };

@@ -162,8 +162,8 @@ const oneNames = (table: CollectionTable): string[] => table.key.map((_, at) => 
 const oneMatch = (table: CollectionTable, alias: string): string =>
   keyEqualsSql(table, alias, (at) => `__key_${at}`);
 
-/** The CRDT state of a newly inserted row: a new life without any operations (model/crdt/state.ts). */
-const newLifeSql = (node: string, counter: string): string =>
+/** The CRDT state of a newly inserted row: a new incarnation without any operations (model/crdt/state.ts). */
+const newIncarnationSql = (node: string, counter: string): string =>
   `jsonb_build_object(${node} || '.' || ${counter}, '{}'::jsonb)`;
 
 /**
@@ -242,18 +242,18 @@ function oneKeyStatement(
     where not (${oneMatch(table, 'k')}))`;
   if (event === 'insert') {
     const hash = oneShard(table);
-    const lives = rules.strategy === 'crdt';
+    const incarnations = rules.strategy === 'crdt';
     const insert = (
       clock: string,
     ): string => `insert into ${version} (${versionKeys(table)}, ${versionColumns(table)})
     select ${oneNames(table).join(', ')}, ${firstEpoch(table, hash)}
     ${rules.models === undefined ? 0 : 'coalesce(__rank, 0)'}, __floor, __me,
     __drawn, ${clock}, null, false, false, ${hash}, __request,
-      ${lives ? newLifeSql('__me', '__drawn') : 'null'}
+      ${incarnations ? newIncarnationSql('__me', '__drawn') : 'null'}
     from ${keys} t where ${oneMatch(table, 't')} and ${others}
     on conflict do nothing`;
     const first = insert(ownClock('__drawn'));
-    return lives
+    return incarnations
       ? `if ${anythingPurged} then\n  ${insert(clockAfterPurge(table, hash, '__drawn'))};\n  else\n  ${first};\n  ` +
           'end if'
       : first;
@@ -337,7 +337,8 @@ function redrawCounters(table: CollectionTable, event: TriggerEvent, { strategy 
     update ${version} v set counter = k.__counter, clock = v.clock || jsonb_build_object(__me, k.__counter)${
       strategy === 'crdt'
         ? `,
-      crdt = case when v.crdt ? (__me || '.' || v.counter) then ${newLifeSql('__me', 'k.__counter')} else v.crdt end`
+      crdt = case when v.crdt ? (__me || '.' || v.counter)
+        then ${newIncarnationSql('__me', 'k.__counter')} else v.crdt end`
         : ''
     }
     from (select ${keys}, nextval('pgquorum.dot') as __counter from (${distinctKeys} order by ${keys}) distinct_keys) k
@@ -375,15 +376,16 @@ function bulkStatements(
     event === 'truncate' ? 'true' : deletedSql(table, event, (row) => sameKeySql(table, row, 'k'));
   const distinctKeys = changes === undefined ? distinctKeysSql(table, event) : pairedSql(table, changes);
   const ranked = rules.models !== undefined && (event === 'insert' || event === 'update');
-  const lives = rules.strategy === 'crdt';
-  const inserts = lives && (event === 'insert' || event === 'update');
+  const incarnations = rules.strategy === 'crdt';
+  const inserts = incarnations && (event === 'insert' || event === 'update');
   const clock = inserts
     ? `case when (select ${anythingPurged}) then ${clockAfterPurge(table, shardSql(table, 'k.'), 'k.__counter')} else
       ${ownClock('k.__counter')} end`
     : ownClock('k.__counter');
   const seenOwn = `coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)`;
   const carried = changes === undefined ? '' : ', __changes';
-  const state = changes !== undefined ? changesAsState : lives ? newLifeSql('__me', 'k.__counter') : 'null';
+  const state =
+    changes !== undefined ? changesAsState : incarnations ? newIncarnationSql('__me', 'k.__counter') : 'null';
   return `  insert into ${version} as v (${versionKeys(table)}, ${versionColumns(table)})
   select ${keyColumnsSql(table, 'k.')},
   ${firstEpoch(table, shardSql(table, 'k.'))}${ranked ? 'coalesce(__rank, 0)' : 0},
@@ -408,13 +410,13 @@ function bulkStatements(
     pgquorum.refuse_model(${keyTextSql(inVersions(table), 'v.')}, __rank, v.rank) end`
         : ''
     }${
-      // An insert over a tombstone starts a new life. It replaces all lives that were seen here, unless the insert
-      // restores the deleted row.
-      lives
+      // An insert over a tombstone starts a new incarnation. It replaces all incarnations that were seen here, unless
+      // the insert restores the deleted row.
+      incarnations
         ? `,
     crdt = case when v.deleted and not excluded.deleted
     and (session_user <> ${quoteText(ownRole)} or current_setting('pgquorum.revive', true) is distinct from 'on')
-      then ${newLifeSql('__me', `greatest(excluded.counter, ${seenOwn} + 1)`)} else v.crdt end`
+      then ${newIncarnationSql('__me', `greatest(excluded.counter, ${seenOwn} + 1)`)} else v.crdt end`
         : ''
     }${changes === undefined ? '' : setColumns};
 ${redrawCounters(table, event, rules)}${handleOpenConflicts(table, event, { rules, ownRole })}`;
@@ -643,7 +645,7 @@ function indexStatements(
 const noteUnconfirmed = ` __unconfirmed := coalesce(pg_sequence_last_value('pgquorum.unconfirmed_dot'), 0);`;
 
 /** Says near the beginning of a function for which columns it was made (renew-triggers.pg.ts). */
-export const shapeLine = (mark: string): string => `\n-- columns ${mark}.`;
+export const shapeLine = (fingerprint: string): string => `\n-- columns ${fingerprint}.`;
 
 /**
  * Any role can set any setting whose name contains a dot. So `pgquorum.apply` (do not give versions),
@@ -674,7 +676,7 @@ export function triggerFunction(
   return `create or replace function ${triggerFunctionName(table, event)}() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 set enable_seqscan = off${keyFormats(table.key.map(({ type }) => type))} as $body$
-#variable_conflict use_column${isMerged ? shapeLine(options.shape?.mark ?? '') : ''}
+#variable_conflict use_column${isMerged ? shapeLine(options.shape?.fingerprint ?? '') : ''}
 declare
 ${table.key.map(({ type }, at) => `  __key_${at} ${type};\n`).join('')}  __drawn bigint;
   __request uuid;

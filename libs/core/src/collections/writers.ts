@@ -47,7 +47,7 @@ export const groupText = ({ name, epoch }: Named): string => `${name} ${epoch}`;
 export interface ShardWriter {
   readonly node: string;
   /** The epoch since which the shard was only handed over in order, with all its writes. */
-  readonly line: number;
+  readonly generation: number;
 }
 
 export interface Writers {
@@ -65,13 +65,13 @@ export const shardOfLeaseSql = `split_part(l.resource, ':', -1)`;
 /** SQL: the Writers of the row `c` of pgquorum.collection. Null unless it is leased. */
 export const writersSql = `(select jsonb_build_object('index', t.lease_index, 'byShard', (
     select coalesce(jsonb_object_agg(${shardOfLeaseSql},
-      jsonb_build_object('node', l.holder, 'line', l.details -> 'line' -> 'epoch')), '{}')
+      jsonb_build_object('node', l.holder, 'generation', l.details -> 'generation' -> 'epoch')), '{}')
     from pgquorum.lease l where ${isShardLeaseSql}))
   from pgquorum.topology t, pgquorum.reconciled o
   where o.collection = c.name and c.definition ->> 'writes' = 'leased')`;
 
 /** Undefined unless the collection is leased. */
-export const lineOf = (
+export const generationOf = (
   { writers }: { readonly writers?: Writers },
   { shard }: { readonly shard: number },
-): number | undefined => writers?.byShard[shard]?.line;
+): number | undefined => writers?.byShard[shard]?.generation;

@@ -26,7 +26,7 @@ import { livenessNamed } from '../cluster/topology/topology.ts';
 
 const keptDefaultMs = 250;
 /** With the time of a replicator, this still gives each sample a reading (traffic/samples.ts). */
-const restingTimes = 4.7;
+const idleTimes = 4.7;
 /** How long readiness waits for all nodes. Load balancers often wait for only a second. */
 const readinessPatienceMs = 250;
 
@@ -64,7 +64,7 @@ export class StatusBoard {
   readonly #examiner: Examiner;
   readonly #readers = new WeakMap<Node, FactsReader>();
   /** The last reading shows that nobody writes, and that all is well. */
-  #isIdle = false;
+  #isUnchanged = false;
   /** `untilMs` is infinite while the answer is being computed. */
   #health: { readonly answer: Promise<Health>; untilMs: number } | null = null;
 
@@ -81,15 +81,15 @@ export class StatusBoard {
   }
 
   /** Nobody writes, all is well, and that has been so for a while. */
-  get isResting(): boolean {
-    return this.#isIdle && this.#nodes.all.some((node) => node.isResting);
+  get isIdle(): boolean {
+    return this.#isUnchanged && this.#nodes.all.some((node) => node.isIdle);
   }
 
   /** For loops: like `read`, but while the cluster is idle, a reading serves for longer. */
   readRarely(): Promise<ClusterStatus> {
     const kept = this.#kept;
     const isGood =
-      kept !== null && this.isResting && monotonicMs() < kept.untilMs + (restingTimes - 1) * this.#keptMs;
+      kept !== null && this.isIdle && monotonicMs() < kept.untilMs + (idleTimes - 1) * this.#keptMs;
     return isGood ? Promise.resolve(kept.status) : this.read();
   }
 
@@ -179,7 +179,7 @@ export class StatusBoard {
     const reports = withClockOffsets(read, this.#limits);
     const readAtMs = wallClockMs();
     const status = { reports, edges: edges(reports, this.#limits, readAtMs), readAtMs };
-    this.#isIdle =
+    this.#isUnchanged =
       status.edges.every(({ state, ms }) => state === 'active' && ms === 0) &&
       dotsOf(status) === dotsOf(this.#kept?.status);
     this.#kept = { status, untilMs: monotonicMs() + this.#keptMs };

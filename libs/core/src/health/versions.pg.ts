@@ -6,7 +6,7 @@ import { joinVersions, upgradeOf, type Versions } from '../cluster/versions/vers
 import { programVersions } from '../platform/config/versions.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { isDriverTimeout, isUnreachable } from '../postgres/classify.ts';
-import { settled } from '../postgres/settled.ts';
+import { awaitAll } from '../postgres/await-all.ts';
 import { readReport } from './status/report.pg.ts';
 
 export interface VersionsView extends Versions {
@@ -17,7 +17,7 @@ export interface VersionsView extends Versions {
 /** Throws `replicas_unavailable` if no node answers. */
 export async function readVersions({ all }: Nodes): Promise<VersionsView> {
   const unreachable: string[] = [];
-  const answers = await settled(
+  const answers = await awaitAll(
     all.map(async ({ name, isUp, statusPool }) => {
       try {
         if (isUp) return [(await readReport(statusPool, 'versions')).versions];

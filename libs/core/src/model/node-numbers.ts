@@ -12,8 +12,8 @@ export interface FoundNode {
 type Numbers = Omit<FoundNode, 'name'>;
 
 /**
- * Gives the founders of a cluster their numbers and spare numbers, in the order of the list. A node keeps the numbers
- * that it got in an attempt that was interrupted. Later nodes get theirs from the topology.
+ * Gives the initial nodes of a cluster their numbers and spare numbers, in the order of the list. A node keeps the
+ * numbers that it got in an attempt that was interrupted. Later nodes get theirs from the topology.
  */
 export function assignNumbers(known: readonly (Numbers | null)[]): Numbers[] {
   const given = known.flatMap((one) =>

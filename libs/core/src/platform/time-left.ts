@@ -3,14 +3,14 @@
 /** The speed is measured over at least this time, so that the estimate does not jump. */
 const windowMs = 20_000;
 
-interface Mark {
+interface Sample {
   readonly done: number;
   readonly atMs: number;
 }
 
 export class TimeLeft {
-  #older: Mark | null = null;
-  #newer: Mark | null = null;
+  #older: Sample | null = null;
+  #newer: Sample | null = null;
   #lastDone = 0;
   /** The speed that the last call of `seconds` has found. Null until some progress was measured. */
   perSecond: number | null = null;

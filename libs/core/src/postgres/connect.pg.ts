@@ -14,7 +14,7 @@ import { isConnectionError } from './classify.ts';
 import type { ExpectedNode } from './cluster-node.ts';
 import { destroySocket, useLiveOptions } from './driver/fields.pg.ts';
 import type { Querying } from './driver/statements.pg.ts';
-import { settled } from './settled.ts';
+import { awaitAll } from './await-all.ts';
 import { groupStatements, inOneAnswer } from './driver/pipeline.pg.ts';
 import { SerialClient } from './driver/serial-client.pg.ts';
 import { sqlStateOf } from './sqlstate.ts';
@@ -307,7 +307,7 @@ export async function readWhole<R extends pg.QueryResultRow>(
   values: readonly unknown[],
 ): Promise<pg.QueryResult<R>> {
   const [, found] = await inOneAnswer(client, () =>
-    settled([
+    awaitAll([
       client.query(`select set_config('enable_seqscan', 'on', true)`),
       client.query<R>(text, [...values]),
     ]),

@@ -7,7 +7,7 @@
  * server could have twice as many connections each time that all requests run out of time.
  */
 import type pg from 'pg';
-import { WaitingRoom } from '../platform/requests/waiting-room.ts';
+import { AdmissionQueue } from '../platform/requests/admission-queue.ts';
 import { clearTimer, setTimer } from '../platform/runtime.ts';
 import type { ConnectionPlaces } from './connect.pg.ts';
 import { destroySocket, resizePool, poolMax } from './driver/fields.pg.ts';
@@ -42,13 +42,13 @@ const endWithinMs = 1000;
 
 export class ConnectionBudget implements ConnectionPlaces {
   readonly #pool: pg.Pool;
-  readonly #others: WaitingRoom;
+  readonly #others: AdmissionQueue;
   /** Connections of the pool that are about to be closed. */
   #closing = 0;
 
   constructor({ pool, othersMax }: BudgetOptions) {
     this.#pool = pool;
-    this.#others = new WaitingRoom({
+    this.#others = new AdmissionQueue({
       runningMax: othersMax,
       waitingMax: othersWaitingMax,
       waitMs: othersWaitMs,

@@ -96,11 +96,11 @@ export const locks = {
   /** Writers of a shard share this lock. A change of the shard's entry takes it exclusively. */
   shard: (collection: string, shard: string): string => `pgquorum.shard_lock_key(${collection}, ${shard})`,
   /** Writers of a leased collection share this lock. A hand-over takes it exclusively. */
-  writers: (collection: string): string => `pgquorum.writer_turn_key(${collection})`,
+  writers: (collection: string): string => `pgquorum.writer_lock_key(${collection})`,
   /** For a write that records where unconfirmed writes began (pgquorum.unconfirmed_number). */
   unconfirmed: keyOf('unconfirmed writes'),
   /** Fenced transactions share this lock while they commit. A change of a lease's holder takes it exclusively. */
-  leases: 'pgquorum.lease_turn_key()',
+  leases: 'pgquorum.lease_lock_key()',
 } as const;
 
 /** Sorts nodes into the order in which to take a lock on several of them. */

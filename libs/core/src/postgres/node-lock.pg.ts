@@ -227,7 +227,7 @@ export class NodeLock {
     await client.query(memberSql);
     // The order matters: the session first becomes visible as a member, then checks the lock. So the next holder sees
     // every session that passes the check.
-    await client.query(markMemberSql, [this.#resource]);
+    await client.query(addMemberSuffixSql, [this.#resource]);
     const { rowCount: held } = await client.query(isValidSql, [this.#held.key, this.#held.pid]);
     // A shared session may have released the lock meanwhile, and taken it again for the next holder.
     if (this.#isReleased || this.#holder.lost.aborted || held === 0) throw this.#error();
@@ -293,13 +293,14 @@ export const nodeLockKeySql = (resource: string): string =>
  * Members have the name of their lock in their application name. Other roles cannot imitate them, because the role is
  * checked too. An application name has at most 63 bytes.
  */
-const memberMarkSql = (resource: string): string => `' #' || to_hex(hashtextextended(${resource}::text, 0))`;
-const markMemberSql = `select set_config('application_name',
-  left(current_setting('application_name'), 45) || ${memberMarkSql('$1')}, false)`;
+const memberSuffixSql = (resource: string): string =>
+  `' #' || to_hex(hashtextextended(${resource}::text, 0))`;
+const addMemberSuffixSql = `select set_config('application_name',
+  left(current_setting('application_name'), 45) || ${memberSuffixSql('$1')}, false)`;
 /** Condition: the session `a` is a member of the lock. */
 export const isMemberSql = (resource: string): string =>
   `a.datname = current_database() and a.usename = current_user and a.application_name like '%' || ` +
-  `${memberMarkSql(resource)}`;
+  `${memberSuffixSql(resource)}`;
 
 const randomKeySql = `('x' || encode(substr(uuid_send(gen_random_uuid()), 1, 8), 'hex'))::bit(64)::bigint`;
 

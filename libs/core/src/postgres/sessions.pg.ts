@@ -3,7 +3,7 @@ import type pg from 'pg';
 import { hasCode, PgquorumError } from '../platform/errors/error.ts';
 import { isUnreachable } from './classify.ts';
 import { closeClient, connect, type ConnectOptions, type Server } from './connect.pg.ts';
-import { settled } from './settled.ts';
+import { awaitAll } from './await-all.ts';
 
 type Place = { readonly name: string } & (Server | { readonly address: Server });
 
@@ -83,7 +83,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
    */
   async onAll(needsAll?: string): Promise<Session<N>[]> {
     try {
-      return await settled(
+      return await awaitAll(
         this.#nodes.map(async (node) => ({ name: node.name, node, client: await this.on(node.name) })),
       );
     } catch (cause) {
@@ -94,7 +94,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
 
   /** Returns a session on each node that can be reached, in their order. */
   async onLive(): Promise<Session<N>[]> {
-    const found = await settled(
+    const found = await awaitAll(
       this.#nodes.map(async (node) => ({ name: node.name, node, client: await this.onIfUp(node.name) })),
     );
     return found.flatMap(({ client, ...session }) => (client === null ? [] : [{ ...session, client }]));

@@ -10,7 +10,7 @@ import { isConnectionError, isStatementError } from './classify.ts';
 import { quoteText } from './identifier.ts';
 import { runAfterBinding, runPortal, runPrepared } from './driver/statements.pg.ts';
 import { commitRefused } from './refusal.ts';
-import { settled } from './settled.ts';
+import { awaitAll } from './await-all.ts';
 import { hold, openGroup, closeGroup } from './driver/pipeline.pg.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
@@ -109,7 +109,7 @@ export const committing = <T>(
 ): Promise<T> =>
   rolledBack(client, progress, async () => {
     const done = await work();
-    await settled([sendCommit(client, progress, commitPipelined), along?.(done)]);
+    await awaitAll([sendCommit(client, progress, commitPipelined), along?.(done)]);
     return done;
   });
 
@@ -128,7 +128,7 @@ export const committingAtOnce = <T>(
     const release = hold(client);
     let answers: Promise<[T, void]>;
     try {
-      answers = settled([send(), sendCommit(client, progress, commit)]);
+      answers = awaitAll([send(), sendCommit(client, progress, commit)]);
     } finally {
       release();
     }

@@ -1,9 +1,9 @@
 /**
- * The mark by which processes know that pgquorum was uninstalled from a database. Without it, a gateway or replicator
- * that is restarted afterwards would find empty databases, and found the cluster again.
+ * The flag by which processes know that pgquorum was uninstalled from a database. Without it, a gateway or replicator
+ * that is restarted afterwards would find empty databases, and initialize the cluster again.
  *
  * No schema or table of ours may stay, and a role that is no superuser cannot store a setting of its own invention. So
- * the mark is the default `application_name` of pgquorum's role in that database, which changes no behavior.
+ * the flag is the default `application_name` of pgquorum's role in that database, which changes no behavior.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -12,13 +12,13 @@ import { quoteText } from './identifier.ts';
 type Client = Pick<pg.ClientBase, 'query'>;
 
 /** It must not begin like the names of our own sessions. */
-const mark = 'after pgquorum uninstall';
+const flag = 'after pgquorum uninstall';
 
-export async function hasUninstallMark(client: Client): Promise<boolean> {
+export async function hasUninstallFlag(client: Client): Promise<boolean> {
   const { rowCount } = await client.query(
     `select from pg_db_role_setting s join pg_database d on d.oid = s.setdatabase
      where d.datname = current_database() and pg_get_userbyid(s.setrole) = session_user and $1 = any(s.setconfig)`,
-    [`application_name=${mark}`],
+    [`application_name=${flag}`],
   );
   return rowCount === 1;
 }
@@ -30,17 +30,17 @@ async function alterRole(client: Client): Promise<string> {
   return rows[0]!.sql;
 }
 
-export async function setUninstallMark(client: Client): Promise<void> {
-  await client.query(`${await alterRole(client)} set application_name = ${quoteText(mark)}`);
+export async function setUninstallFlag(client: Client): Promise<void> {
+  await client.query(`${await alterRole(client)} set application_name = ${quoteText(flag)}`);
 }
 
-export async function clearUninstallMark(client: Client): Promise<void> {
-  if (await hasUninstallMark(client)) await client.query(`${await alterRole(client)} reset application_name`);
+export async function clearUninstallFlag(client: Client): Promise<void> {
+  if (await hasUninstallFlag(client)) await client.query(`${await alterRole(client)} reset application_name`);
 }
 
-/** Throws `uninstalled` if the database has the mark. */
+/** Throws `uninstalled` if the database has the flag. */
 export async function refuseUninstalled(client: Client): Promise<void> {
-  if (!(await hasUninstallMark(client))) return;
+  if (!(await hasUninstallFlag(client))) return;
   throw new PgquorumError(
     'uninstalled',
     'pgquorum was uninstalled from this database: stop this process, or allow a new installation on each node ' +

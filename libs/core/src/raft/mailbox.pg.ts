@@ -9,13 +9,14 @@
  * NOTIFY only wakes the receiver earlier. It is sent apart from the rows, because it takes a lock of the whole server
  * until its transaction ends. Heartbeats do without it.
  *
- * In an idle group, a far follower answers in place: it marks the row of the heartbeat, and the next heartbeat fetches
- * the mark. The leader then receives the last answer again, which is safe: any message may arrive twice.
+ * In an idle group, a far follower answers in place: it sets a flag in the row of the heartbeat, and the next heartbeat
+ * fetches the acknowledgement. The leader then receives the last answer again, which is safe: any message may arrive
+ * twice.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { runPrepared } from '../postgres/driver/statements.pg.ts';
-import { settled } from '../postgres/settled.ts';
+import { awaitAll } from '../postgres/await-all.ts';
 import { toCommonMoment } from '../platform/common-moment.ts';
 import { clearTimer, monotonicMs, pause, setTimer, wallClockMs, type Timer } from '../platform/runtime.ts';
 import type { NodeId } from './core/quorum.ts';
@@ -42,15 +43,15 @@ export interface MailboxOptions {
 
 const channel = 'pgquorum_raft';
 /** A node that does not answer is left alone for this time. Its messages are dropped. */
-const restMs = 1_000;
+const retryPauseMs = 1_000;
 const waitingMax = 10_000;
 /** So many batches may be on their way to a far node. Further messages wait, and then go in one batch. */
-const flightsMax = 8;
+const sendsMax = 8;
 /** A node that answers sooner gets one batch at a time. Larger batches save more there than the wait costs. */
 const nearMs = 10;
 const readMax = 1_000;
 const deleteEveryMs = 10_000;
-/** A mark is looked for in so many rows. */
+/** An acknowledgement is looked for in so many rows. */
 const keptRows = 4;
 /** After so many heartbeats one answer must travel. This shows that the follower still reaches the leader. */
 const inPlaceMax = 20;
@@ -62,7 +63,7 @@ const insertSql = `insert into pgquorum.raft_message (sender, number, body)
   on conflict do nothing`;
 /**
  * An idle group sends the same message again and again. The receiver keeps the last one, so it need not travel. This
- * also fetches the marks. It returns no row if it finds both the message and a mark.
+ * also fetches the acknowledgements. It returns no row if it finds both the message and an acknowledgement.
  */
 const repeatSql = (isAnswered: 'null' | 'false'): string => `with repeated as (
     insert into pgquorum.raft_message (sender, number, body, is_answered)
@@ -78,7 +79,7 @@ const repeats = {
   plain: { name: 'again', text: repeatSql('null') },
   inPlace: { name: 'ping', text: repeatSql('false') },
 };
-const markSql = 'update pgquorum.raft_message m set is_answered = true where m.sender = $1 and m.number = $2';
+const ackSql = 'update pgquorum.raft_message m set is_answered = true where m.sender = $1 and m.number = $2';
 const hintSql = `select pg_notify('${channel}', '')`;
 const readSql = `select m.sender, m.number, m.body, m.is_answered is false as "isFetched"
   from unnest($1::integer[], $2::bigint[]) as k (sender, after)
@@ -113,14 +114,14 @@ class Outbox {
   /** The last envelope from the node, if it answers a heartbeat, and the number of heartbeats since. */
   #answer: { readonly envelope: Envelope; beats: number } | undefined;
   /** The number of the last message from the node, if the node fetches the answer to it. */
-  #toMark: number | undefined;
-  #restsUntil = 0;
+  #toAck: number | undefined;
+  #pausedUntil = 0;
   /** The time that the last batch took. */
   #tookMs = 0;
   #sending: Promise<void> | undefined;
   #isSending = false;
   /** The batches that have no answer yet. They never reject. */
-  readonly #flights = new Set<Promise<void>>();
+  readonly #inFlight = new Set<Promise<void>>();
   #lingering: Timer | undefined;
 
   constructor(options: MailboxOptions, receiver: NodeId, receive: (envelope: Envelope) => void) {
@@ -131,14 +132,14 @@ class Outbox {
   }
 
   /** Call this for each envelope from the node. Call it without one if envelopes may have been missed. */
-  heard(envelope?: Envelope, toMark?: number): void {
+  heard(envelope?: Envelope, toAck?: number): void {
     const isAnswer = envelope !== undefined && kindOf(envelope) === 'heartbeat-answer';
     this.#answer = isAnswer ? { envelope, beats: 0 } : undefined;
-    this.#toMark = toMark;
+    this.#toAck = toAck;
   }
 
   send(envelope: Envelope): void {
-    if (monotonicMs() < this.#restsUntil || this.#waiting.length >= waitingMax) return;
+    if (monotonicMs() < this.#pausedUntil || this.#waiting.length >= waitingMax) return;
     this.#waiting.push(envelope);
     if (mayLinger(envelope)) this.#lingering ??= setTimer(() => this.#flush(), lingerMs);
     // Messages that the core sends at the same moment go in one batch.
@@ -154,32 +155,32 @@ class Outbox {
   }
 
   async close(): Promise<void> {
-    this.#restsUntil = Infinity;
+    this.#pausedUntil = Infinity;
     this.#flush();
     await this.#sending;
-    await Promise.all(this.#flights);
+    await Promise.all(this.#inFlight);
   }
 
   async #sendAll(): Promise<void> {
     while (this.#waiting.length > 0) {
-      if (this.#flights.size >= (this.#tookMs < nearMs ? 1 : flightsMax)) {
-        await Promise.race(this.#flights);
+      if (this.#inFlight.size >= (this.#tookMs < nearMs ? 1 : sendsMax)) {
+        await Promise.race(this.#inFlight);
         continue;
       }
-      const client = await this.#connect().catch(() => this.#rest());
+      const client = await this.#connect().catch(() => this.#pause());
       const batch = this.#waiting.splice(0);
       if (client === undefined || batch.length === 0) continue;
-      const flight: Promise<void> = this.#write(client, batch)
-        .catch(() => (this.#client === client ? this.#rest() : undefined))
-        .finally(() => this.#flights.delete(flight));
-      this.#flights.add(flight);
+      const sending: Promise<void> = this.#write(client, batch)
+        .catch(() => (this.#client === client ? this.#pause() : undefined))
+        .finally(() => this.#inFlight.delete(sending));
+      this.#inFlight.add(sending);
     }
     this.#isSending = false;
   }
 
   /** Messages may get lost. Raft resends those that matter. */
-  async #rest(): Promise<undefined> {
-    this.#restsUntil = Math.max(this.#restsUntil, monotonicMs() + restMs);
+  async #pause(): Promise<undefined> {
+    this.#pausedUntil = Math.max(this.#pausedUntil, monotonicMs() + retryPauseMs);
     this.#waiting = [];
     this.#client = undefined;
     await this.#connections.drop(this.#receiver);
@@ -199,13 +200,13 @@ class Outbox {
     const bodies = batch.map(encode);
     const isRepeat = bodies.length === 1 && bodies[0] === this.#repeatable;
     // While the last answer is on its way, it may still get lost.
-    if (isRepeat && this.#toMark !== undefined && this.#flights.size === 0) return this.#mark(this.#toMark);
+    if (isRepeat && this.#toAck !== undefined && this.#inFlight.size === 0) return this.#ack(this.#toAck);
     const values = [this.#sender, this.#last];
     this.#last += batch.length;
     this.#repeatable = isUrgent(batch.at(-1)!) ? undefined : bodies.at(-1);
     const beganMs = monotonicMs();
     // Two transactions, but one round trip.
-    const [inserted] = await settled([
+    const [inserted] = await awaitAll([
       isRepeat
         ? this.#repeat(client, values)
         : runPrepared(client, { name: 'raft send', text: insertSql, values: [...values, bodies] }),
@@ -233,9 +234,9 @@ class Outbox {
     if (isAnswered && this.#answer !== undefined) this.#receive(this.#answer.envelope);
   }
 
-  async #mark(number: number): Promise<void> {
+  async #ack(number: number): Promise<void> {
     const own = (await this.#connections.on(this.#sender))!;
-    await runPrepared(own, { name: 'raft mark', text: markSql, values: [this.#receiver, number] });
+    await runPrepared(own, { name: 'raft ack', text: ackSql, values: [this.#receiver, number] });
   }
 }
 
@@ -291,7 +292,7 @@ export class PostgresMailbox implements RaftTransport {
         // The database does not answer. Then the storage fails too, and reports the reason.
         this.#started.resolve();
         await this.#options.connections.drop(this.#options.member);
-        await pause(restMs, signal);
+        await pause(retryPauseMs, signal);
       }
     }
   }

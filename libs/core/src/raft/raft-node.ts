@@ -142,11 +142,11 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   get isLeader(): boolean {
-    return this.#raft?.standing.role === 'leader';
+    return this.#raft?.softState.role === 'leader';
   }
 
   get leaderId(): NodeId | undefined {
-    return this.#raft?.standing.leader;
+    return this.#raft?.softState.leader;
   }
 
   get term(): number {
@@ -185,7 +185,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   campaign(): void {
     this.#do((raft) => {
       if (this.#recovery.isWaiting) this.#recovery.ask(raft);
-      else if (raft.standing.leader === undefined) raft.campaign();
+      else if (raft.softState.leader === undefined) raft.campaign();
     });
   }
 
@@ -200,7 +200,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
    */
   async start(): Promise<void> {
     const { storage, transport, stateMachine } = this.#options;
-    const stored = await this.#founded((await storage.open()) ?? nothingStored);
+    const stored = await this.#initialized((await storage.open()) ?? nothingStored);
     if (stored.snapshot.index > 0) await stateMachine.restore(stored.snapshot.data);
     this.#snapshot = stored.snapshot;
     this.#applied = stored.snapshot;
@@ -348,7 +348,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   /** The first voters begin with the same snapshot, so that nobody has to send it. */
-  async #founded(stored: StoredRaft): Promise<StoredRaft> {
+  async #initialized(stored: StoredRaft): Promise<StoredRaft> {
     const { voters, storage, stateMachine } = this.#options;
     if (voters === undefined || stored.hardState !== undefined) return stored;
     const position = { index: 1, term: 1 };
@@ -465,7 +465,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     this.#reads.push(...ready.reads);
     this.#answerReads();
     raft.advance();
-    const { leader } = raft.standing;
+    const { leader } = raft.softState;
     if (leader !== undefined) {
       this.#waiters.resolve('leader', leader);
       this.#waiters.resolve(`leader ${leader}`, leader);

@@ -24,7 +24,7 @@ interface Row {
   epoch: string;
   member: NodeId;
   may_have_lost: boolean;
-  mark: string | null;
+  nonce: string | null;
   term: string;
   vote: NodeId | null;
   committed: string;
@@ -42,11 +42,11 @@ interface Row {
 const answerWithinMs = 10_000;
 
 /**
- * Outlives a run of a member. It has the mark of the last write, and of the next one while that may or may not be
- * committed. Each write replaces the mark in the database. So a database that has one of these has all earlier writes.
+ * Outlives a run of a member. It has the nonce of the last write, and of the next one while that may or may not be
+ * committed. Each write replaces the nonce in the database. So a database that has one of these has all earlier writes.
  */
 export interface RaftMemory {
-  marks: readonly string[];
+  nonces: readonly string[];
 }
 
 /** SQL: changes when the database is promoted, recovered to a point in time, or loaded into another server. */
@@ -56,14 +56,14 @@ export const lineageSql = `(coalesce((select system_identifier::text from pg_con
 const takeOverSql = `insert into pgquorum.raft as r (epoch, member, server_started, lineage)
   values (1, $1, pg_postmaster_start_time(), ${lineageSql})
   on conflict (only_row) do update set epoch = r.epoch + 1,
-    server_started = case when r.mark = any ($2) then excluded.server_started else r.server_started end,
-    lineage = case when r.mark = any ($2) then excluded.lineage else r.lineage end
+    server_started = case when r.nonce = any ($2) then excluded.server_started else r.server_started end,
+    lineage = case when r.nonce = any ($2) then excluded.lineage else r.lineage end
   returning r.*, r.server_started <> pg_postmaster_start_time() as may_have_lost`;
 
 /** The epoch stays, so that earlier processes remain locked out. */
 const beginAnewSql = `with anew as (
   update pgquorum.raft set member = $1, server_started = pg_postmaster_start_time(), lineage = ${lineageSql},
-    mark = default,
+    nonce = default,
     term = default, vote = default, committed = default, base_index = default, base_term = default,
     snapshot_index = default, snapshot_term = default, membership = default, state = default,
     starts = default, floor_index = default, floor_term = default
@@ -85,7 +85,7 @@ const writeSql = `
       starts = coalesce($16, r.starts),
       floor_index = coalesce($17, r.floor_index), floor_term = coalesce($18, r.floor_term),
       server_started = case when $17::bigint is null then r.server_started else pg_postmaster_start_time() end,
-      lineage = case when $17::bigint is null then r.lineage else ${lineageSql} end, mark = coalesce($19, r.mark)
+      lineage = case when $17::bigint is null then r.lineage else ${lineageSql} end, nonce = coalesce($19, r.nonce)
     where r.epoch = $1
     returning 1
   ), deleted as (
@@ -115,7 +115,7 @@ export class PostgresRaftStorage implements RaftStorage {
   constructor(
     node: Server | { readonly client: pg.Client },
     member: NodeId,
-    memory: RaftMemory = { marks: [] },
+    memory: RaftMemory = { nonces: [] },
   ) {
     this.#memory = memory;
     this.#node = node;
@@ -132,10 +132,10 @@ export class PostgresRaftStorage implements RaftStorage {
     const client =
       'client' in node ? node.client : await connect(node, { application: 'pgquorum raft', answerWithinMs });
     this.#client = client;
-    const { rows } = await client.query<Row>(takeOverSql, [this.#member, this.#memory.marks]);
+    const { rows } = await client.query<Row>(takeOverSql, [this.#member, this.#memory.nonces]);
     const row = rows[0]!;
     this.#epoch = row.epoch;
-    this.#memory.marks = this.#memory.marks.filter((mark) => mark === row.mark);
+    this.#memory.nonces = this.#memory.nonces.filter((nonce) => nonce === row.nonce);
     if (row.member !== this.#member) {
       await client.query(beginAnewSql, [this.#member, this.#epoch]);
       return undefined;
@@ -159,10 +159,10 @@ export class PostgresRaftStorage implements RaftStorage {
   }: RaftWrite): Promise<void> {
     const rows = entries.map(rowOf);
     const lastKept = replaceFrom === undefined ? null : replaceFrom + entries.length - 1;
-    // A member that waits promises nothing. It leaves the mark to a process that may remember it.
+    // A member that waits promises nothing. It leaves the nonce to a process that may remember it.
     this.#mayHaveLost &&= floor === undefined;
-    const mark = this.#mayHaveLost ? null : randomId();
-    if (mark !== null) this.#memory.marks = [...this.#memory.marks, mark];
+    const nonce = this.#mayHaveLost ? null : randomId();
+    if (nonce !== null) this.#memory.nonces = [...this.#memory.nonces, nonce];
     const { rowCount } = await this.#client!.query({
       name: 'raft write',
       text: writeSql,
@@ -185,10 +185,10 @@ export class PostgresRaftStorage implements RaftStorage {
         starts === undefined ? null : JSON.stringify(starts),
         floor?.index ?? null,
         floor?.term ?? null,
-        mark,
+        nonce,
       ],
     });
-    if (mark !== null) this.#memory.marks = rowCount === 0 ? [] : [mark];
+    if (nonce !== null) this.#memory.nonces = rowCount === 0 ? [] : [nonce];
     if (rowCount === 0)
       throw new PgquorumError('lock_lost', `another process has taken over Raft member ${this.#member}`);
   }

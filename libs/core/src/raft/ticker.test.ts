@@ -5,7 +5,7 @@ import { Ticker } from './ticker.ts';
 
 test('a process that is held up while it ticks sets no timer for the past, of which Node would warn', async () => {
   const settings = { ...raftNodeDefaults, heartbeatIntervalMs: 20 };
-  const follower = { standing: { role: 'follower' } } as Raft;
+  const follower = { softState: { role: 'follower' } } as Raft;
   const timers = jest.spyOn(globalThis, 'setTimeout');
   const ticked = Promise.withResolvers<void>();
   const holdUp = (): void => {
@@ -24,8 +24,8 @@ test('a process that is held up while it ticks sets no timer for the past, of wh
 
 test('a candidate does not campaign again while the votes of far nodes are on their way', async () => {
   const campaigned = Promise.withResolvers<number>();
-  const standing = { role: 'candidate', leader: 2 };
-  const raft = { standing, campaign: () => campaigned.resolve(performance.now()) } as unknown as Raft;
+  const softState = { role: 'candidate', leader: 2 };
+  const raft = { softState, campaign: () => campaigned.resolve(performance.now()) } as unknown as Raft;
   const times = { heartbeatIntervalMs: 10, electionTimeoutMinMs: 80, electionTimeoutMaxMs: 600_000 };
   const travelMs = 300;
   const ticker = new Ticker(

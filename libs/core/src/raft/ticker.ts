@@ -49,9 +49,9 @@ export class Ticker {
 
   /** Call this before a message is received, so that the time before it does not count as silence after it. */
   beforeReceive(raft: Raft, from: NodeId): void {
-    if (raft.standing.role === 'leader') return;
+    if (raft.softState.role === 'leader') return;
     this.#giveDue(raft);
-    if (from === raft.standing.leader) this.#leaderHeardMs = monotonicMs();
+    if (from === raft.softState.leader) this.#leaderHeardMs = monotonicMs();
   }
 
   #wakeIn(ms: number): void {
@@ -60,7 +60,7 @@ export class Ticker {
 
   #wake(raft: Raft): void {
     const { heartbeatIntervalMs, electionTimeoutMinMs } = this.#settings;
-    const isLeader = raft.standing.role === 'leader';
+    const isLeader = raft.softState.role === 'leader';
     // A leader sends one heartbeat each time, however early or late the timer is.
     if (isLeader) this.#givenMs = -Infinity;
     this.#giveDue(raft);
@@ -89,7 +89,7 @@ export class Ticker {
    * core would wait another whole timeout. So soon after the loss of a leader, this asks again earlier.
    */
   #retryElection(raft: Raft, electionTicks: number): void {
-    const { role } = raft.standing;
+    const { role } = raft.softState;
     this.#candidateTicks = role === 'candidate' || role === 'pre-candidate' ? this.#candidateTicks + 1 : 0;
     const isRecent = monotonicMs() - this.#leaderHeardMs < 2 * this.#settings.electionTimeoutMaxMs;
     if (!isRecent || this.#candidateTicks < electionTicks / 8) return;

@@ -1,15 +1,15 @@
 /** Raft values as JSON text. Bytes become base64. Pure. */
-const mark = 'base64';
+const tag = 'base64';
 
 export const encode = (value: unknown): string =>
   JSON.stringify(value, function (this: Record<string, unknown>, key: string, item: unknown) {
     // The item itself may have been converted already: a Buffer has a JSON form of its own.
     const original = this[key];
-    return original instanceof Uint8Array ? { [mark]: Buffer.from(original).toString('base64') } : item;
+    return original instanceof Uint8Array ? { [tag]: Buffer.from(original).toString('base64') } : item;
   });
 
 export const decode = (text: string): unknown =>
   JSON.parse(text, (_, item: unknown) => {
-    const bytes = typeof item === 'object' && item !== null && Object.hasOwn(item, mark);
-    return bytes ? Buffer.from((item as { [mark]: string })[mark], 'base64') : item;
+    const bytes = typeof item === 'object' && item !== null && Object.hasOwn(item, tag);
+    return bytes ? Buffer.from((item as { [tag]: string })[tag], 'base64') : item;
   });

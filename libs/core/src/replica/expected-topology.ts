@@ -5,7 +5,7 @@
 import type { RoutedNodes } from '../cluster/nodes/routed-node.ts';
 import type { Fence } from '../cluster/topology/lease-names.ts';
 import type { CollectionRow } from '../collections/catalog.pg.ts';
-import { lineOf } from '../collections/writers.ts';
+import { generationOf } from '../collections/writers.ts';
 import type { ReplicaLists } from '../model/consistency.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import type { Consistency } from '../platform/config/levels.ts';
@@ -15,7 +15,7 @@ export type ExpectedTopology =
   | {
       /**
        * `replicas`: the node holds the shards. `holders`: it holds them, or is still copying them. `writer`: it writes
-       * them, and the epochs are those of their lines (collections/writers.ts).
+       * them, and the epochs are those of their writer generations (collections/writers.ts).
        */
       readonly kind: 'replicas' | 'holders' | 'writer';
       readonly collection: string;
@@ -69,7 +69,7 @@ export function expectWriting(
   else if (level !== 'one') expected.push(allNodes(collection, nodes));
   if (writers !== undefined) {
     const shards = [...new Set(items.map(({ shard }) => shard))];
-    const epochs = shards.map((shard) => lineOf(collection, { shard }) ?? -1);
+    const epochs = shards.map((shard) => generationOf(collection, { shard }) ?? -1);
     expected.push({ kind: 'writer', collection: name, shards, epochs });
   }
   if (fence !== undefined) expected.push({ kind: 'lease', ...fence });

@@ -216,12 +216,12 @@ export class GroupQueue<W extends Grouped, R> {
     }
   }
 
-  #startAlone(line: SoloQueue<W, R>): void {
+  #startAlone(queue: SoloQueue<W, R>): void {
     for (;;) {
-      const entry = line.running.next(line.waiting, ({ work }) => work.deadline.caller, line.runningMax);
+      const entry = queue.running.next(queue.waiting, ({ work }) => work.deadline.caller, queue.runningMax);
       if (entry === undefined) break;
-      line.waiting.splice(line.waiting.indexOf(entry), 1);
-      if (!this.#isLeft(entry)) void this.#runAlone(entry, line);
+      queue.waiting.splice(queue.waiting.indexOf(entry), 1);
+      if (!this.#isLeft(entry)) void this.#runAlone(entry, queue);
     }
   }
 
@@ -297,12 +297,12 @@ export class GroupQueue<W extends Grouped, R> {
     return [...entries];
   }
 
-  async #runAlone(entry: Entry<W, R>, line: SoloQueue<W, R>): Promise<void> {
+  async #runAlone(entry: Entry<W, R>, queue: SoloQueue<W, R>): Promise<void> {
     const { runAlone, classify } = this.#options;
-    const waitMs = line === this.#locked || isLarge(entry.work) ? lockTimeoutMs.long : lockTimeoutMs.short;
+    const waitMs = queue === this.#locked || isLarge(entry.work) ? lockTimeoutMs.long : lockTimeoutMs.short;
     const beganMs = monotonicMs();
     entry.state = 'single';
-    const leave = line.running.take(entry.work.deadline.caller);
+    const leave = queue.running.take(entry.work.deadline.caller);
     try {
       const result = await runAlone(entry.work, waitMs);
       this.#end(entry, () => entry.done(result));

@@ -31,7 +31,7 @@ import type { KeyItem, RequestIdentity } from './writes.ts';
 export type Row = string | null;
 
 export interface Remembered extends RememberedRequest {
-  /** As the column `came_beaten`. */
+  /** As the column `came_superseded`. */
   readonly cameSuperseded: boolean;
 }
 
@@ -153,7 +153,7 @@ export class MemoryStore {
       row,
       request: request.id,
       purgeHorizon: noHorizon,
-      ...(definition.conflicts.crdt === undefined ? {} : { lives: 'new' as const }),
+      ...(definition.conflicts.crdt === undefined ? {} : { incarnations: 'new' as const }),
     });
     this.#counter = sequence;
     const { dot, hlc } = state.winner.version;
@@ -179,8 +179,8 @@ export class MemoryStore {
       request: bodyHash === null ? null : id,
     });
     if (done === null) {
-      const places = Object.values(before.winner!.version.crdt!).flatMap((life) =>
-        Object.entries(life.k?.[id]?.at ?? {}),
+      const places = Object.values(before.winner!.version.crdt!).flatMap((incarnation) =>
+        Object.entries(incarnation.k?.[id]?.at ?? {}),
       );
       return { origin: Number(places[0]![0]) as NodeNumber, counter: places[0]![1] };
     }

@@ -19,7 +19,7 @@ import { deadlineIn, timeOver, type Deadline } from '../postgres/deadline.ts';
 import { keyReused } from '../postgres/request-error.ts';
 import type { ExpectedTopology } from './expected-topology.ts';
 import { versionMismatch } from './if-match.ts';
-import { LogPace } from './log-pace.ts';
+import { LogLatency } from './log-latency.ts';
 import type { MemoryStore, Row } from './memory-store.testing.ts';
 import type {
   Replica,
@@ -96,7 +96,7 @@ export class MemoryReplica implements Replica {
   readonly node: RoutedNode;
   readonly #store: MemoryStore;
   readonly #link: Link;
-  readonly #paces = new Map<RoutedNode, LogPace>();
+  readonly #latencies = new Map<RoutedNode, LogLatency>();
 
   constructor(node: RoutedNode, store: MemoryStore, link: Link) {
     this.node = node;
@@ -293,7 +293,7 @@ export class MemoryReplica implements Replica {
           won: own.flatMap((one) => (one.cameSuperseded ? [] : one.dot)),
           isSecond: own.some((one) => one.dot.origin === dot.origin && one.dot.counter < dot.counter),
           isCarried: this.#unchangedOf(request ?? '', id).some(({ origin }) => origin !== null),
-          line: null,
+          generation: null,
         };
       }),
     );
@@ -341,8 +341,8 @@ export class MemoryReplica implements Replica {
   }
 
   async awaitWrites(source: RoutedNode, { collection, keys }: AwaitedWrites): Promise<Arrived> {
-    const [pace, beganMs] = [this.paceFrom(source), monotonicMs()];
-    const { patienceMs } = pace;
+    const [latency, beganMs] = [this.latencyFrom(source), monotonicMs()];
+    const { patienceMs } = latency;
     const wait = async (): Promise<Arrived> => {
       await until(() => this.#arrived(collection, keys).size === keys.length, {
         everyMs: (pauses) => backoffMs(polling, pauses),
@@ -354,8 +354,8 @@ export class MemoryReplica implements Replica {
     const deadline = deadlineIn(roundTripTo(this.node) + 2 * patienceMs + lateMs);
     const arrived = await this.#link.call(deadline, wait).catch((): Arrived => new Map()); // they are sent instead
     const times = { atMs: monotonicMs(), tookMs: monotonicMs() - beganMs };
-    if (arrived.size === keys.length) pace.arrived(times);
-    else pace.timedOut(times);
+    if (arrived.size === keys.length) latency.arrived(times);
+    else latency.timedOut(times);
     return arrived;
   }
 
@@ -371,9 +371,10 @@ export class MemoryReplica implements Replica {
     return arrived;
   }
 
-  paceFrom(source: RoutedNode): LogPace {
-    if (!this.#paces.has(source)) this.#paces.set(source, new LogPace(() => roundTripTo(this.node)));
-    return this.#paces.get(source)!;
+  latencyFrom(source: RoutedNode): LogLatency {
+    if (!this.#latencies.has(source))
+      this.#latencies.set(source, new LogLatency(() => roundTripTo(this.node)));
+    return this.#latencies.get(source)!;
   }
 
   recallWrites(

@@ -22,7 +22,7 @@ import type { Version, VersionFields } from '../model/versioning/version.ts';
 import type { PgquorumError } from '../platform/errors/error.ts';
 import type { Deadline } from '../postgres/deadline.ts';
 import type { ExpectedTopology } from './expected-topology.ts';
-import type { LogPace } from './log-pace.ts';
+import type { LogLatency } from './log-latency.ts';
 import type { Token, TokenPosition } from './token.ts';
 import type {
   KeyItem,
@@ -89,7 +89,7 @@ export interface Replica {
    */
   awaitWrites(source: RoutedNode, writes: AwaitedWrites, patient?: Patient): Promise<Arrived>;
   /** How fast the change log brings the writes of `source`. */
-  paceFrom(source: RoutedNode): LogPace;
+  latencyFrom(source: RoutedNode): LogLatency;
 
   // These read and store the records of a request with an idempotency key.
 
@@ -193,8 +193,8 @@ export interface Fate {
   readonly isSecond: boolean;
   /** A record of its request says that it needs no second write. */
   readonly isCarried: boolean;
-  /** The number of the line of the shard's writer. */
-  readonly line: number | null;
+  /** The number of the shard's writer generation. */
+  readonly generation: number | null;
 }
 
 export interface StatesWanted {

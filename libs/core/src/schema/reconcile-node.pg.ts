@@ -31,7 +31,7 @@ import { isPgquorumError } from '../platform/errors/error.ts';
 import { monotonicMs } from '../platform/runtime.ts';
 import { spreadTimeoutMs } from '../postgres/timeouts.ts';
 import { hasOldTemplatesSql, placeSchemaChanges } from './changes/place.pg.ts';
-import { endAbandonedQuiet, hasQuietSql } from './changes/quiet.pg.ts';
+import { endAbandonedQuiesce, hasQuiesceSql } from './changes/quiesce.pg.ts';
 import { failedOn } from './ddl/nodes.pg.ts';
 import { takesCollections, readReconciled, reconcileCollection } from './create/reconcile-collection.pg.ts';
 import { hasOldShapeSql, renewTriggers } from '../collections/renew-triggers.pg.ts';
@@ -55,7 +55,7 @@ const isSchemaAheadSql = `exists (select from pgquorum.schema_change s, pgquorum
     where p.kind = 'settings' and p.name = '${followedSetting}'), 0)
   and (s.node = n.name or s.made_at < clock_timestamp() - interval '5 seconds'))`;
 const workSql = (): string => `(exists (select from pgquorum.topology t where t.reconciled < t.index)
-  or ${isOwnStateNewSql} or ${isSchemaAheadSql} or ${hasQuietSql} or ${hasOldTemplatesSql()} or ${hasOldShapeSql})`;
+  or ${isOwnStateNewSql} or ${isSchemaAheadSql} or ${hasQuiesceSql} or ${hasOldTemplatesSql()} or ${hasOldShapeSql})`;
 
 /** How many schema changes one command follows. */
 const followedMax = 200;
@@ -90,7 +90,7 @@ async function reconcileOnce(
   const peers = nodes.filter(({ name }) => name !== node.name).map(({ address }) => address);
   if (schemaChangesRevision(topology) > 0) {
     await using sessions = new Sessions(peers, peerConnection);
-    await endAbandonedQuiet({ name: node.name, node: node.address, client }, sessions);
+    await endAbandonedQuiesce({ name: node.name, node: node.address, client }, sessions);
   }
   const isDone = await reconcileNode(client, topology, { peers, logger, retryAt });
   if (isDone)

@@ -152,12 +152,12 @@ function Preview({ files, into, known, onClose }: ImportProps) {
   const [mayReplace, setMayReplace] = useState<boolean>();
   const existing = known.find((one) => one.name === name);
   const field = existing?.definition.embedder?.field;
-  const look = useLoad(async () => {
+  const inspection = useLoad(async () => {
     const opened = await open(main[0]!, side, { ...choice, field });
     await opened.close();
     return opened;
   }, [choice.id, choice.embedding, choice.text, field]);
-  const source = look.data;
+  const source = inspection.data;
   const run = async (): Promise<boolean> => {
     checkFits(source!, existing?.definition ?? definitionFor(source!));
     const collection = existing ?? (await client.collections.put(name, definitionFor(source!, { endpoint })));
@@ -179,13 +179,13 @@ function Preview({ files, into, known, onClose }: ImportProps) {
     >
       <div class="columns fields">
         {into === undefined && <Field label="Collection" mono required value={name} onChange={setName} />}
-        <Columns source={source} error={look.error} choice={choice} onChange={setChoice} />
+        <Columns source={source} error={inspection.error} choice={choice} onChange={setChoice} />
       </div>
       {source?.text && !existing && <Endpoints value={endpoint} onChange={setEndpoint} />}
       {source ? (
         <Sample source={source} prefix={choice.idPrefix ?? ''} />
-      ) : look.error ? (
-        <ErrorNotice error={look.error} />
+      ) : inspection.error ? (
+        <ErrorNotice error={inspection.error} />
       ) : (
         <Skeleton lines={6} />
       )}

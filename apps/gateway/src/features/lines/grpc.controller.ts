@@ -20,7 +20,7 @@ import { modelOfRank } from '#core/replica/models.ts';
 import { versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { ValueBudget } from '#core/platform/event-loop/bounded-json.ts';
-import { mapInTurns } from '#core/platform/event-loop/turns.ts';
+import { mapInSlices } from '#core/platform/event-loop/time-slices.ts';
 import type { CallContext } from '../../grpc/call.ts';
 import { messageType } from '../../grpc/message-types.ts';
 import { parseJsonFields } from '../../grpc/decoding.ts';
@@ -113,7 +113,7 @@ async function* vectorsOf(
 ): AsyncGenerator<readonly Buffer[], void> {
   const type = messageType('VectorItem');
   for (let message: ImportMessage | null = first; message !== null; message = await others.next())
-    yield mapInTurns(message.vectors ?? [], (vector) => type.encode(vector).finish() as Buffer);
+    yield mapInSlices(message.vectors ?? [], (vector) => type.encode(vector).finish() as Buffer);
 }
 
 const parseVector: ParseLine = async (bytes, shape) => {

@@ -20,7 +20,7 @@ import type { SearchResult } from '#core/data/search/result.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
-import { mapInTurns, Turn } from '#core/platform/event-loop/turns.ts';
+import { mapInSlices, TimeSlice } from '#core/platform/event-loop/time-slices.ts';
 import type { CallContext } from '../../grpc/call.ts';
 import {
   receiptOf,
@@ -88,7 +88,7 @@ export class VectorsGrpcController {
       },
     );
     return {
-      results: await mapInTurns(results, (result) =>
+      results: await mapInSlices(results, (result) =>
         'error' in result ? { id: result.id ?? '', error: showItemError(result.error) } : showStored(result),
       ),
     };
@@ -120,9 +120,9 @@ export class VectorsGrpcController {
       { caller, options: given({ timeoutMs }) },
     );
     const results: object[] = [];
-    const turn = new Turn();
+    const slice = new TimeSlice();
     for (const one of outcomes) {
-      if (turn.isOver) await turn.next();
+      if (slice.isOver) await slice.next();
       results.push(isPgquorumError(one) ? { error: showItemError(one) } : { found: await showFound(one) });
     }
     return { results };
@@ -140,7 +140,7 @@ interface WriteMessage
 async function digestOf({ vectors = [], crdt, ...rest }: WriteMessage): Promise<string> {
   const hash = createHash('sha256');
   const parts = [{ ...rest, options: null, crdt: inOneOrder(crdt ?? {}) }, ...vectors];
-  await mapInTurns(parts, ({ embedding, ...part }) => {
+  await mapInSlices(parts, ({ embedding, ...part }) => {
     const { f32le, ...other } = embedding ?? {};
     // JSON would have a number for each byte.
     hash.update(JSON.stringify([part, embedding && other, f32le?.length])).update(f32le ?? '');
@@ -258,7 +258,7 @@ const showFound = async ({ matches, explain, ...found }: SearchResult): Promise<
           ...(rowsMatching === null ? {} : { rowsMatching }),
         })),
       }),
-  matches: await mapInTurns(matches, ({ embedding, metadata, columns, version, crdt, group, ...match }) => ({
+  matches: await mapInSlices(matches, ({ embedding, metadata, columns, version, crdt, group, ...match }) => ({
     ...match,
     distance: match.distance ?? NaN,
     ...(group === undefined ? {} : { groupJson: group.text }),

@@ -1846,7 +1846,7 @@ class ClusterCalls(Calls):
         shards: Sequence[int] | None = None,
         timeout_ms: int | None = None,
     ) -> Sequence[api.ShardWriter]:
-        """Lets another node write shards of a leased collection. After a 504, the wish stays.
+        """Lets another node write shards of a leased collection. After a 504, it stays the desired writer.
 
         Args:
             to: Null: the order of placement decides again.

@@ -101,14 +101,18 @@ async function describe(
     `select date_trunc('milliseconds', clock_timestamp()) + interval '1 millisecond' as at`,
   );
   const { at } = rows[0]!;
-  const { tables, marks } = await transactionWith(client, { isolation: 'repeatable read' }, async () => {
-    await client.query(`set transaction snapshot ${quoteText(snapshot)}`);
-    return readShapes(client);
-  });
+  const { tables, fingerprints } = await transactionWith(
+    client,
+    { isolation: 'repeatable read' },
+    async () => {
+      await client.query(`set transaction snapshot ${quoteText(snapshot)}`);
+      return readShapes(client);
+    },
+  );
   const updated = await client.query(
-    `update pgquorum.archive set tables = $2, marks = $3, first_position = $4, position = $4, first_at = $5,
+    `update pgquorum.archive set tables = $2, fingerprints = $3, first_position = $4, position = $4, first_at = $5,
       reached_at = $5 where slot = $1`,
-    [slot, JSON.stringify(tables), JSON.stringify(marks), String(position), at],
+    [slot, JSON.stringify(tables), JSON.stringify(fingerprints), String(position), at],
   );
   if (updated.rowCount === 0)
     throw new PgquorumError(

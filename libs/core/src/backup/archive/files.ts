@@ -16,7 +16,7 @@ import type { Epoch, ShardNumber, Version } from '../../model/versioning/version
 import type { Received } from './received.ts';
 
 /** A commit of the archived node, or its snapshot. A restore can stop there. */
-export interface Mark {
+export interface RestorePoint {
   /** The end of the commit in the node's WAL. */
   readonly position: Position;
   /** The latest commit time up to here, by the node's clock. It never decreases along an archive. */
@@ -37,7 +37,7 @@ export interface ArchiveFile {
   readonly from: Cursor;
   /** A file that ends inside a transaction has no commit. */
   readonly to: Cursor;
-  /** The time of the mark at `to.position`. */
+  /** The time of the restore point at `to.position`. */
   readonly timeMs: number;
 }
 
@@ -70,7 +70,7 @@ export function parseFileName(name: string): ArchiveFile | null {
 export interface Chain {
   /** The files that follow each other from the start, up to the last commit. They may overlap. */
   readonly files: readonly ArchiveFile[];
-  readonly end: Mark;
+  readonly end: RestorePoint;
   /** The first file that does not connect to the earlier ones. */
   readonly afterGap: ArchiveFile | null;
 }
@@ -79,7 +79,7 @@ export interface Chain {
  * `listed` is in the order of the names. Files overlap if a writer that was thought to be gone has finished one more.
  * Both then have the same rows, because they are from the same WAL.
  */
-export function chainOf(listed: readonly ArchiveFile[], start: Mark): Chain {
+export function chainOf(listed: readonly ArchiveFile[], start: RestorePoint): Chain {
   const files: ArchiveFile[] = [];
   let reached: Cursor = { position: start.position, rows: 0 };
   let afterGap: ArchiveFile | null = null;
@@ -108,7 +108,7 @@ export type ArchiveEntry =
       /** The key that the row had before this write. Values that are left out are those of the row with that key. */
       readonly formerKey: KeyTexts;
     }
-  | { readonly kind: 'commit'; readonly mark: Mark };
+  | { readonly kind: 'commit'; readonly point: RestorePoint };
 
 export type ArchiveRow = ArchiveEntry & { readonly kind: 'row' };
 
@@ -188,7 +188,7 @@ export function encodeEntry(entry: ArchiveEntry): Buffer {
       ? changeCodec().encode(changeOf(entry), noCommit, '')
       : changeCodec().encode(
           { kind: 'heartbeat' },
-          { ...noCommit, commitLsn: entry.mark.position, commitTimeMs: entry.mark.timeMs },
+          { ...noCommit, commitLsn: entry.point.position, commitTimeMs: entry.point.timeMs },
           '',
         );
   const frame = Buffer.allocUnsafe(lengthBytes + value.length);
@@ -201,7 +201,7 @@ function decodeEntry(message: Buffer): ArchiveEntry {
   const { change, commitLsn, commitTimeMs } = changeCodec().decode(message, PROTOBUF);
   return change.kind === 'write'
     ? { kind: 'row', row: change.row ?? change.delta!, formerKey: change.key }
-    : { kind: 'commit', mark: { position: commitLsn, timeMs: commitTimeMs } };
+    : { kind: 'commit', point: { position: commitLsn, timeMs: commitTimeMs } };
 }
 
 /** Decodes the uncompressed bytes of a file. Bytes after the last whole message are ignored. */

@@ -23,7 +23,7 @@ import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { findManifest } from '../format/backups.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';
 import { archiveFolder, reachedName } from './files.ts';
-import { driftOf, marksSql, type ArchivedTable, type Marks } from './shape.pg.ts';
+import { driftOf, fingerprintsSql, type ArchivedTable, type Fingerprints } from './shape.pg.ts';
 import { archiveColumnsSql, archiveTablesSql, type ArchiveFacts } from './state.ts';
 import { ArchiveWriter, Frontier, type Checked } from './writer.pg.ts';
 
@@ -119,13 +119,13 @@ class Keeper implements AsyncDisposable {
   async round(): Promise<boolean> {
     const client = this.#client;
     const { rows: archives } = await client.query<Archive>({ name: 'archives', text: archivesSql });
-    // These are two statements, because the marks must be read after the position.
+    // These are two statements, because the fingerprints must be read after the position.
     const { rows: ends } = await client.query<{ position: string }>(
       `select (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text as position`,
     );
-    const { rows } = await client.query<{ marks: Marks; snapshot: string }>({
-      name: 'marks',
-      text: `select ${marksSql} as marks, pg_current_snapshot()::text as snapshot`,
+    const { rows } = await client.query<{ fingerprints: Fingerprints; snapshot: string }>({
+      name: 'fingerprints',
+      text: `select ${fingerprintsSql} as fingerprints, pg_current_snapshot()::text as snapshot`,
     });
     const now = { position: BigInt(ends[0]!.position), ...rows[0]! };
     for (const [slot, kept] of this.#kept)
@@ -187,7 +187,7 @@ class KeptArchive {
   readonly #options: KeeperOptions;
   readonly #client: pg.Client;
   #archive: Archive;
-  #marks: Marks | null = null;
+  #fingerprints: Fingerprints | null = null;
   #frontier: Frontier | null = null;
   #writing: Task | null = null;
   #settling: Task | null = null;
@@ -201,7 +201,7 @@ class KeptArchive {
     this.#archive = archive;
   }
 
-  async round(archive: Archive, now: Checked & { readonly marks: Marks }): Promise<void> {
+  async round(archive: Archive, now: Checked & { readonly fingerprints: Fingerprints }): Promise<void> {
     this.#archive = archive;
     const { position, wholeMs, untilMs, reachedMs, ended, isHeld, isScheduled } = archive;
     const isTakenOver = untilMs !== null && (ended !== null || reachedMs! >= untilMs);
@@ -239,12 +239,12 @@ class KeptArchive {
   }
 
   /** Moves the frontier, unless a table is no longer as in the snapshot. */
-  async #compare(now: Checked & { readonly marks: Marks }): Promise<void> {
+  async #compare(now: Checked & { readonly fingerprints: Fingerprints }): Promise<void> {
     const { position, lastPosition, outdated } = this.#archive;
     const frontier = (this.#frontier ??= new Frontier(BigInt(position!)));
     if (lastPosition !== null) return frontier.endAt(BigInt(lastPosition));
-    this.#marks ??= (await this.#read<{ marks: Marks }>('marks')).marks;
-    const drift = driftOf(this.#marks, now.marks);
+    this.#fingerprints ??= (await this.#read<{ fingerprints: Fingerprints }>('fingerprints')).fingerprints;
+    const drift = driftOf(this.#fingerprints, now.fingerprints);
     if (drift?.ends)
       return this.#update('outdated = $2, last_position = $3', drift.reason, String(frontier.position));
     frontier.advance(now);

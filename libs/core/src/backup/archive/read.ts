@@ -20,7 +20,7 @@ import {
   type ArchiveFile,
   type Chain,
   type Cursor,
-  type Mark,
+  type RestorePoint,
 } from './files.ts';
 import type { Received } from './received.ts';
 
@@ -35,14 +35,14 @@ export interface ArchiveSource {
 
 export interface ArchiveReach {
   /** The snapshot. */
-  readonly first: Mark;
-  /** The last mark that can be restored. */
-  readonly last: Mark;
+  readonly first: RestorePoint;
+  /** The last point to which the archive can restore. */
+  readonly last: RestorePoint;
   /** Describes a gap after `last`, if later files exist or have existed. */
   readonly gap: string | null;
 }
 
-const snapshotOf = ({ node }: ArchiveSource): Mark => ({
+const snapshotOf = ({ node }: ArchiveSource): RestorePoint => ({
   position: BigInt(node.position),
   timeMs: Date.parse(node.at),
 });
@@ -92,10 +92,10 @@ export async function archiveReach(source: ArchiveSource): Promise<ArchiveReach>
 }
 
 /**
- * The last mark that is not later than the time. `Infinity` asks for the newest mark. For a time before the snapshot,
- * this is the snapshot. Throws `backup_file_missing` if the time lies in or after a gap.
+ * The last restore point that is not later than the time. `Infinity` asks for the newest restore point. For a time
+ * before the snapshot, this is the snapshot. Throws `backup_file_missing` if the time lies in or after a gap.
  */
-export async function markBefore(source: ArchiveSource, timeMs: number): Promise<Mark> {
+export async function pointBefore(source: ArchiveSource, timeMs: number): Promise<RestorePoint> {
   const chain = await readChain(source);
   const later = chain.files.findIndex((file) => file.timeMs > timeMs);
   if (later === -1) {
@@ -103,45 +103,48 @@ export async function markBefore(source: ArchiveSource, timeMs: number): Promise
     return chain.end;
   }
   const before = chain.files[later - 1];
-  let mark = before ? { position: before.to.position, timeMs: before.timeMs } : snapshotOf(source);
-  for await (const entries of readFile(source, chain.files[later]!, { position: mark.position, rows: 0 }))
+  let point = before ? { position: before.to.position, timeMs: before.timeMs } : snapshotOf(source);
+  for await (const entries of readFile(source, chain.files[later]!, { position: point.position, rows: 0 }))
     for (const entry of entries)
-      if (entry.kind === 'commit' && entry.mark.timeMs <= timeMs) mark = entry.mark;
-  return mark;
+      if (entry.kind === 'commit' && entry.point.timeMs <= timeMs) point = entry.point;
+  return point;
 }
 
 /**
- * The node's transactions from the snapshot up to the mark, in the order of their commits and in pieces of any size.
- * Damage may show only at the end of a file, so nothing of the result may be used before the iteration has ended.
+ * The node's transactions from the snapshot up to the restore point, in the order of their commits and in pieces of any
+ * size. Damage may show only at the end of a file, so nothing of the result may be used before the iteration has ended.
  */
 export async function* readArchive(
   source: ArchiveSource,
-  mark: Mark,
+  point: RestorePoint,
 ): AsyncGenerator<readonly ArchiveEntry[]> {
   let reached: Cursor = { position: snapshotOf(source).position, rows: 0 };
-  if (mark.position === reached.position) return;
+  if (point.position === reached.position) return;
   const chain = await readChain(source);
   for (const file of chain.files) {
-    let isAtMark = false;
+    let isAtPoint = false;
     for await (const entries of readFile(source, file, reached)) {
-      if (isAtMark) continue;
-      const last = entries.findIndex((one) => one.kind === 'commit' && one.mark.position === mark.position);
-      isAtMark = last !== -1;
-      yield isAtMark ? entries.slice(0, last + 1) : entries;
+      if (isAtPoint) continue;
+      const last = entries.findIndex((one) => one.kind === 'commit' && one.point.position === point.position);
+      isAtPoint = last !== -1;
+      yield isAtPoint ? entries.slice(0, last + 1) : entries;
     }
-    if (isAtMark) return;
+    if (isAtPoint) return;
     reached = file.to;
   }
   throw missing(
     chain.gap ??
       `the archive in ${source.target.place}/${archiveFolder(source.backup, source.node.name)} lacks the file ` +
-        `with the commit of ${timeText(mark.timeMs)}`,
+        `with the commit of ${timeText(point.timeMs)}`,
   );
 }
 
-/** The transactions after the mark, as far as the archive reaches. Damage shows as in `readArchive`. */
-export async function* readAfter(source: ArchiveSource, mark: Mark): AsyncGenerator<readonly ArchiveEntry[]> {
-  let reached: Cursor = { position: mark.position, rows: 0 };
+/** The transactions after the restore point, as far as the archive reaches. Damage shows as in `readArchive`. */
+export async function* readAfter(
+  source: ArchiveSource,
+  point: RestorePoint,
+): AsyncGenerator<readonly ArchiveEntry[]> {
+  let reached: Cursor = { position: point.position, rows: 0 };
   for (const file of (await readChain(source)).files) {
     if (!isBefore(reached, file.to)) continue;
     yield* readFile(source, file, reached);
@@ -149,23 +152,26 @@ export async function* readAfter(source: ArchiveSource, mark: Mark): AsyncGenera
   }
 }
 
-/** Returns how far the node had received its peers' writes, by the last heartbeat up to the mark. Null without one. */
-export async function receivedBefore(source: ArchiveSource, mark: Mark): Promise<Received | null> {
-  if (mark.position === snapshotOf(source).position) return null;
+/**
+ * Returns how far the node had received its peers' writes, by the last heartbeat up to the restore point. Null without
+ * one.
+ */
+export async function receivedBefore(source: ArchiveSource, point: RestorePoint): Promise<Received | null> {
+  if (point.position === snapshotOf(source).position) return null;
   const { files } = await readChain(source);
-  for (const file of files.filter(({ from }) => from.position < mark.position).toReversed()) {
+  for (const file of files.filter(({ from }) => from.position < point.position).toReversed()) {
     let [found, position]: [Received | null, bigint] = [null, file.from.position];
     for await (const entries of readFile(source, file, file.from))
       for (const entry of entries)
-        if (entry.kind === 'commit') position = entry.mark.position;
-        else if (position < mark.position) found = receivedOf(entry) ?? found;
+        if (entry.kind === 'commit') position = entry.point.position;
+        else if (position < point.position) found = receivedOf(entry) ?? found;
     if (found !== null) return found;
   }
   return null;
 }
 
 /** Reads every file. Throws `backup_file_missing`, `backup_damaged` or `backup_key_missing`. */
-export async function checkArchive(source: ArchiveSource): Promise<{ files: number; last: Mark }> {
+export async function checkArchive(source: ArchiveSource): Promise<{ files: number; last: RestorePoint }> {
   const chain = await readChain(source);
   if (chain.gap !== null) throw missing(chain.gap);
   for (const file of chain.files) for await (const _entries of readFile(source, file, file.to));
@@ -191,7 +197,8 @@ async function* readFile(
   try {
     for await (const entries of decodeEntries(plain))
       yield entries.filter((entry) => {
-        at = entry.kind === 'row' ? { ...at, rows: at.rows + 1 } : { position: entry.mark.position, rows: 0 };
+        at =
+          entry.kind === 'row' ? { ...at, rows: at.rows + 1 } : { position: entry.point.position, rows: 0 };
         return isBefore(after, at);
       });
   } catch (cause) {

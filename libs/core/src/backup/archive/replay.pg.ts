@@ -1,6 +1,7 @@
 /**
- * Brings copies of a node's tables from the snapshot of a backup to a mark of its archive. It repeats the node's own
- * writes, so it merges nothing and asks no node. A value that the WAL left out is taken from the previous row.
+ * Brings copies of a node's tables from the snapshot of a backup to a restore point of its archive. It repeats the
+ * node's own writes, so it merges nothing and asks no node. A value that the WAL left out is taken from the previous
+ * row.
  */
 import type pg from 'pg';
 import { readKeyText } from '../../changelog/wal/values.ts';
@@ -12,7 +13,7 @@ import { quoteName } from '../../postgres/identifier.ts';
 import { SendBuffer } from '../../postgres/send-buffer.ts';
 import { binaryRows } from '../../replication/apply/target/copy-format.ts';
 import { runCopy } from '../../replication/apply/target/copy-statement.pg.ts';
-import { conflictsLabel, versionsLabel, type ArchiveEntry, type Mark } from './files.ts';
+import { conflictsLabel, versionsLabel, type ArchiveEntry, type RestorePoint } from './files.ts';
 import { readAfter, readArchive, type ArchiveSource } from './read.ts';
 
 /**
@@ -27,8 +28,8 @@ export interface ReplayTables {
   readonly conflicts: string;
 }
 
-export interface ReplayMark extends Mark {
-  /** Commits after the mark that are replayed too (restore/complete.ts). */
+export interface ReplayPoint extends RestorePoint {
+  /** Commits after the restore point that are replayed too (restore/complete.ts). */
   readonly later?: readonly string[] | undefined;
 }
 
@@ -36,20 +37,20 @@ const heldBytesMax = 8 * 1024 * 1024;
 /** Approximate memory of a row, without its values. */
 const rowBytes = 600;
 
-/** The entries up to the mark, and those of the chosen commits after it. */
+/** The entries up to the restore point, and those of the chosen commits after it. */
 async function* entriesOf(
   source: ArchiveSource,
-  { later = [], ...mark }: ReplayMark,
+  { later = [], ...point }: ReplayPoint,
 ): AsyncGenerator<readonly ArchiveEntry[]> {
-  yield* readArchive(source, mark);
+  yield* readArchive(source, point);
   const left = new Set(later);
   if (left.size === 0) return;
-  let after = String(mark.position);
-  for await (const entries of readAfter(source, mark)) {
+  let after = String(point.position);
+  for await (const entries of readAfter(source, point)) {
     yield entries.filter((entry) => {
       if (entry.kind === 'row') return left.has(after);
       left.delete(after);
-      after = String(entry.mark.position);
+      after = String(entry.point.position);
       return false;
     });
     if (left.size === 0) return;
@@ -64,7 +65,7 @@ async function* entriesOf(
 export async function replayArchive(
   client: pg.Client,
   source: ArchiveSource,
-  mark: ReplayMark,
+  point: ReplayPoint,
   collections: readonly ReplayTables[],
 ): Promise<void> {
   const byLabel = new Map<string, TableReplay>();
@@ -78,7 +79,7 @@ export async function replayArchive(
     for (const table of byLabel.values()) await table.flush();
     heldBytes = 0;
   };
-  for await (const entries of entriesOf(source, mark))
+  for await (const entries of entriesOf(source, point))
     for (const entry of entries) {
       if (entry.kind !== 'commit')
         heldBytes += byLabel.get(labelOf(entry.row))?.add(entry.row, entry.formerKey) ?? 0;

@@ -3,7 +3,7 @@
  * nothing of a table that is not published. So the archive compares these shapes with the node all the time.
  */
 import type pg from 'pg';
-import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { columnsFingerprintSql } from '../../collections/columns-fingerprint.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { publicationName } from '../../model/names.ts';
 
@@ -24,7 +24,7 @@ export interface ArchivedTable {
 }
 
 /** Texts that change when something happens to a collection. */
-interface CollectionMarks {
+interface CollectionFingerprints {
   /** Its tables, their columns and partitions, and their membership in the publication. */
   readonly tables: string;
   /** Changes whenever a column is altered in any way. */
@@ -34,10 +34,10 @@ interface CollectionMarks {
   readonly definition: string;
 }
 
-export interface Marks {
+export interface Fingerprints {
   /** The publication, and pgquorum's own tables in it. */
   readonly publication: string | null;
-  readonly collections: Readonly<Record<string, CollectionMarks>>;
+  readonly collections: Readonly<Record<string, CollectionFingerprints>>;
 }
 
 const memberSql = (relation: string): string =>
@@ -52,14 +52,14 @@ const labelsSql = `(select coalesce(string_agg(e.enumlabel, ',' order by e.oid),
   from ${columnsFrom('typeOid')} a join pg_type t on t.oid = a."typeOid"
   join pg_enum e on e.enumtypid in (t.oid, t.typelem, t.typbasetype) where a.relation = c.relation)`;
 
-export const marksSql = `jsonb_build_object(
+export const fingerprintsSql = `jsonb_build_object(
   'publication', (select concat_ws(' ', p.oid, p.pubinsert, p.pubupdate, p.pubviaroot,
     ${memberSql(`'pgquorum.conflict'::regclass`)}, ${memberSql(`'pgquorum.transaction_writers'::regclass`)},
-    ${memberSql(`'pgquorum.heartbeat'::regclass`)}, ${columnsMarkSql(`'pgquorum.conflict'::regclass`)})
+    ${memberSql(`'pgquorum.heartbeat'::regclass`)}, ${columnsFingerprintSql(`'pgquorum.conflict'::regclass`)})
     from pg_publication p where p.pubname = '${publicationName}'),
   'collections', (select coalesce(jsonb_object_agg(c.name, jsonb_build_object(
-    'tables', concat_ws(' ', ${columnsMarkSql('c.relation')}, ${memberSql('c.relation')},
-      ${columnsMarkSql(versionsOidSql)}, ${memberSql(versionsOidSql)},
+    'tables', concat_ws(' ', ${columnsFingerprintSql('c.relation')}, ${memberSql('c.relation')},
+      ${columnsFingerprintSql(versionsOidSql)}, ${memberSql(versionsOidSql)},
       md5(nullif(pgquorum.partitions_of(c.relation), '{}')::text)),
     'columnRows', (select sum(a.xmin::text::bigint)::text from pg_attribute a
       where a.attrelid = c.relation and a.attnum > 0),
@@ -80,10 +80,14 @@ const tablesSql = `select r.oid::bigint::float8 as oid, r.kind, r.collection, r.
   ) r`;
 
 /** Call this in the snapshot of the backup. */
-export async function readShapes(client: pg.Client): Promise<{ tables: ArchivedTable[]; marks: Marks }> {
+export async function readShapes(
+  client: pg.Client,
+): Promise<{ tables: ArchivedTable[]; fingerprints: Fingerprints }> {
   const tables = await client.query<ArchivedTable>(tablesSql);
-  const marks = await client.query<{ marks: Marks }>(`select ${marksSql} as marks`);
-  return { tables: tables.rows, marks: marks.rows[0]!.marks };
+  const fingerprints = await client.query<{ fingerprints: Fingerprints }>(
+    `select ${fingerprintsSql} as fingerprints`,
+  );
+  return { tables: tables.rows, fingerprints: fingerprints.rows[0]!.fingerprints };
 }
 
 export interface Drift {
@@ -93,7 +97,7 @@ export interface Drift {
 }
 
 /** Returns the gravest difference, or null. */
-export function driftOf(before: Marks, now: Marks): Drift | null {
+export function driftOf(before: Fingerprints, now: Fingerprints): Drift | null {
   if (now.publication !== before.publication)
     return { reason: `the publication ${publicationName} was changed`, ends: true };
   const drifts = Object.keys({ ...before.collections, ...now.collections }).flatMap((name): Drift[] => {

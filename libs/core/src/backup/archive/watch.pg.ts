@@ -66,7 +66,7 @@ export class ArchiveWatch {
     await this.#handOver(all);
     await this.#limitUnread(all);
     return {
-      newBackup: this.#paced(this.#whyNewBackup(all[0], nodes), all[0]?.backup),
+      newBackup: this.#notTooOften(this.#whyNewBackup(all[0], nodes), all[0]?.backup),
       archiving: all.flatMap(({ backup, parts }) =>
         parts.some(({ ended }) => ended === null) ? backup : [],
       ),
@@ -74,7 +74,7 @@ export class ArchiveWatch {
   }
 
   /** If one archive after the other ends at once, the nodes must not be dumped without a pause. */
-  #paced(reason: string | null, backup: string | undefined): string | null {
+  #notTooOften(reason: string | null, backup: string | undefined): string | null {
     if (reason === null) return null;
     const nowMs = monotonicMs();
     const last = this.#asked;

@@ -28,7 +28,7 @@ import {
   reachedName,
   receivedOf,
   type Cursor,
-  type Mark,
+  type RestorePoint,
 } from './files.ts';
 import { listArchive } from './read.ts';
 import type { Received } from './received.ts';
@@ -100,9 +100,9 @@ export interface WriterOptions {
   readonly backup: string;
   readonly slot: string;
   readonly tables: readonly ArchivedTable[];
-  readonly snapshot: Mark;
-  /** The mark that the node has stored. The target may be further. */
-  readonly stored: Mark;
+  readonly snapshot: RestorePoint;
+  /** The restore point that the node has stored. The target may be further. */
+  readonly stored: RestorePoint;
   readonly frontier: Frontier;
   /** Whether the backup is known to have a manifest. */
   readonly isWhole: () => boolean;
@@ -137,9 +137,9 @@ export class ArchiveWriter {
   readonly #decoder: RowDecoder;
   readonly #stream: SlotStream;
   /** The last commit that was read. */
-  #mark: Mark;
+  #point: RestorePoint;
   /** The last commit that the target had when this writer began. */
-  #archived: Mark;
+  #archived: RestorePoint;
   /** The end of the last file. */
   #written: Cursor;
   /** Whole transactions that are in no file yet, and the rows of the open one. */
@@ -155,7 +155,7 @@ export class ArchiveWriter {
     const { node, client, slot, tables, stored } = options;
     this.#options = options;
     this.#decoder = new RowDecoder(client, tables);
-    this.#mark = this.#archived = stored;
+    this.#point = this.#archived = stored;
     this.#written = { position: stored.position, rows: 0 };
     this.#stream = new SlotStream({
       node: node.address,
@@ -212,7 +212,7 @@ export class ArchiveWriter {
   #take(message: PgoutputMessage): Promise<void> | undefined {
     if (message.kind === 'relation') this.#decoder.describe(message.relation);
     if (message.kind === 'commit') return this.#commit(message.endLsn, message.commitTimeMs);
-    if (this.#mark.position < this.#archived.position) return undefined;
+    if (this.#point.position < this.#archived.position) return undefined;
     const entry = message.kind === 'row' ? this.#decoder.decode(message.relationId, message.tuple) : null;
     if (entry instanceof Promise) return entry.then((named) => this.#open.add(encodeEntry(named)));
     if (entry?.kind === 'row') this.#openReceived = receivedOf(entry) ?? this.#openReceived;
@@ -222,25 +222,25 @@ export class ArchiveWriter {
 
   #commit(position: Position, commitTimeMs: number): Promise<void> | undefined {
     this.#decoder.commit();
-    const isArchived = this.#mark.position < this.#archived.position;
-    const timeMs = Math.max(this.#mark.timeMs, Math.round(commitTimeMs * 1000) / 1000);
-    this.#mark = { position, timeMs };
+    const isArchived = this.#point.position < this.#archived.position;
+    const timeMs = Math.max(this.#point.timeMs, Math.round(commitTimeMs * 1000) / 1000);
+    this.#point = { position, timeMs };
     if (isArchived) return position < this.#archived.position ? undefined : this.#rejoin();
     this.#received = this.#openReceived;
     for (const frame of this.#open.list) this.#committed.add(frame);
-    this.#committed.add(encodeEntry({ kind: 'commit', mark: this.#mark }));
+    this.#committed.add(encodeEntry({ kind: 'commit', point: this.#point }));
     this.#open = new Frames();
     return undefined;
   }
 
   /** The last commit in the target must be a commit of this node. A restored database may have another history. */
   async #rejoin(): Promise<void> {
-    if (this.#mark.position !== this.#archived.position || this.#mark.timeMs !== this.#archived.timeMs)
+    if (this.#point.position !== this.#archived.position || this.#point.timeMs !== this.#archived.timeMs)
       throw this.#otherHistory(this.#archived);
     await this.#store();
   }
 
-  #otherHistory({ position }: Mark): PgquorumError {
+  #otherHistory({ position }: RestorePoint): PgquorumError {
     return lost(`the database was restored: it lacks the archived commit at ${lsnText(position)}`);
   }
 
@@ -262,7 +262,7 @@ export class ArchiveWriter {
     const frames = this.#committed;
     if (frames.bytes === 0) return false;
     this.#committed = new Frames();
-    await this.#write(frames, { position: this.#mark.position, rows: 0 }, signal);
+    await this.#write(frames, { position: this.#point.position, rows: 0 }, signal);
     return true;
   }
 
@@ -278,7 +278,7 @@ export class ArchiveWriter {
 
   async #write({ list, bytes }: Frames, to: Cursor, signal: AbortSignal): Promise<void> {
     const { target, backup, node, onFile } = this.#options;
-    const file = { from: this.#written, to, timeMs: this.#mark.timeMs };
+    const file = { from: this.#written, to, timeMs: this.#point.timeMs };
     const content = await compress(Buffer.concat(list, bytes), { level: 1 });
     await target.write(fileName(archiveFolder(backup, node.name), file), content, { signal });
     this.#written = to;
@@ -287,7 +287,7 @@ export class ArchiveWriter {
 
   async #store(): Promise<void> {
     const { client, slot } = this.#options;
-    const { position, timeMs } = this.#mark;
+    const { position, timeMs } = this.#point;
     failpoint('archive-file-written');
     await client.query(
       `update pgquorum.archive set position = $2, error = null, received = coalesce($4, received),
@@ -299,7 +299,7 @@ export class ArchiveWriter {
   }
 
   /** Compares the files with what this node knows of them. `unfinished` are the files of a transaction without end. */
-  async #check(): Promise<{ end: Mark; unfinished: string[] }> {
+  async #check(): Promise<{ end: RestorePoint; unfinished: string[] }> {
     const { target, backup, node, client, snapshot, isWhole, signal } = this.#options;
     if (isWhole() && (await target.readWhole(manifestName(backup), { signal })) === null)
       throw lost(`the manifest of the backup is missing in ${target.place}`);

@@ -1,7 +1,7 @@
 /**
- * Completes the transactions that the marks of a restore have split. Each node stops at its own mark, so the restore
- * may have one part of a transaction and not the other, or only the rows that a replica had received. The rest is in
- * the archives, shortly after the marks. This chooses those commits, and stage.pg.ts replays them.
+ * Completes the transactions that the restore points have split. Each node stops at its own restore point, so the
+ * restore may have one part of a transaction and not the other, or only the rows that a replica had received. The rest
+ * is in the archives, shortly after the restore points. This chooses those commits, and stage.pg.ts replays them.
  *
  * Invariant: with a commit, the restore has all earlier commits of that node that wrote one of its keys, and all other
  * parts of its transaction. So a completed transaction never lacks one that it has overwritten, and no write replaces a
@@ -15,7 +15,7 @@ import {
   valueOf,
   versionsLabel,
   type ArchiveRow,
-  type Mark,
+  type RestorePoint,
 } from '../archive/files.ts';
 import { readAfter, readArchive, type ArchiveSource } from '../archive/read.ts';
 import type { BackupCollection, BackupNode, Manifest } from '../format/manifest.ts';
@@ -26,12 +26,15 @@ export interface Cut {
   readonly target: BackupTarget;
   readonly manifest: Manifest;
   readonly collections: readonly BackupCollection[];
-  readonly marks: ReadonlyMap<BackupNode, Mark>;
+  readonly points: ReadonlyMap<BackupNode, RestorePoint>;
   readonly signal: AbortSignal;
 }
 
 export interface Completion {
-  /** By node: the commits after its mark that are restored too, each as the position at which the one before ends. */
+  /**
+   * By node: the commits after its restore point that are restored too, each as the position at which the one before
+   * ends.
+   */
   readonly later: Readonly<Record<string, string[]>>;
   /** The keys that these commits write, as `keyOf` names them. */
   readonly keys: ReadonlySet<string>;
@@ -44,13 +47,13 @@ export interface Completion {
 
 /** The clocks of the nodes may be so far apart. */
 export const readAheadMs = 60_000;
-/** Limits the memory for the commits after the mark of one node. */
+/** Limits the memory for the commits after the restore point of one node. */
 const keysAheadMax = 300_000;
 
 export const keyOf = (collection: string, key: KeyTexts): string =>
   `${versionsLabel(collection)} ${keyText(key)}`;
 
-/** One commit after the mark of a node. */
+/** One commit after the restore point of a node. */
 interface Commit {
   readonly node: BackupNode;
   readonly after: bigint;
@@ -71,7 +74,7 @@ function append(lists: Map<string, Commit[]>, key: string, commit: Commit): void
   lists.get(key)!.push(commit);
 }
 
-/** Reads the archives up to the marks, and throws if they are damaged. */
+/** Reads the archives up to the restore points, and throws if they are damaged. */
 export const completeCut = (cut: Cut): Promise<Completion> => new Completer(cut).run();
 
 class Completer {
@@ -83,7 +86,7 @@ class Completer {
   readonly #dumped = new Map<string, readonly string[]>();
   /** By the number of a node: the time of its latest write that the restore has through a peer. */
   readonly #receivedMs = new Map<number, number>();
-  /** The parts after the marks, by their transaction and by the keys that they wrote. */
+  /** The parts after the restore points, by their transaction and by the keys that they wrote. */
   readonly #byId = new Map<string, Commit[]>();
   readonly #byKey = new Map<string, Commit[]>();
   readonly #chosen = new Set<Commit>();
@@ -97,8 +100,8 @@ class Completer {
   async run(): Promise<Completion> {
     await this.#findLacking();
     const short: string[] = [];
-    for (const [node, mark] of this.#cut.marks)
-      if ((await this.#readAhead(node, mark)) < (this.#receivedMs.get(node.number) ?? 0))
+    for (const [node, point] of this.#cut.points)
+      if ((await this.#readAhead(node, point)) < (this.#receivedMs.get(node.number) ?? 0))
         short.push(node.name);
     for (const id of this.#lacking.keys())
       for (const part of this.#byId.get(id) ?? []) this.#chosen.add(part);
@@ -146,9 +149,9 @@ class Completer {
       this.#dumped.set(id, dumped);
       this.#lacking.set(id, new Set(missing));
     }
-    const readers = [...this.#cut.marks].map(([node, mark]) => ({
+    const readers = [...this.#cut.points].map(([node, point]) => ({
       node,
-      pieces: readArchive(this.#sourceOf(node), mark),
+      pieces: readArchive(this.#sourceOf(node), point),
       timeMs: 0,
     }));
     try {
@@ -158,7 +161,7 @@ class Completer {
         if (done === true) readers.splice(readers.indexOf(reader), 1);
         else
           for (const entry of entries)
-            if (entry.kind === 'commit') reader.timeMs = entry.mark.timeMs;
+            if (entry.kind === 'commit') reader.timeMs = entry.point.timeMs;
             else this.#note(entry, reader.node);
       }
     } finally {
@@ -180,14 +183,14 @@ class Completer {
   }
 
   /** Reads on while a part of this node is still missing. Returns the time of the last commit that it has read. */
-  async #readAhead(node: BackupNode, mark: Mark): Promise<number> {
+  async #readAhead(node: BackupNode, point: RestorePoint): Promise<number> {
     const awaited = new Set([...this.#lacking].flatMap(([id, nodes]) => (nodes.has(node.name) ? id : [])));
     const lastOf = new Map<string, Commit>();
-    let [reached, keys] = [mark, 0];
+    let [reached, keys] = [point, 0];
     const next = (): Commit => ({ node, after: reached.position, part: null, keys: new Map(), needs: [] });
     let commit = next();
     try {
-      for await (const entries of readAfter(this.#sourceOf(node), mark))
+      for await (const entries of readAfter(this.#sourceOf(node), point))
         for (const entry of entries) {
           if (entry.kind === 'row') {
             if ((keys += this.#take(commit, entry)) > keysAheadMax) return reached.timeMs;
@@ -195,8 +198,8 @@ class Completer {
           }
           this.#enter(commit, lastOf);
           awaited.delete(commit.part?.id ?? '');
-          reached = entry.mark;
-          if (awaited.size === 0 && reached.timeMs > mark.timeMs + readAheadMs) return reached.timeMs;
+          reached = entry.point;
+          if (awaited.size === 0 && reached.timeMs > point.timeMs + readAheadMs) return reached.timeMs;
           commit = next();
         }
     } catch (cause) {
@@ -233,13 +236,13 @@ class Completer {
   }
 
   /**
-   * A replica may have received rows of a commit that lies after the mark of its origin. The dumps need no such search:
-   * the manifest names all transactions that committed between the snapshots.
+   * A replica may have received rows of a commit that lies after the restore point of its origin. The dumps need no
+   * such search: the manifest names all transactions that committed between the snapshots.
    */
   async #chooseSeen(): Promise<void> {
     const seen = new Map<string, Clock>();
-    for (const [node, mark] of this.#cut.marks)
-      for await (const entries of readArchive(this.#sourceOf(node), mark))
+    for (const [node, point] of this.#cut.points)
+      for await (const entries of readArchive(this.#sourceOf(node), point))
         for (const entry of entries) {
           if (entry.kind !== 'row') continue;
           const key = `${entry.row.table.collection} ${keyText(entry.formerKey)}`;

@@ -19,7 +19,7 @@ import { conflictColumns } from '../../model/changes/conflict-record.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import { migrationRoleIn } from '../../schema/changes/place.pg.ts';
 import { changing } from '../../schema/create/change.pg.ts';
@@ -264,7 +264,7 @@ export async function finishLoading(
   restore: string,
 ): Promise<void> {
   const { table, epoch } = creation;
-  const inspected = await settled(
+  const inspected = await awaitAll(
     open.map(({ name, client }) => inspectTable(client, name, tableNameOf(table))),
   );
   for (const { node, statement } of keySequences(inspected, { wasCollection: true }).statements ?? [])

@@ -1,9 +1,10 @@
 /**
  * Finds out whether a restore may lack writes that were committed before its moment. A restore has what the archived
- * nodes had at their marks. A write that reached them later is missing, although it is older than the moment.
+ * nodes had at their restore points. A write that reached them later is missing, although it is older than the moment.
  *
- * The last heartbeat before a mark says up to when the node had everything (archive/received.ts). That is always a
- * little before the moment. So this reads on, until a heartbeat shows that the rest has arrived, and checks what came.
+ * The last heartbeat before a restore point says up to when the node had everything (archive/received.ts). That is
+ * always a little before the moment. So this reads on, until a heartbeat shows that the rest has arrived, and checks
+ * what came.
  */
 import {
   conflictsLabel,
@@ -11,7 +12,7 @@ import {
   valueOf,
   versionsLabel,
   type ArchiveRow,
-  type Mark,
+  type RestorePoint,
 } from '../archive/files.ts';
 import { readAfter, receivedBefore, timeText, type ArchiveSource } from '../archive/read.ts';
 import { limitsOf, obstacleText, writesText, type Limit, type Scope } from '../archive/received.ts';
@@ -22,7 +23,7 @@ import { readAheadMs, type Cut } from './complete.ts';
 export interface Missing {
   /** Each says which writes may be missing, and why. */
   readonly warnings: string[];
-  /** The backup's own warnings apply, because no heartbeat before the marks says more. */
+  /** The backup's own warnings apply, because no heartbeat before the restore points says more. */
   readonly isAtSnapshot: boolean;
   /** A warning may go away when the archive has grown. */
   readonly isUndecided: boolean;
@@ -41,25 +42,25 @@ const warningOf = (limit: Limit, more = ''): string =>
 
 /** `namedMs` is the moment, if it lies before the end of the archives. */
 export async function findMissing(cut: Cut, namedMs: number | null): Promise<Missing> {
-  const { target, manifest, collections, marks, signal } = cut;
+  const { target, manifest, collections, points, signal } = cut;
   const isInParts = collections.some(({ definition }) => definition.replicationFactor !== undefined);
   const scope = {
-    nodes: [...marks.keys()].map(({ name }) => name),
+    nodes: [...points.keys()].map(({ name }) => name),
     collections: collections.map(({ name }) => name),
     inPartsSinceMs: isInParts ? Math.max(...manifest.nodes.map(({ at }) => Date.parse(at))) : null,
   };
   const found = { warnings: [] as string[], isAtSnapshot: false, isUndecided: false };
-  for (const [node, mark] of marks) {
+  for (const [node, point] of points) {
     const source = { target, backup: manifest.id, node, signal };
-    const received = await receivedBefore(source, mark);
+    const received = await receivedBefore(source, point);
     const limits = received && limitsOf(node.name, received, scope);
     found.isAtSnapshot ||= received === null;
     if (namedMs === null)
       found.warnings.push(
-        ...(limits ?? []).filter((one) => isBehind(one, mark.timeMs)).map((one) => warningOf(one)),
+        ...(limits ?? []).filter((one) => isBehind(one, point.timeMs)).map((one) => warningOf(one)),
       );
     else {
-      const { warnings, isUndecided } = await checkArrivals(source, mark, { limits, scope, namedMs });
+      const { warnings, isUndecided } = await checkArrivals(source, point, { limits, scope, namedMs });
       found.warnings.push(...warnings);
       found.isUndecided ||= isUndecided;
     }
@@ -84,15 +85,16 @@ function arrivalMs(row: ArchiveRow, { number }: BackupNode, collections: readonl
 
 async function checkArrivals(
   source: ArchiveSource & { readonly node: BackupNode },
-  mark: Mark,
+  point: RestorePoint,
   { limits, scope, namedMs }: { limits: Limit[] | null; scope: Required<Scope>; namedMs: number },
 ): Promise<Omit<Missing, 'isAtSnapshot'>> {
   const { node } = source;
   const warnings: string[] = [];
-  // `awaited` are the limits at the mark that the node has not overcome yet. `latest` are those of the last heartbeat.
+  // `awaited` are the limits at the restore point that the node has not overcome yet. `latest` are those of the last
+  // heartbeat.
   let awaited = limits?.filter(({ completeMs }) => completeMs < namedMs);
   let latest = limits ?? [];
-  let [earliestMs, reachedMs] = [Infinity, mark.timeMs];
+  let [earliestMs, reachedMs] = [Infinity, point.timeMs];
   // A node that is behind applies only the last of several writes of a row. So any write may stand for an earlier one.
   const isLate = (limit: Limit): boolean =>
     earliestMs < (isBehind(limit, namedMs) ? Infinity : namedMs - inFlightMs);
@@ -111,10 +113,10 @@ async function checkArrivals(
   const isDone = (): boolean => awaited?.length === 0 || reachedMs > namedMs + readAheadMs;
   try {
     if (!isDone())
-      reading: for await (const entries of readAfter(source, mark))
+      reading: for await (const entries of readAfter(source, point))
         for (const entry of entries) {
           if (entry.kind === 'row') take(entry);
-          else reachedMs = entry.mark.timeMs;
+          else reachedMs = entry.point.timeMs;
           if (isDone()) break reading;
         }
   } catch (cause) {

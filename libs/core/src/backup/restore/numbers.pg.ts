@@ -12,7 +12,7 @@ import { nextNumber, nodeNamed } from '../../cluster/topology/topology.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { startRenumbering } from '../../membership/identity/renumber.pg.ts';
 import { until } from '../../platform/loops.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 
 const finishWithinMs = 30_000;
@@ -37,7 +37,7 @@ export async function takeNumbersAbove(
     drawn.push({ client, own: rows[0], number });
   }
   // The spare number is retired too, so that the node gets a new one.
-  await settled(
+  await awaitAll(
     drawn.map(({ client, own, number }) =>
       startRenumbering(client, own, { number, former: own.spare === null ? [] : [own.spare], reason }),
     ),

@@ -311,7 +311,7 @@ async function disableUsersTriggers(
 
 /**
  * Gives the new versions the model and the CRDT fields of the backup. No operation can lower a g-counter. So the fields
- * begin a new life, as after a delete and an insert, and then get their values.
+ * begin a new incarnation, as after a delete and an insert, and then get their values.
  */
 async function restoreVersionParts(client: pg.Client, difference: Difference): Promise<void> {
   const { live, stage, keys } = difference;

@@ -1,4 +1,4 @@
-/** Chooses the backup and the marks for a moment, and decides which collections are created or overwritten. */
+/** Chooses the backup and the restore points for a moment, and decides which collections are created or overwritten. */
 import { checkNoAlias } from '../../cluster/topology/aliases.ts';
 import { twoNodes } from '../../cluster/topology/lease-names.ts';
 import { newReplicas } from '../../cluster/topology/replica-sets.ts';
@@ -9,8 +9,8 @@ import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
-import type { Mark } from '../archive/files.ts';
-import { archiveReach, markBefore, timeText } from '../archive/read.ts';
+import type { RestorePoint } from '../archive/files.ts';
+import { archiveReach, pointBefore, timeText } from '../archive/read.ts';
 import { listBackups, readManifest } from '../format/backups.ts';
 import { idsText } from '../format/ids-text.ts';
 import { isSpread, type BackupCollection, type BackupNode, type Manifest } from '../format/manifest.ts';
@@ -55,10 +55,10 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
   const warnings = [...manifest.warnings];
   const collections = chosen.collections.map((one) => planCollection(one, request, planning, warnings));
   const cut = await wholeCut(chosen, request.to === 'snapshot' ? -Infinity : wantedMs, planning);
-  const { marks, completion } = cut;
+  const { points, completion } = cut;
   const { lastMs, isOpen } = chosen;
   const missing = await findMissing(
-    { ...planning, ...chosen, marks: cut.found },
+    { ...planning, ...chosen, points: cut.found },
     wantedMs < lastMs ? wantedMs : null,
   );
   const fallsShort = wantedMs !== Infinity && wantedMs > Math.ceil(lastMs);
@@ -96,7 +96,7 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
   // A cluster that has dropped these collections is most likely the one that made the backup.
   const isOther = manifest.collections.every(({ name }) => !topology.collections.has(name));
   const [isComplete, takesNumbers] = [lacks.length === 0, isEmpty && isOther];
-  return { backup: manifest.id, marks, completed, collections, takesNumbers, isComplete, warnings };
+  return { backup: manifest.id, points, completed, collections, takesNumbers, isComplete, warnings };
 }
 
 /** The backup that comes closest to the moment. That may be an older one, if only that one has an archive. */
@@ -176,22 +176,22 @@ async function candidateOf(
 
 const isWhole = ({ incomplete, short }: Completion): boolean => incomplete.length + short.length === 0;
 
-/** The marks for a moment, and the later commits that complete its transactions. */
+/** The restore points for a moment, and the later commits that complete its transactions. */
 async function wholeCut(chosen: Candidate, wantedMs: number, planning: Planning) {
   const { manifest, collections, lastMs } = chosen;
   const maySplit = manifest.hasArchive && collections.some(({ definition }) => isSpread(definition));
   const cutAt = async (timeMs: number) => {
-    const found = await marksOf(chosen, timeMs, planning);
+    const found = await pointsOf(chosen, timeMs, planning);
     const completion = maySplit
-      ? await completeCut({ ...planning, manifest, collections, marks: found })
+      ? await completeCut({ ...planning, manifest, collections, points: found })
       : null;
-    const marks: RestorePlan['marks'] = Object.fromEntries(
-      [...found].map(([{ name }, mark]) => [
+    const points: RestorePlan['points'] = Object.fromEntries(
+      [...found].map(([{ name }, point]) => [
         name,
-        { ...mark, position: String(mark.position), later: completion?.later[name] },
+        { ...point, position: String(point.position), later: completion?.later[name] },
       ]),
     );
-    return { found, marks, completion };
+    return { found, points, completion };
   };
   const cut = await cutAt(wantedMs);
   if (cut.completion === null || isWhole(cut.completion) || wantedMs !== Infinity) return cut;
@@ -215,20 +215,20 @@ const splitWarnings = ({ incomplete, short }: Completion): string[] => [
 ];
 
 /** All nodes stop at the same time. Otherwise one could have a part of a transaction that its origin does not have. */
-async function marksOf(
+async function pointsOf(
   { manifest, nodes, lastMs }: Candidate,
   wantedMs: number,
   { target, signal }: Planning,
-): Promise<Map<BackupNode, Mark>> {
-  const marks = new Map<BackupNode, Mark>();
+): Promise<Map<BackupNode, RestorePoint>> {
+  const points = new Map<BackupNode, RestorePoint>();
   for (const node of nodes) {
     const source = { target, backup: manifest.id, node, signal };
-    let mark = { position: BigInt(node.position), timeMs: Date.parse(node.at) };
-    if (wantedMs >= mark.timeMs) mark = await markBefore(source, wantedMs);
-    if (nodes.length > 1 && mark.timeMs > lastMs) mark = await markBefore(source, lastMs);
-    marks.set(node, mark);
+    let point = { position: BigInt(node.position), timeMs: Date.parse(node.at) };
+    if (wantedMs >= point.timeMs) point = await pointBefore(source, wantedMs);
+    if (nodes.length > 1 && point.timeMs > lastMs) point = await pointBefore(source, lastMs);
+    points.set(node, point);
   }
-  return marks;
+  return points;
 }
 
 function planCollection(

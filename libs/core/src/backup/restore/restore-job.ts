@@ -48,7 +48,7 @@ export interface RestoreResult {
 export interface RestorePlan {
   readonly backup: string;
   /** By the name of each node whose dumps are used. */
-  readonly marks: Readonly<Record<string, PlannedMark>>;
+  readonly points: Readonly<Record<string, PlannedPoint>>;
   /** Null if the archives were not searched for split transactions. Otherwise they were read, and found whole. */
   readonly completed: readonly string[] | null;
   readonly collections: readonly PlannedCollection[];
@@ -57,11 +57,11 @@ export interface RestorePlan {
   readonly warnings: readonly string[];
 }
 
-export interface PlannedMark {
+export interface PlannedPoint {
   /** A decimal number. */
   readonly position: string;
   readonly timeMs: number;
-  /** The commits after the mark that complete transactions (complete.ts). */
+  /** The commits after the restore point that complete transactions (complete.ts). */
   readonly later?: readonly string[] | undefined;
 }
 

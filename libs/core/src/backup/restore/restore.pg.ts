@@ -17,7 +17,7 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs, randomId } from '../../platform/runtime.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { classifySqlState, hasCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { begin, dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
 import { CopyRefused } from '../../replication/apply/target/outcomes.ts';
@@ -109,7 +109,7 @@ export function restore(request: RestoreRequest, place: RestorePlace): Promise<R
     };
     await using hold = await holdBackup(target, at.plan.backup, id);
     const manifest = await readManifest(target, at.plan.backup);
-    await settled(open.map(({ client }) => prepareSession(client)));
+    await awaitAll(open.map(({ client }) => prepareSession(client)));
     const result = await new Restore({ ...place, id, open, store, manifest }, at).run(
       request.dryRun === true,
     );
@@ -166,7 +166,7 @@ class Restore {
     await (isDry ? this.#countCreated() : this.#create());
     await this.#restoreAliases(isDry);
     if (!isDry) await this.#catchUp(existing, spreadWithinMs, 'the restored rows are still on their way');
-    const reached = timeText(Math.max(...Object.values(plan.marks).map(({ timeMs }) => timeMs)));
+    const reached = timeText(Math.max(...Object.values(plan.points).map(({ timeMs }) => timeMs)));
     const collections = plan.collections.map(({ name }) => this.#at.done.find((one) => one.name === name)!);
     const completedTransactions = plan.completed ?? [];
     if (!isDry)
@@ -246,16 +246,23 @@ class Restore {
   /** Enters the collections, which one node is about to load, in the progress. */
   #source(collections: readonly BackupCollection[]): StageSource {
     const { target, manifest, signal, job } = this.#run;
-    const { marks } = this.#at.plan;
+    const { points } = this.#at.plan;
     const load = { collections, done: 0, total: 0 };
     this.#loads.push(load);
-    for (const { rows, versions } of collections.flatMap((one) => usedDumps(one, marks)))
+    for (const { rows, versions } of collections.flatMap((one) => usedDumps(one, points)))
       load.total += rows.rows + versions.rows;
     const onLoaded = async (lines: number): Promise<void> => {
       load.done += lines;
       await job?.report(this.#progress);
     };
-    return { target, manifest, marks, signal, onLoaded, warn: (warning) => void this.#warnings.add(warning) };
+    return {
+      target,
+      manifest,
+      points,
+      signal,
+      onLoaded,
+      warn: (warning) => void this.#warnings.add(warning),
+    };
   }
 
   /** The collections that are to be created, and of which the cluster has not decided yet. */
@@ -293,8 +300,8 @@ class Restore {
 
   async #checkFiles(): Promise<void> {
     const { target, manifest, signal, job } = this.#run;
-    const { collections, marks } = this.#at.plan;
-    const dumps = collections.flatMap((planned) => usedDumps(this.#sourceOf(planned), marks));
+    const { collections, points } = this.#at.plan;
+    const dumps = collections.flatMap((planned) => usedDumps(this.#sourceOf(planned), points));
     const folders = dumps.map(({ toc }) => toc.slice(0, toc.lastIndexOf('/') + 1));
     const files = manifest.files.filter(({ name }) => folders.some((folder) => name.startsWith(folder)));
     const total = files.reduce((sum, { bytes }) => sum + bytes, 0);
@@ -306,8 +313,8 @@ class Restore {
     // The checksums are those of the encrypted bytes, so they do not show that the key is missing.
     for (const { toc } of dumps) await target.readWhole(toc, { signal });
     if (this.#at.plan.completed !== null) return;
-    for (const node of manifest.nodes.filter(({ name }) => Object.hasOwn(marks, name))) {
-      const { position, timeMs } = marks[node.name]!;
+    for (const node of manifest.nodes.filter(({ name }) => Object.hasOwn(points, name))) {
+      const { position, timeMs } = points[node.name]!;
       const source = { target, backup: manifest.id, node, signal };
       for await (const _entries of readArchive(source, { position: BigInt(position), timeMs }));
     }
@@ -377,7 +384,7 @@ class Restore {
       for (const writer of await this.#writersOf(one, topology)) work.push({ ...writer, planned: one });
     // A delete that is still on its way would arrive after the comparison, and stay.
     await this.#catchUp(planned, arriveWithinMs, 'earlier writes may arrive after the restore');
-    const compared = await settled(
+    const compared = await awaitAll(
       [...Map.groupBy(work, ({ on }) => on)].map(async ([on, its]) => ({
         on,
         differences: await explained(on.name, () => this.#compare(on, its, isDry)),
@@ -388,7 +395,7 @@ class Restore {
     if (!isDry) {
       const used = all.flatMap((one) => one.used);
       for (const { client } of open) await advanceSequences(client, used, sequenceMargin);
-      await settled(
+      await awaitAll(
         compared.map(({ on, differences }) =>
           explained(on.name, () => writeDifferences(on.client, differences)),
         ),
@@ -454,7 +461,7 @@ class Restore {
     const creations = this.#undecided(await store.read());
     const lacking: Creation[] = [];
     for (const creation of creations)
-      if ((await settled(open.map(({ client }) => isLoaded(client, creation, id)))).includes(false))
+      if ((await awaitAll(open.map(({ client }) => isLoaded(client, creation, id)))).includes(false))
         lacking.push(creation);
     if (lacking.length > 0) await this.#load(lacking);
     const loaded = open.map(({ node }) => node);
@@ -472,7 +479,7 @@ class Restore {
 
   async #load(creations: readonly Creation[]): Promise<void> {
     const { id, open, job } = this.#run;
-    const counts = await settled(
+    const counts = await awaitAll(
       open.map((on) =>
         explained(on.name, async () => {
           const source = this.#source(creations.map((one) => one.source));
@@ -499,7 +506,7 @@ class Restore {
 async function hasArrived(open: readonly OpenNode[], { name }: Creation): Promise<boolean> {
   const sql = `select from pgquorum.collection c where c.name = $1
     and not exists (select from pgquorum.pause p where p.collection = c.name and p.missed)`;
-  const found = await settled(open.map(({ client }) => client.query(sql, [name])));
+  const found = await awaitAll(open.map(({ client }) => client.query(sql, [name])));
   return found.every(({ rowCount }) => rowCount === 1);
 }
 

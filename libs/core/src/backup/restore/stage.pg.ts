@@ -1,7 +1,7 @@
 /**
  * Builds the state of collections at the moment of a restore, in tables of one node. The server loads the dumps with
- * `copy`, and the archive is replayed on them. If a collection has several dumps, each is brought to its own mark, and
- * then they are merged (merge-stages.pg.ts). Nothing here is replicated.
+ * `copy`, and the archive is replayed on them. If a collection has several dumps, each is brought to its own restore
+ * point, and then they are merged (merge-stages.pg.ts). Nothing here is replicated.
  */
 import type pg from 'pg';
 import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
@@ -32,7 +32,7 @@ import { copyScript } from './table-script.ts';
 export interface StageSource {
   readonly target: BackupTarget;
   readonly manifest: Manifest;
-  readonly marks: RestorePlan['marks'];
+  readonly points: RestorePlan['points'];
   readonly signal: AbortSignal;
   /** Gets the number of rows and versions that were just loaded. */
   readonly onLoaded: (lines: number) => Promise<void>;
@@ -59,11 +59,13 @@ interface Piece {
   readonly stage: Stage;
 }
 
-export const usedDumps = ({ dumps }: BackupCollection, marks: StageSource['marks']): Dump[] =>
-  dumps.filter(({ node }) => Object.hasOwn(marks, node));
+export const usedDumps = ({ dumps }: BackupCollection, points: StageSource['points']): Dump[] =>
+  dumps.filter(({ node }) => Object.hasOwn(points, node));
 
-export const tocOf = ({ target, manifest, marks }: StageSource, collection: BackupCollection): Promise<Toc> =>
-  readDumpToc(target, manifest, usedDumps(collection, marks)[0]!);
+export const tocOf = (
+  { target, manifest, points }: StageSource,
+  collection: BackupCollection,
+): Promise<Toc> => readDumpToc(target, manifest, usedDumps(collection, points)[0]!);
 
 /** A statement may take hours, and the server must notice if the process is gone meanwhile. */
 export async function prepareSession(client: pg.Client): Promise<void> {
@@ -93,7 +95,7 @@ export async function loadStages(
   const pieces: Piece[][] = [];
   for (const one of wanted) {
     const own: Piece[] = [];
-    for (const [at, dump] of usedDumps(one.collection, source.marks).entries()) {
+    for (const [at, dump] of usedDumps(one.collection, source.points).entries()) {
       const stage = await loadDump(client, source, { ...one, into: at === 0 ? one.into : undefined }, dump);
       own.push({ collection: one.collection, dump, stage });
     }
@@ -119,10 +121,10 @@ export async function loadStages(
   return pieces.map((own) => own[0]!.stage);
 }
 
-export const hasReplay = ({ manifest, marks }: StageSource): boolean =>
+export const hasReplay = ({ manifest, points }: StageSource): boolean =>
   manifest.nodes.some(
     ({ name, position }) =>
-      (marks[name]?.position ?? position) !== position || marks[name]?.later !== undefined,
+      (points[name]?.position ?? position) !== position || points[name]?.later !== undefined,
   );
 
 /** Somebody may have dropped a constraint after the snapshot. Returns the statements that add them again. */
@@ -223,7 +225,7 @@ async function* counted(
 
 /** Reads the archive of each node once, for all collections. */
 async function replayAll(client: pg.Client, source: StageSource, pieces: readonly Piece[]): Promise<void> {
-  const { target, manifest, marks, signal } = source;
+  const { target, manifest, points, signal } = source;
   for (const node of manifest.nodes) {
     const tables = pieces
       .filter(({ dump }) => dump.node === node.name)
@@ -233,8 +235,8 @@ async function replayAll(client: pg.Client, source: StageSource, pieces: readonl
         keyColumns: table.key.map((column) => column.name),
       }));
     if (tables.length === 0) continue;
-    const mark = { ...marks[node.name]!, position: BigInt(marks[node.name]!.position) };
-    await replayArchive(client, { target, backup: manifest.id, node, signal }, mark, tables);
+    const point = { ...points[node.name]!, position: BigInt(points[node.name]!.position) };
+    await replayArchive(client, { target, backup: manifest.id, node, signal }, point, tables);
   }
 }
 

@@ -9,7 +9,7 @@ import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { pause, wallClockMs, wallClockText } from '../../platform/runtime.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { beginArchive } from '../archive/begin.pg.ts';
 import { backupFolders, findManifest, removeBackup } from '../format/backups.ts';
 import { idsText } from '../format/ids-text.ts';
@@ -179,7 +179,7 @@ async function openSnapshots(
         : () => Promise.resolve(atOnce.exported[at]!);
     return held.use(await openSnapshot({ node, collections, exportSnapshot, pgBin, signal }));
   });
-  const snapshots = await settled(opening);
+  const snapshots = await awaitAll(opening);
   const split = atOnce?.split ?? (nodes.length > 1 ? await findSplit(nodes, snapshots, signal) : []);
   return { snapshots, split };
 }

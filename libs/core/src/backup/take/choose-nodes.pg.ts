@@ -8,7 +8,7 @@ import { numbersOf, type DecidedCollection } from '../../cluster/topology/topolo
 import type { JobNode } from '../../jobs/job.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { msSql } from '../../postgres/time.ts';
 import { awaitBarriers, type Lag } from '../../replication/drain/drain.ts';
@@ -59,9 +59,9 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
   const unknown = collections?.find((name) => !wanted.some((one) => one.name === name));
   if (unknown !== undefined) throw new PgquorumError('collection_not_found', `collection ${unknown}`);
   const logs = logsOf(live);
-  const barriers = (await settled(logs.map((one) => one.barrier().catch(withoutBarrier)))).flat();
+  const barriers = (await awaitAll(logs.map((one) => one.barrier().catch(withoutBarrier)))).flat();
   const behind = await awaitBarriers(barriers, logs, { withinMs, signal });
-  const surveys = await settled(live.map((one) => survey(one, wanted, behind)));
+  const surveys = await awaitAll(live.map((one) => survey(one, wanted, behind)));
   const fit = surveys
     .filter(({ refusals }) => refusals.length === 0)
     .toSorted(

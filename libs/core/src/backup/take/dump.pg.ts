@@ -7,7 +7,7 @@ import { tableNameOf } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { endOfRows } from '../format/backups.ts';
 import {
   dumpFolder,
@@ -70,7 +70,7 @@ export async function planDumps(
     const having = (isEverywhere ? snapshots : snapshots.slice(0, 1)).filter(({ collections }) =>
       collections.some((one) => one.name === name && one.epoch === epoch),
     );
-    const holdings = await settled(having.map((snapshot) => holdingOf(snapshot, collection)));
+    const holdings = await awaitAll(having.map((snapshot) => holdingOf(snapshot, collection)));
     const other = holdings.find(({ statements }) => statements !== holdings[0]!.statements);
     if (other !== undefined)
       throw new PgquorumError(
@@ -182,7 +182,7 @@ export class DumpWriter {
       horizons: await copy(second, 'horizons'),
       openConflicts: await countOpenConflicts(second, collection.name),
     });
-    const [rows, others] = await settled([copy(first, 'rows'), copyOthers()]);
+    const [rows, others] = await awaitAll([copy(first, 'rows'), copyOthers()]);
     const { toc, additions } = tableDump(snapshot.toc, tableNameOf(collection.table), rows.columns);
     const dump = { node, shards, toc: `${folder}/toc.dat`, rows, ...others };
     await this.#store(dump.toc, writeToc(toc));

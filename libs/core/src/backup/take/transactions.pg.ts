@@ -10,7 +10,7 @@ import { preparedSql } from '../../cluster/transactions/prepared.pg.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { until } from '../../platform/loops.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { begin } from '../../postgres/transaction.pg.ts';
@@ -33,7 +33,7 @@ const closedWithinMs = 500;
 const gateTries = 5;
 
 async function openAll(held: AsyncDisposableStack, nodes: readonly JobNode[], signal: AbortSignal) {
-  return settled(
+  return awaitAll(
     nodes.map(async ({ address }) => {
       const client = await connect(address, { application: 'pgquorum backup', answerWithinMs: 60_000 });
       held.adopt(client, closeClient);
@@ -45,7 +45,7 @@ async function openAll(held: AsyncDisposableStack, nodes: readonly JobNode[], si
 }
 
 async function onAll<T extends object>(clients: readonly pg.Client[], text: string, values: unknown[] = []) {
-  return (await settled(clients.map((client) => client.query<T>(text, values)))).flatMap(({ rows }) => rows);
+  return (await awaitAll(clients.map((client) => client.query<T>(text, values)))).flatMap(({ rows }) => rows);
 }
 
 /** Waits until the transactions that are prepared now have ended. Later ones do not prolong this. */
@@ -71,7 +71,7 @@ export async function exportAtOnce(
     if ((await closeGates(gates, briefMs)) && (await awaitPrepared(gates, briefMs, signal))) break;
     await onAll(gates, 'rollback');
   }
-  const exported = await settled(exporters.map(exportFrom));
+  const exported = await awaitAll(exporters.map(exportFrom));
   const split = await splitBy(exporters, gates);
   const kept = held.move();
   return { exported, split, [Symbol.asyncDispose]: () => kept.disposeAsync() };
@@ -81,7 +81,7 @@ export async function exportAtOnce(
 async function closeGates(clients: readonly pg.Client[], withinMs: number): Promise<boolean> {
   const settings = { lock_timeout: withinMs, idle_in_transaction_session_timeout: 20 * withinMs };
   try {
-    await settled(
+    await awaitAll(
       clients.map(async (client) => {
         await begin(client, { settings });
         await client.query('lock table pgquorum.commit_gate in exclusive mode');
@@ -121,7 +121,7 @@ async function splitBy(
     'select pg_snapshot_xmin(pg_current_snapshot())::xid::text as xid',
   );
   const markersSql = 'select m.id, m.node from pgquorum.transaction_marker m where m.is_committed';
-  const recent = await settled(
+  const recent = await awaitAll(
     present.map((client, at) =>
       onAll<Part>([client], `${markersSql} and age(m.xmin) <= age($1::xid)`, [oldest[at]!.xid]),
     ),

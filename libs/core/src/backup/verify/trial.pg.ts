@@ -7,7 +7,7 @@ import type pg from 'pg';
 import { tableNameOf } from '../../collections/definition.ts';
 import { inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
 import { keyPartTextsSql, versionTable } from '../../collections/trigger.ts';
-import { foundCluster } from '../../membership/founding/found.pg.ts';
+import { initCluster } from '../../membership/startup/initialize.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -50,7 +50,7 @@ export async function restoreOnTrial(
   if (first !== undefined) await readDumpToc(target, manifest, first.dumps[0]!);
   await using node = await trial.startNode(signal);
   await createExtensions(node, manifest, trial);
-  const nodes = await foundCluster({ nodes: [node.address], cluster: 'trial', log: 'wal' });
+  const nodes = await initCluster({ nodes: [node.address], cluster: 'trial', log: 'wal' });
   let completedKeys: ReadonlySet<string> = new Set();
   const { collections, completedTransactions, warnings } = await restore(
     { backup: manifest.id, to: 'snapshot' },

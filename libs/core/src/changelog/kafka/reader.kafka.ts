@@ -14,8 +14,8 @@
 import { once } from 'node:events';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import { keepPace } from '../../platform/bandwidth/keep-pace.ts';
-import type { Pace } from '../../platform/bandwidth/pace.ts';
+import { applyBackpressure } from '../../platform/bandwidth/backpressure.ts';
+import type { Limiter } from '../../platform/bandwidth/limiter.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { header, type ChangeCodec } from '../encoding/codec.ts';
@@ -51,7 +51,7 @@ export interface KafkaLogReaderOptions {
   readonly wholeBytesMax?: number | undefined;
   readonly observer?: KafkaObserver | undefined;
   /** Limits the reading speed. Counts the fetched bytes in their compressed form. */
-  readonly pace?: Pace | undefined;
+  readonly limiter?: Limiter | undefined;
 }
 
 const bytesAheadMaxDefault = 8 * 1024 * 1024;
@@ -269,7 +269,7 @@ export class KafkaLogReader implements ChangeLogReader {
     signal: AbortSignal,
   ): Promise<void> {
     const { IS_CONTROL } = await kafkaLibrary();
-    const { pace, topic } = this.#options;
+    const { limiter, topic } = this.#options;
     const failed = new AbortController();
     const either = AbortSignal.any([signal, failed.signal]);
     const until = monotonicMs() + checkEveryMs;
@@ -283,7 +283,7 @@ export class KafkaLogReader implements ChangeLogReader {
           // Rotate the partitions, because the broker serves the first ones first if not everything fits.
           const first = round % partitions.length;
           const order = [...partitions.slice(first), ...partitions.slice(0, first)];
-          const bytesMax = Math.ceil(Math.min(bytes, pace?.askBytesMax ?? bytes));
+          const bytesMax = Math.ceil(Math.min(bytes, limiter?.askBytesMax ?? bytes));
           const asked = {
             topic,
             partitions: order.map((partition) => ({ partition, ...next.get(partition)! })),
@@ -292,11 +292,11 @@ export class KafkaLogReader implements ChangeLogReader {
             partitionBytesMax: Math.min(partitionBytesMax, bytesMax),
           };
           for (const found of await fetchMessages(leader, asked, kafka)) {
-            pace?.spend(found.bytes);
+            limiter?.spend(found.bytes);
             accept(found, next, queue, IS_CONTROL);
           }
           // An abort ends the loop by its condition.
-          if (pace !== undefined) await keepPace(pace, either).catch(() => undefined);
+          if (limiter !== undefined) await applyBackpressure(limiter, either).catch(() => undefined);
         }
       } catch (error) {
         failed.abort();

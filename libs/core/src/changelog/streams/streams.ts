@@ -29,7 +29,7 @@ export interface ChangeStep {
   readonly position: StreamPosition;
   /** Origins that cannot be read at the moment, and the reason. */
   readonly waiting: ReadonlyMap<string, string>;
-  /** The stream has reached its marks, and ends. */
+  /** The stream has reached its barriers, and ends. */
   readonly isLast: boolean;
 }
 
@@ -40,17 +40,17 @@ export interface OpenOptions {
   /** Callers share the readers for catching up. */
   readonly caller?: Claimant | undefined;
   /**
-   * Returns a position in the WAL of each origin. The stream ends when it has all commits before these marks. Something
-   * that is committed after a mark must reach every part of the log, such as a heartbeat.
+   * Returns a position in the WAL of each origin. The stream ends when it has all commits before these barriers.
+   * Something that is committed after a barrier must reach every part of the log, such as a heartbeat.
    */
   readonly until?: (() => Promise<ReadonlyMap<string, bigint>>) | undefined;
 }
 
-/** A part of a log that has not reached its mark yet. */
+/** A part of a log that has not reached its barrier yet. */
 interface Unreached {
   readonly origin: string;
   readonly stream: number;
-  readonly mark: bigint;
+  readonly barrier: bigint;
 }
 
 export interface OpenChanges {
@@ -101,11 +101,11 @@ export class ChangeStreams {
   }
 
   async #unreached(until: NonNullable<OpenOptions['until']>): Promise<Unreached[]> {
-    const [ends, marks] = await Promise.all([this.#positionNow('now'), until()]);
+    const [ends, barriers] = await Promise.all([this.#positionNow('now'), until()]);
     return [...ends].flatMap(([origin, { positions }]) => {
-      const mark = marks.get(origin);
-      if (mark === undefined) throw new PgquorumError('position_expired', `node ${origin} was removed`);
-      return [...positions.keys()].map((stream) => ({ origin, stream, mark }));
+      const barrier = barriers.get(origin);
+      if (barrier === undefined) throw new PgquorumError('position_expired', `node ${origin} was removed`);
+      return [...positions.keys()].map((stream) => ({ origin, stream, barrier }));
     });
   }
 
@@ -179,7 +179,7 @@ export class ChangeStreams {
           const { generation, positions } = position.get(origin)!;
           position.set(origin, { generation, positions: advanced(positions, batch.stream, batch.position) });
           left &&= left.filter(
-            (one) => one.origin !== origin || one.stream !== batch.stream || one.mark > batch.commitLsn,
+            (one) => one.origin !== origin || one.stream !== batch.stream || one.barrier > batch.commitLsn,
           );
         }
         yield { origin, batch, position, waiting, isLast: left?.length === 0 };

@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import type { TableImage } from '../../model/changes/change.ts';
-import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { columnsFingerprintSql } from '../../collections/columns-fingerprint.ts';
 import { versionKeyName } from '../../collections/key-sql.ts';
 import { widestType } from '../../collections/key-types.ts';
 import { describeTableSql, namesObjectsSql, type Column } from '../../postgres/columns.pg.ts';
@@ -28,8 +28,8 @@ export interface PublishedCollection {
   readonly keyColumns: readonly string[];
   readonly keyTypes: readonly string[];
   readonly columns: readonly ReadColumn[];
-  /** See columnsMarkSql. */
-  readonly columnsMark: string;
+  /** See columnsFingerprintSql. */
+  readonly columnsFingerprint: string;
   readonly image: TableImage;
   /** Oid of the version table. If a version table is dropped and created again under the same name, its oid differs. */
   readonly versionsOid: number;
@@ -110,7 +110,7 @@ interface CatalogRow {
   table_name: string;
   key_columns: string[];
   columns: Column<(typeof columnFacts)[number]>[] | null;
-  columns_mark: string;
+  columns_fingerprint: string;
   table_oid: string;
   versions_oid: string | null;
   replicates_schema: boolean;
@@ -125,7 +125,7 @@ const catalogSql = `select c.name, c.table_schema, c.table_name, c.key_columns, 
    v.oid::text as versions_oid, s.snapshot,
    exists (select from pgquorum.schema_change) as replicates_schema,
    ${describeTableSql('r.oid', columnFacts, { writableOnly: true })} as columns,
-   ${columnsMarkSql('r.oid')} as columns_mark
+   ${columnsFingerprintSql('r.oid')} as columns_fingerprint
   from (select pg_current_snapshot()::text) s (snapshot) left join pgquorum.collection c on true
     left join pg_class v on v.relnamespace = 'pgquorum'::regnamespace and v.relname = 'version_' || c.name
     left join pg_namespace n on n.nspname = c.table_schema
@@ -194,7 +194,7 @@ export class OriginCatalog {
         keyColumns,
         keyTypes,
         columns,
-        columnsMark: row.columns_mark,
+        columnsFingerprint: row.columns_fingerprint,
         image,
         versionsOid,
       });

@@ -64,7 +64,7 @@ export interface Reread {
 }
 
 /** A conflict record, and the state that it has reached according to the WAL. */
-export interface ConflictMark {
+export interface ConflictRef {
   readonly id: string;
   readonly state: ConflictState;
   readonly stateHlc: bigint;
@@ -75,7 +75,7 @@ export interface Joined {
   readonly changes: DataChange[];
   readonly reread: Reread[];
   /** Conflict records to read again. Each must have reached at least the given state. */
-  readonly rereadConflicts: ConflictMark[];
+  readonly rereadConflicts: ConflictRef[];
   readonly requests: readonly RequestRecord[];
   readonly heartbeat: boolean;
   /** It follows all the other changes. */
@@ -132,7 +132,7 @@ export class TransactionJoin {
   private readonly rows = new Map<string, Map<string, HeldRow>>();
   private readonly versions = new Map<string, Map<string, VersionEntry>>();
   private conflicts: ConflictRecord[] = [];
-  private conflictMarks = new Map<string, ConflictMark>();
+  private conflictRefs = new Map<string, ConflictRef>();
   private requests: RequestRecord[] = [];
   private heartbeat = false;
   private gaps = new Map<string, string>();
@@ -235,13 +235,13 @@ export class TransactionJoin {
     const { message } = tuple;
     if (message[tuple.startOf(at.applied)] === 1) return;
     const id = readUuid(bytesOf(tuple, at.id));
-    const mark: ConflictMark = {
+    const ref: ConflictRef = {
       id,
       state: message.toString('utf8', tuple.startOf(at.state), tuple.endOf(at.state)) as ConflictState,
       stateHlc: message.readBigInt64BE(tuple.startOf(at.state_hlc)),
       stateOrigin: message.readInt16BE(tuple.startOf(at.state_origin)),
     };
-    if (this.dropped || tuple.incomplete) this.conflictMarks.set(id, mark);
+    if (this.dropped || tuple.incomplete) this.conflictRefs.set(id, ref);
     else {
       this.conflicts.push(recordFromJson(rowJson(role, tuple) as unknown as ConflictJson));
       this.bytes += entryBytes + tuple.bytes;
@@ -259,7 +259,7 @@ export class TransactionJoin {
         for (const [key, held] of rows)
           this.spilled.set(collection, key, held === 'reread' ? null : held.row);
     this.rows.clear();
-    for (const record of this.conflicts) this.conflictMarks.set(record.id, record);
+    for (const record of this.conflicts) this.conflictRefs.set(record.id, record);
     this.conflicts = [];
   }
 
@@ -300,7 +300,7 @@ export class TransactionJoin {
     const joined: Joined = {
       changes,
       reread,
-      rereadConflicts: [...this.conflictMarks.values()],
+      rereadConflicts: [...this.conflictRefs.values()],
       requests: this.requests,
       heartbeat: this.heartbeat,
       schema: this.schema,
@@ -314,7 +314,7 @@ export class TransactionJoin {
     this.rows.clear();
     this.versions.clear();
     this.conflicts = [];
-    this.conflictMarks.clear();
+    this.conflictRefs.clear();
     this.requests = [];
     this.heartbeat = false;
     this.gaps = new Map();

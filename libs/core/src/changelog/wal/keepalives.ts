@@ -2,7 +2,7 @@
  * Limits the keepalives of a slot. A server sends one after each commit that has nothing for the slot: writes to other
  * tables and databases, and the changes that replication has applied. While they come fast, the reader mutes them and
  * asks for the position at an interval instead. So their cost does not grow with the number of such commits. A reader
- * that rests mutes them too, and does not ask: the heartbeats of the origin bring positions.
+ * that is idle mutes them too, and does not ask: the heartbeats of the origin bring positions.
  */
 import { clearTimer, monotonicMs, setRepeatingTimer, type Timer } from '../../platform/runtime.ts';
 
@@ -17,7 +17,7 @@ const burst = { keepalives: 12, withinMs: 250 };
 /** Readers that wait for a position, such as reads with a token, learn it this much later at most. */
 export const askEveryMs = 50;
 /** After so many requests without new WAL, keepalives are cheaper again. */
-const quietAsksMax = 4;
+const idleAsksMax = 4;
 const mutedBytes = 64n * 1024n * 1024n;
 
 export class KeepaliveLimit {
@@ -27,22 +27,22 @@ export class KeepaliveLimit {
   #sinceMs = 0;
   /** Null while keepalives are not muted. */
   #asking: Timer | null = null;
-  #quietAsks = 0;
-  #isResting = false;
+  #idleAsks = 0;
+  #isIdle = false;
 
   constructor(control: KeepaliveControl) {
     this.#control = control;
   }
 
-  get isResting(): boolean {
-    return this.#isResting;
+  get isIdle(): boolean {
+    return this.#isIdle;
   }
 
-  rest(isResting: boolean): void {
-    if (isResting === this.#isResting) return;
+  setIdle(isIdle: boolean): void {
+    if (isIdle === this.#isIdle) return;
     this.stop();
-    this.#isResting = isResting;
-    if (isResting) this.afterStatus();
+    this.#isIdle = isIdle;
+    if (isIdle) this.afterStatus();
     else this.#control.unmute();
   }
 
@@ -53,8 +53,8 @@ export class KeepaliveLimit {
   onKeepalive(lsn: bigint): void {
     if (lsn <= this.#lsn) return;
     this.#lsn = lsn;
-    this.#quietAsks = 0;
-    if (this.#asking !== null || this.#isResting) return;
+    this.#idleAsks = 0;
+    if (this.#asking !== null || this.#isIdle) return;
     const nowMs = monotonicMs();
     if (this.#count === 0 || nowMs - this.#sinceMs > burst.withinMs)
       [this.#count, this.#sinceMs] = [0, nowMs];
@@ -65,11 +65,11 @@ export class KeepaliveLimit {
 
   /** Each status that confirms a position also ends the muting, so call this after it. */
   afterStatus(): void {
-    if (this.#asking !== null || this.#isResting) this.#control.mute(this.#lsn + mutedBytes, false);
+    if (this.#asking !== null || this.#isIdle) this.#control.mute(this.#lsn + mutedBytes, false);
   }
 
   #ask(): void {
-    if (++this.#quietAsks <= quietAsksMax) return this.#control.mute(this.#lsn + mutedBytes, true);
+    if (++this.#idleAsks <= idleAsksMax) return this.#control.mute(this.#lsn + mutedBytes, true);
     this.stop();
     this.#control.unmute();
   }
@@ -77,7 +77,7 @@ export class KeepaliveLimit {
   stop(): void {
     if (this.#asking !== null) clearTimer(this.#asking);
     this.#asking = null;
-    this.#isResting = false;
+    this.#isIdle = false;
     this.#count = 0;
   }
 }

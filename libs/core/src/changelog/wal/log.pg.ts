@@ -8,7 +8,7 @@
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { EdgeKind } from '../../model/names.ts';
-import type { Pace } from '../../platform/bandwidth/pace.ts';
+import type { Limiter } from '../../platform/bandwidth/limiter.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { connect } from '../../postgres/connect.pg.ts';
@@ -48,7 +48,7 @@ export interface WalOptions extends OriginSessionOptions {
   /** How many bytes the stream may buffer ahead of its consumer, without the transaction that is being joined. */
   readonly aheadBytesMax?: number;
   /** Limits the reading speed. */
-  readonly pace?: Pace | undefined;
+  readonly limiter?: Limiter | undefined;
   /**
    * Set for readers outside the cluster. They also get rows that were cleaned away here because other nodes now hold
    * the shard.
@@ -94,7 +94,7 @@ export class WalChangeLog implements ChangeLogReader {
       throw new PgquorumError('invariant_broken', `slot ${slot} cannot be read without a start position`);
     await using session = new OriginSession(this.options);
     await session.own();
-    const { aheadBytesMax, confirmed, copyOf, keepsBefore, kind, origin, pace, sole } = this.options;
+    const { aheadBytesMax, confirmed, copyOf, keepsBefore, kind, origin, limiter, sole } = this.options;
     const stream = new SlotStream({
       node,
       slot,
@@ -103,7 +103,7 @@ export class WalChangeLog implements ChangeLogReader {
       kind,
       copyOf,
       keepsBefore,
-      pace,
+      limiter,
       sole,
       confirmed: confirmed === true ? { name: node.name, number: origin } : undefined,
       ...(aheadBytesMax === undefined ? {} : { aheadBytesMax }),
@@ -221,8 +221,8 @@ class Reading {
       }
       if (message === null) {
         if (this.passed !== null) yield this.passedBatch();
-        this.options.session.closeIfResting();
-        stream.rest(this.options.session.isResting);
+        this.options.session.closeIfIdle();
+        stream.setIdle(this.options.session.isIdle);
         message = await stream.next(ended);
       }
       failed.throwIfAborted();
@@ -311,7 +311,7 @@ class Reading {
     this.current().hasParts = true;
     if (joined.changes.length + joined.reread.length + joined.rereadConflicts.length > 0) {
       this.options.session.expectUse();
-      this.options.stream.rest(false);
+      this.options.stream.setIdle(false);
     }
     this.passed = null; // an older position must not come between the parts of a transaction
     return this.rereader.add({ joined, position, commitLsn, commitTimeMs });

@@ -41,13 +41,13 @@ export class OriginSession implements AsyncDisposable {
   }
 
   /** The origin is far, and has sent no change for a while. */
-  get isResting(): boolean {
-    return monotonicMs() - this.#neededAtMs > idleMs && this.#options.status?.()?.isResting === true;
+  get isIdle(): boolean {
+    return monotonicMs() - this.#neededAtMs > idleMs && this.#options.status?.()?.isIdle === true;
   }
 
-  /** It rests, and no probe has found a change since this time. */
-  restsSince(atMs: number): boolean {
-    return this.isResting && (this.#options.status?.()?.changedAtMs ?? Infinity) < atMs;
+  /** It is idle, and no probe has found a change since this time. */
+  isIdleSince(atMs: number): boolean {
+    return this.isIdle && (this.#options.status?.()?.changedAtMs ?? Infinity) < atMs;
   }
 
   /** Returns the session itself. Throws `node_unreachable`. */
@@ -78,8 +78,8 @@ export class OriginSession implements AsyncDisposable {
   }
 
   /** Call this while nobody uses what `own` has returned. */
-  closeIfResting(): void {
-    if (this.#isOpen && this.#running === 0 && this.isResting) void this.#close();
+  closeIfIdle(): void {
+    if (this.#isOpen && this.#running === 0 && this.isIdle) void this.#close();
   }
 
   async #open(): Promise<pg.Client> {

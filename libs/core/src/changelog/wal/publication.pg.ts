@@ -14,7 +14,7 @@ import { ownPublishedTables, publicationName, publicationNames } from '../../mod
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { foreignMarksSql, foreignWritesSql } from './marks.pg.ts';
+import { foreignOriginsSql, foreignWritesSql } from './origins.pg.ts';
 import type { OriginSession } from './origin-session.pg.ts';
 
 export const publicationOptions = `(publish = 'insert, update', publish_via_partition_root)`;
@@ -86,7 +86,7 @@ export const publicationCheckMs = 2000;
 
 /** Reads only the catalog tables, in one MVCC snapshot. */
 const publishedSql = `select n.name, ${publicationsIdSql} as id, p.pubinsert and p.pubupdate and p.pubviaroot as whole,
-    t.relname as relation, r.oid::text as member, ${foreignMarksSql} as foreign
+    t.relname as relation, r.oid::text as member, ${foreignOriginsSql} as foreign
   from pg_class t cross join unnest('{${publicationNames.join()}}'::name[]) n(name)
   left join pg_publication p on p.pubname = n.name
   left join pg_publication_rel r on r.prpubid = p.oid and r.prrelid = t.oid
@@ -94,7 +94,7 @@ const publishedSql = `select n.name, ${publicationsIdSql} as id, p.pubinsert and
   order by p.oid is not null, n.name, t.relname`;
 
 /** SQL: changes whenever `PublicationCheck` would read something else. Probes ask for it. */
-export const publishedMarkSql = `(select sum(hashtextextended(p::text, 0)) from (${publishedSql}) p)`;
+export const publishedFingerprintSql = `(select sum(hashtextextended(p::text, 0)) from (${publishedSql}) p)`;
 
 /**
  * Checks that the publication is the one for which the slot was created, and that it has pgquorum's own tables, which
@@ -106,7 +106,7 @@ export class PublicationCheck {
   private readonly session: OriginSession;
   private readonly slot: string;
   private readonly publication: number | null;
-  private readonly skipsMarked: boolean;
+  private readonly skipsReplicated: boolean;
   /**
    * Maps the name of a table to the oid of its publication membership. The oid changes if the table was removed and
    * added again.
@@ -121,13 +121,13 @@ export class PublicationCheck {
     options: {
       readonly slot: string;
       readonly publication: number | null;
-      readonly stream: { readonly skipsMarked: boolean };
+      readonly stream: { readonly skipsReplicated: boolean };
     },
   ) {
     this.session = session;
     this.slot = options.slot;
     this.publication = options.publication;
-    this.skipsMarked = options.stream.skipsMarked;
+    this.skipsReplicated = options.stream.skipsReplicated;
   }
 
   /** Aborts with the error of a check that ran in the background. */
@@ -141,7 +141,7 @@ export class PublicationCheck {
    */
   startIfDue(nowMs: number): void {
     if (nowMs - this.atMs < publicationCheckMs) return;
-    if (this.session.restsSince(this.atMs)) return;
+    if (this.session.isIdleSince(this.atMs)) return;
     this.atMs = Infinity;
     this.run(nowMs).catch((cause: unknown) => this.failure.abort(cause));
   }
@@ -151,7 +151,7 @@ export class PublicationCheck {
    *
    * That includes writes under a replication origin that someone has just created. But a subscription that cannot write
    * to a collection must not cause a copy of all of them. Then this throws only `not_ready`. In both cases the reader
-   * starts again, and also gets the changes that origins mark.
+   * starts again, and also gets the changes that origins tag.
    */
   async run(nowMs: number): Promise<void> {
     const lost = (why: string) =>
@@ -188,7 +188,7 @@ export class PublicationCheck {
       members.set(`${name} ${relation}`, member);
     }
     this.members = members;
-    if (!this.skipsMarked || !rows.some(({ foreign }) => foreign)) return;
+    if (!this.skipsReplicated || !rows.some(({ foreign }) => foreign)) return;
     const writing = await this.session.short((client) => client.query(`select where ${foreignWritesSql}`));
     if (writing.rowCount !== 0)
       throw lost(

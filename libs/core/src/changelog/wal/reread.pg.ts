@@ -11,7 +11,7 @@
  *   was taken after the read.
  */
 import type pg from 'pg';
-import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { columnsFingerprintSql } from '../../collections/columns-fingerprint.ts';
 import { hasGivenKeySql, inVersions, keyedBy } from '../../collections/key-sql.ts';
 import { isKeyedSql } from '../../collections/trigger.ts';
 import {
@@ -46,7 +46,7 @@ import { selectBinary } from '../../postgres/driver/copy-out.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { binaryColumnsSql, binarySql, ColumnsChanged, type PublishedCollection } from './catalog.pg.ts';
-import type { ConflictMark, Reread } from './join.ts';
+import type { ConflictRef, Reread } from './join.ts';
 import { keySizesSql } from './state-size.pg.ts';
 import { hasFields } from '../../model/columns/state.ts';
 
@@ -127,7 +127,7 @@ export const isRowless = ({ image }: PublishedCollection, { row }: WriteChange):
  */
 export async function rereadConflicts(
   client: pg.Client,
-  wanted: readonly ConflictMark[],
+  wanted: readonly ConflictRef[],
   signal: AbortSignal,
 ): Promise<ConflictChange[]> {
   const started = monotonicMs();
@@ -136,23 +136,23 @@ export async function rereadConflicts(
   const isDone = async (): Promise<boolean> => {
     const rows = await client.query<{ record: ConflictJson }>(
       `select ${conflictJsonSql('c')} as record from pgquorum.conflict c where c.id = any($1::uuid[])`,
-      [wanted.filter((mark) => !found.has(mark.id)).map((mark) => mark.id)],
+      [wanted.filter((ref) => !found.has(ref.id)).map((ref) => ref.id)],
     );
     const records = rows.rows.map((row) => recordFromJson(row.record));
     for (const record of records)
       if (
         !advances(
-          wanted.find((mark) => mark.id === record.id)!,
+          wanted.find((ref) => ref.id === record.id)!,
           record,
         )
       )
         found.set(record.id, record);
-    const behind = wanted.filter((mark) => !found.has(mark.id));
+    const behind = wanted.filter((ref) => !found.has(ref.id));
     // A record that is absent may have been deleted with its collection.
     waiting =
       monotonicMs() - started < deletedAfterMs
         ? behind
-        : behind.filter((mark) => records.some((record) => record.id === mark.id));
+        : behind.filter((ref) => records.some((record) => record.id === ref.id));
     if (waiting.length > 0) signal.throwIfAborted();
     return waiting.length === 0;
   };
@@ -364,7 +364,7 @@ function statesSql(
   const keyExpression = keyColumns.length === 1 ? names : `pgquorum.key_text(${names})`;
   const table = quoteTable({ schema: source.schema, name: source.table });
   return {
-    fields: `(select ${columnsMarkSql(`${quoteText(table)}::regclass`)}), ${wanted.more}, ${names}, v.rank,
+    fields: `(select ${columnsFingerprintSql(`${quoteText(table)}::regclass`)}), ${wanted.more}, ${names}, v.rank,
       v.epoch::text, v.hlc::text, v.origin, v.counter::text, v.clock, v.seen, v.deleted, v.shard, v.request, v.crdt,
       (select jsonb_agg(${conflictJsonSql('c')}) from pgquorum.conflict c where c.collection = ${collection}
       and c.key = ${keyExpression} and c.state = 'open'),
@@ -427,7 +427,8 @@ function statesOf(
   rows: readonly StateRow[],
   bytesOf: (value: unknown) => Buffer,
 ): Map<string, WriteChange> {
-  if (rows.some(([mark]) => mark !== source.columnsMark)) throw new ColumnsChanged(source);
+  if (rows.some(([fingerprint]) => fingerprint !== source.columnsFingerprint))
+    throw new ColumnsChanged(source);
   const states = rows.map((row) => toChange(source, row.slice(2), bytesOf));
   return new Map(states.map((state) => [keyText(state.key), state]));
 }

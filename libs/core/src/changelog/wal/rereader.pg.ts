@@ -126,11 +126,9 @@ export class Rereader {
 
   /** Maps ids to conflict records. Each has reached the last state that the transactions name. */
   async #records(held: readonly JoinedTransaction[]): Promise<ReadonlyMap<string, ConflictChange>> {
-    const marks = new Map(
-      held.flatMap(({ joined }) => joined.rereadConflicts).map((mark) => [mark.id, mark]),
-    );
-    if (marks.size === 0) return new Map();
-    const read = await rereadConflicts(await this.#options.sql(), [...marks.values()], this.#options.signal);
+    const refs = new Map(held.flatMap(({ joined }) => joined.rereadConflicts).map((ref) => [ref.id, ref]));
+    if (refs.size === 0) return new Map();
+    const read = await rereadConflicts(await this.#options.sql(), [...refs.values()], this.#options.signal);
     return new Map(read.map((change) => [change.record.id, change]));
   }
 

@@ -8,7 +8,7 @@
  */
 import pg from 'pg';
 import { publicationName, publicationNames, thinPublicationName, type EdgeKind } from '../../model/names.ts';
-import type { Pace } from '../../platform/bandwidth/pace.ts';
+import type { Limiter } from '../../platform/bandwidth/limiter.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
@@ -29,7 +29,7 @@ import { hasCondition, type Condition } from '../../postgres/sqlstate.ts';
 import { lsnFromText, lsnText } from '../lsn.ts';
 import { requireConfirmedOn } from './confirmed.pg.ts';
 import { KeepaliveLimit } from './keepalives.ts';
-import { maySkipMarked } from './marks.pg.ts';
+import { maySkipReplicated } from './origins.pg.ts';
 import { readPublicationsId } from './publication.pg.ts';
 
 export type SlotMessage =
@@ -64,7 +64,7 @@ export interface SlotOptions {
   readonly statusIntervalMs?: number;
   readonly beginsWithinMs?: number;
   /** Limits the reading speed. */
-  readonly pace?: Pace | undefined;
+  readonly limiter?: Limiter | undefined;
 }
 
 /** How long another reader may take to end after it was terminated. */
@@ -75,11 +75,11 @@ const leftReaderWithinMs = 10_000;
  */
 const beginsWithinMsDefault = 30_000;
 
-/** How long a stream does not rest after somebody has needed its position. */
+/** How long keepalives stay on after a caller has waited for an LSN. */
 const awakeMs = 30_000;
 
 /** How soon a raised speed limit takes effect. */
-const paceCheckMs = 250;
+const limitCheckMs = 250;
 
 /** Copies messages into large blocks, with one allocation for hundreds of rows. */
 class Arena {
@@ -132,8 +132,8 @@ export class SlotStream {
     mute: (lsn, wantsReply) => muteKeepalives(this.client, lsn, wantsReply),
     unmute: () => this.sendStatus(),
   });
-  /** Whether the server leaves out writes that are marked with a replication origin. */
-  skipsMarked = false;
+  /** Whether the server leaves out writes that are tagged with a replication origin. */
+  skipsReplicated = false;
 
   constructor(options: SlotOptions) {
     this.options = options;
@@ -177,7 +177,7 @@ export class SlotStream {
       throw this.failure;
     }
     this.lastMessageMs = monotonicMs();
-    this.statusTimer = setRepeatingTimer(() => void this.checkLife(), this.options.statusIntervalMs ?? 5000);
+    this.statusTimer = setRepeatingTimer(() => void this.checkAlive(), this.options.statusIntervalMs ?? 5000);
   }
 
   /** Connects, checks the slot, and reads it until the stream ends. */
@@ -190,13 +190,13 @@ export class SlotStream {
     await this.copySlot(client);
     await this.lock(client);
     await this.checkSlot(client);
-    this.skipsMarked = this.options.withApplied !== true && (await maySkipMarked(client));
+    this.skipsReplicated = this.options.withApplied !== true && (await maySkipReplicated(client));
     // Never ask for `messages`. Every role can emit a logical message, with any content and of up to 1 GB.
     const publication = this.options.kind === 'thin' ? thinPublicationName : publicationName;
     const options = [`proto_version '1'`, `publication_names '${publication}'`, `binary 'true'`];
-    // If appliers may mark their writes, the server need not send what replication applied. This only saves bytes: the
+    // If appliers may tag their writes, the server need not send what replication applied. This only saves bytes: the
     // versions of such writes have `applied` set anyway.
-    if (this.skipsMarked) options.push(`origin 'none'`);
+    if (this.skipsReplicated) options.push(`origin 'none'`);
     const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${lsnText(from)} (${options.join(', ')})`;
     await startReplication(
       client,
@@ -327,15 +327,15 @@ export class SlotStream {
    * Counts bytes that were read for this stream, here or elsewhere, and pauses reading if the speed limit requires it.
    */
   spend(bytes: number): void {
-    this.options.pace?.spend(bytes);
+    this.options.limiter?.spend(bytes);
     if (this.held === null) this.hold();
   }
 
   private hold(): void {
-    const waitMs = this.options.pace?.waitMs() ?? 0;
+    const waitMs = this.options.limiter?.waitMs() ?? 0;
     if (waitMs > 0 && !this.ended) {
       socketOf(this.client).pause();
-      this.held = setTimer(() => this.hold(), Math.min(waitMs, paceCheckMs));
+      this.held = setTimer(() => this.hold(), Math.min(waitMs, limitCheckMs));
       return;
     }
     if (this.held === null) return;
@@ -389,30 +389,30 @@ export class SlotStream {
   confirm(lsn: bigint): void {
     if (lsn <= this.confirmed) return;
     this.confirmed = lsn;
-    if (!this.keepalives.isResting) this.sendStatus();
+    if (!this.keepalives.isIdle) this.sendStatus();
   }
 
-  /** While a stream rests, it gets no keepalives, and confirms at every second interval. Changes come as always. */
-  rest(mayRest: boolean): void {
-    if (!this.ended) this.keepalives.rest(mayRest && monotonicMs() >= this.awakeUntilMs);
+  /** While a stream is idle, it gets no keepalives, and confirms at every second interval. Changes come as always. */
+  setIdle(mayIdle: boolean): void {
+    if (!this.ended) this.keepalives.setIdle(mayIdle && monotonicMs() >= this.awakeUntilMs);
   }
 
   /** Somebody waits for a position. */
   expedite(): void {
     this.awakeUntilMs = monotonicMs() + awakeMs;
-    this.rest(false);
+    this.setIdle(false);
   }
 
   /**
    * Asks the server for an answer with every status message. If the server stays silent, the stream fails, because its
    * machine may be gone.
    */
-  private async checkLife(): Promise<void> {
+  private async checkAlive(): Promise<void> {
     const silentMs = monotonicMs() - this.lastMessageMs;
     const isSilent = silentMs > 4 * (this.options.statusIntervalMs ?? 5000);
     if (!isSilent || this.paused || this.held !== null) {
       // Heartbeats show that the server is there.
-      const wantsReply = !this.keepalives.isResting || silentMs > (this.options.statusIntervalMs ?? 5000);
+      const wantsReply = !this.keepalives.isIdle || silentMs > (this.options.statusIntervalMs ?? 5000);
       this.skippedStatus = !wantsReply && !this.skippedStatus;
       if (!this.skippedStatus) this.sendStatus(wantsReply);
       return;

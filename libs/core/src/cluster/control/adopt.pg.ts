@@ -22,14 +22,14 @@ export async function adoptNumber(
   peer: PeerIdentity,
   { continues = false } = {},
 ): Promise<boolean> {
-  const { rows } = await client.query<{ log: string; known: boolean; founded: boolean }>(
+  const { rows } = await client.query<{ log: string; known: boolean; initialized: boolean }>(
     `select n.log, exists (select from pgquorum.member m where m.number = $1 and not m.spare) as known,
-      exists (select from pgquorum.member) as founded from pgquorum.node n`,
+      exists (select from pgquorum.member) as initialized from pgquorum.node n`,
     [peer.number],
   );
   const here = rows[0];
-  // A node that has never been a member becomes one by founding, not here.
-  if (here === undefined || here.known || !here.founded) return false;
+  // A node that has never been a member becomes one by initialization, not here.
+  if (here === undefined || here.known || !here.initialized) return false;
   const olds = await client.query<{ number: number }>(
     'select number from pgquorum.member where name = $1 and not spare and not retired',
     [peer.name],

@@ -15,8 +15,8 @@ export const sessionJsonSql = `jsonb_build_object('id', s.id::text, 'opened', s.
 
 /**
  * $1 the new index, $2 the index that the node must have, $3 the leases to write, $4 the sessions to write, $7 the
- * number of lines. The lock is taken before anything is changed. Nobody reads or deletes the events of a witness, so it
- * has none.
+ * number of writer generations. The lock is taken before anything is changed. Nobody reads or deletes the events of a
+ * witness, so it has none.
  */
 const storeSql = (gone: { readonly leases: string; readonly sessions: string }): string => `with given as (
     select g.lease ->> 'resource' as resource, g.lease ->> 'holder' as holder, (g.lease ->> 'epoch')::bigint as epoch,
@@ -29,9 +29,9 @@ const storeSql = (gone: { readonly leases: string; readonly sessions: string }):
       select l.resource, l.holder, l.epoch from pgquorum.lease l where l.resource = g.resource and l.epoch <> g.epoch
       offset 0) l
   ), moved as (
-    update pgquorum.topology set lease_index = $1, lease_lines = $7
+    update pgquorum.topology set lease_index = $1, lease_generations = $7
     where lease_index = $2
-      and (select case when exists (select from ended) then pgquorum.take_lease_turn() else true end)
+      and (select case when exists (select from ended) then pgquorum.take_lease_lock() else true end)
     returning 1
   ), gone as (
     delete from pgquorum.lease l where ${gone.leases} and exists (select from moved)
@@ -70,18 +70,18 @@ const replace = {
 
 type Client = Querying & Pick<pg.ClientBase, 'query'>;
 
-export async function leaseCounts(client: Client): Promise<Pick<LeaseState, 'index' | 'lines'>> {
-  const { rows } = await client.query<Pick<LeaseState, 'index' | 'lines'>>(
-    'select t.lease_index::float8 as index, t.lease_lines::float8 as lines from pgquorum.topology t',
+export async function leaseCounts(client: Client): Promise<Pick<LeaseState, 'index' | 'generations'>> {
+  const { rows } = await client.query<Pick<LeaseState, 'index' | 'generations'>>(
+    'select t.lease_index::float8 as index, t.lease_generations::float8 as generations from pgquorum.topology t',
   );
-  return rows[0] ?? { index: Infinity, lines: 0 };
+  return rows[0] ?? { index: Infinity, generations: 0 };
 }
 
 /** Does nothing if the node has this state or a newer one. If it has `before`, only the changes are written. */
 export async function storeLeases(client: Client, state: LeaseState, before?: LeaseState): Promise<void> {
-  const { index, lines, leases, sessions } = state;
+  const { index, generations, leases, sessions } = state;
   const write = async (statement: typeof change, expected: number, rows: unknown[][], names: string[][]) => {
-    const values = [index, expected, ...rows.map((some) => JSON.stringify(some)), ...names, lines];
+    const values = [index, expected, ...rows.map((some) => JSON.stringify(some)), ...names, generations];
     return (await runPrepared(client, { ...statement, values })).rowCount === 1;
   };
   if (before !== undefined) {

@@ -13,7 +13,7 @@ import { pauseTogether, type Schedule } from '../../platform/loops.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { monotonicMs, pause, random, randomId, wallClockText } from '../../platform/runtime.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import type { RaftNodeSettings } from '../../raft/raft-node-settings.ts';
 
 import { RaftNode, type Waiting } from '../../raft/raft-node.ts';
@@ -200,7 +200,7 @@ export class ControlMember {
   static async start(options: MemberOptions): Promise<ControlMember> {
     const { node, connections } = options;
     const client = await connections.on(node);
-    const [status, stored, { index: leaseIndex }, transactionIndex] = await settled([
+    const [status, stored, { index: leaseIndex }, transactionIndex] = await awaitAll([
       readMemberStatus(client),
       readTopology(client),
       leaseCounts(client),
@@ -493,8 +493,8 @@ export async function runControlMember(
   const { signal } = schedule;
   await withConnection(options.node, checking, (client) => requireWritable(client, options.node.name));
   const onStandby = (): void => {
-    // Another process runs the member now. Our last mark no longer proves that the database has all its votes.
-    if (options.memory !== undefined) options.memory.marks = [];
+    // Another process runs the member now. Our last nonce no longer proves that the database has all its votes.
+    if (options.memory !== undefined) options.memory.nonces = [];
     schedule.healthy?.();
   };
   await NodeLock.hold(options.node, 'control', { ...schedule, onStandby }, async (lock) => {

@@ -4,7 +4,7 @@
  *
  * The order makes sure that nothing comes back:
  * 1. The numbers are retired. Then processes stop using the node, and positions for it are refused
- *    (replication/resync/mark-position.pg.ts).
+ *    (replication/resync/pin-position.pg.ts).
  * 2. Its sources are deleted, so that no edge can begin.
  * 3. The sessions of edges that still run are ended, and what they may have written since is deleted.
  *

@@ -6,7 +6,7 @@ import { createCipheriv, randomBytes } from 'node:crypto';
 import {
   cipher,
   keyOf,
-  mark,
+  sealedPrefix,
   nonceBytes,
   passwordOf,
   passwordsOf,
@@ -21,7 +21,7 @@ const salt = randomBytes(16);
 export function sealAddress(url: string, nodes: readonly Place[]): string {
   const password = passwordOf({ url });
   const openers = passwordsOf(nodes);
-  if (password === '' || password.startsWith(mark) || openers.length === 0) return url;
+  if (password === '' || password.startsWith(sealedPrefix) || openers.length === 0) return url;
 
   const sealed = openers.map((opener) => {
     const nonce = randomBytes(nonceBytes);
@@ -29,5 +29,5 @@ export function sealAddress(url: string, nodes: readonly Place[]): string {
     const text = Buffer.concat([sealing.update(password, 'utf8'), sealing.final()]);
     return Buffer.concat([nonce, sealing.getAuthTag(), text]).toString('base64url');
   });
-  return withPassword(url, `${mark}${[salt.toString('base64url'), ...sealed].join('.')}`);
+  return withPassword(url, `${sealedPrefix}${[salt.toString('base64url'), ...sealed].join('.')}`);
 }

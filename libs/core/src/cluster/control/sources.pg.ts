@@ -33,7 +33,7 @@ const openSql = `insert into pgquorum.source (origin, log, state, slot, generati
   from (${peersSql}) p, pgquorum.node n
   on conflict (origin, log) do update set kind = excluded.kind where source.kind <> excluded.kind`;
 
-/** A node that joins gets its first sources together with its collections (membership/founding/join.pg.ts). */
+/** A node that joins gets its first sources together with its collections (membership/startup/join.pg.ts). */
 export async function reconcileSources(client: pg.Client, topology: Topology, name: string): Promise<void> {
   const { rowCount } = await client.query(
     `select from pgquorum.node n where n.edges_index < $1 and (n.joining_since is null or n.edges_index >= 0)`,

@@ -7,7 +7,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { isOutOfService } from '../../postgres/classify.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { raftNodeDefaults } from '../../raft/raft-node-settings.ts';
 import { type ControlSettings, ControlMember } from './member.pg.ts';
@@ -42,7 +42,7 @@ export class StandIns {
   /** Skips nodes whose member another process runs. */
   async standIn(nodes: readonly NodeAddress[]): Promise<void> {
     this.#nodes = [...new Set([...this.#nodes, ...nodes])];
-    await settled(nodes.filter(({ name }) => !this.#members.has(name)).map((node) => this.#start(node)));
+    await awaitAll(nodes.filter(({ name }) => !this.#members.has(name)).map((node) => this.#start(node)));
   }
 
   async #start(node: NodeAddress): Promise<void> {

@@ -22,10 +22,10 @@ import { monotonicMs, randomId, wallClockText } from '../../platform/runtime.ts'
 import { isDatabaseError, isOutOfService, isUnreachable } from '../../postgres/classify.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { distanceOf, spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { indexLeap, termsPerGeneration } from '../../raft/core/message.ts';
-import { linesLeap } from '../topology/lease-state.ts';
+import { generationsLeap } from '../topology/lease-state.ts';
 import { PostgresRaftStorage } from '../../raft/storage.pg.ts';
 import { beginLog, readMemberStatus, readTopology, sendProposal } from './tables.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
@@ -223,7 +223,7 @@ export class TopologyStore implements AsyncDisposable {
     const reached = await this.#reachWritable();
     const topology = this.#known;
     const use = this.#kept?.use.bind(this.#kept) ?? withConnection;
-    await settled(
+    await awaitAll(
       reached.map(async ({ address, member }) => {
         try {
           await use(address, reconcileConnection, (client) => reconcilePlacement(client, topology, member));
@@ -259,7 +259,7 @@ export class TopologyStore implements AsyncDisposable {
    */
   async resume(by = itself): Promise<string[]> {
     const { voting } = await this.#voting();
-    const asked = await settled(voting.map((one) => this.#on(one, (client) => client.query(askResumeSql))));
+    const asked = await awaitAll(voting.map((one) => this.#on(one, (client) => client.query(askResumeSql))));
     const names = voting.filter((_, at) => asked[at]?.rowCount === 1).map(({ name }) => name);
     if (names.length > 0) await this.propose({ kind: 'resume', names }, by);
     return names;
@@ -282,8 +282,8 @@ export class TopologyStore implements AsyncDisposable {
         'replicas_unavailable',
         `a new Raft group needs ${missing.join(', ')} too${this.#whyNot()}`,
       );
-    const leases = await settled(reached.map(({ client }) => leaseCounts(client)));
-    const decided = await settled(reached.map(({ client }) => decisionsIndex(client)));
+    const leases = await awaitAll(reached.map(({ client }) => leaseCounts(client)));
+    const decided = await awaitAll(reached.map(({ client }) => decisionsIndex(client)));
     const proposal = {
       id: randomId(),
       by: `${by}, without a majority`,
@@ -306,7 +306,7 @@ export class TopologyStore implements AsyncDisposable {
     const group = {
       term: Math.max(...reached.map(({ term }) => term)) + termsPerGeneration,
       voters: wanted.length > 0 ? wanted : members,
-      lines: Math.max(...leases.map(({ lines }) => lines)) + linesLeap,
+      generations: Math.max(...leases.map(({ generations }) => generations)) + generationsLeap,
       decisions: await readAllDecisions(reached[decided.indexOf(Math.max(...decided))]!.client),
     };
     const first = withVoters(topology, group.voters);
@@ -420,7 +420,7 @@ export class TopologyStore implements AsyncDisposable {
   /** Asks all nodes for their status, and reads the topology if one of them has a newer one. */
   async #reach(): Promise<ReachedMember[]> {
     for (;;) {
-      const answers = await settled([...this.#nodes.values()].map((address) => this.#statusOf(address)));
+      const answers = await awaitAll([...this.#nodes.values()].map((address) => this.#statusOf(address)));
       const all = answers.flatMap((answer) => answer ?? []);
       const ours = all.filter(({ cluster }) => cluster === all[0]!.cluster);
       const newest = newestOf(ours);

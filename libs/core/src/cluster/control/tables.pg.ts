@@ -7,7 +7,7 @@
 import type pg from 'pg';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { msSql } from '../../postgres/time.ts';
 import { noLeases } from '../topology/lease-state.ts';
 import { storeLeases } from './lease-tables.pg.ts';
@@ -101,7 +101,7 @@ const proposeSql = `insert into pgquorum.proposal (id, body, expires_at)
 
 /** Gives a proposal to the Raft member of the node. */
 export async function sendProposal(client: Client, id: string, proposal: object): Promise<void> {
-  await settled([
+  await awaitAll([
     client.query({ name: 'propose', text: proposeSql, values: [id, JSON.stringify(proposal)] }),
     client.query(`select pg_notify('${proposalChannel}', '')`),
   ]);
@@ -153,14 +153,14 @@ export async function beginLog(
     member,
     term,
     voters,
-    lines = 0,
+    generations = 0,
     decisions = [],
   }: Pick<MemberStatus, 'member' | 'term' | 'voters'> & {
-    readonly lines?: number;
+    readonly generations?: number;
     readonly decisions?: readonly TransactionDecision[];
   },
 ): Promise<void> {
-  const leases = { ...noLeases, index: topology.index, lines };
+  const leases = { ...noLeases, index: topology.index, generations };
   // The old log may have aborted any transaction that is still under way. So none of them commits.
   const transactions = { index: topology.index, forgotten: topology.index, decisions };
   const position = { index: topology.index, term };

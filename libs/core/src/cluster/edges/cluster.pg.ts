@@ -16,7 +16,7 @@ const openSourcesSql = `select m.name, s.read_kind as kind from pgquorum.source 
   join pgquorum.member m on m.number = s.origin where s.log <> 'capture' and s.state <> 'creating'`;
 
 /** Without a free replication origin an edge still works, so that is left to `pgquorum doctor`. */
-const roomSql = `select format('its %s is %s, and %s are in use', l.setting, current_setting(l.setting), l.used)
+const freeSlotsSql = `select format('its %s is %s, and %s are in use', l.setting, current_setting(l.setting), l.used)
     as problem
   from pgquorum.node n, (values ('max_replication_slots', (select count(*) from pg_replication_slots)),
     ('max_wal_senders', (select count(*) from pg_stat_replication))) l(setting, used)
@@ -28,9 +28,9 @@ export class PostgresEdges extends PostgresLog implements EdgeReplica {
     return new Map(rows.map(({ name, kind }) => [name, kind]));
   }
 
-  async lacksRoomFor(peers: number): Promise<string | null> {
+  async lacksSlotsFor(peers: number): Promise<string | null> {
     await dropClosedSlots(this.client);
-    return (await this.client.query<{ problem: string }>(roomSql, [peers])).rows[0]?.problem ?? null;
+    return (await this.client.query<{ problem: string }>(freeSlotsSql, [peers])).rows[0]?.problem ?? null;
   }
 }
 

@@ -4,7 +4,7 @@
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { drain } from '../../replication/drain/drain.ts';
 import { tryOut, type Command } from '../topology/decide.ts';
 import { covers, edgeBetween, edgesToOpen, type PairEdge } from '../topology/edges.ts';
@@ -33,12 +33,12 @@ export async function openEdges(
   await using reached = await cluster.reach([...new Set(edges.flatMap(({ nodes }) => nodes))]);
   const { live } = reached;
   const own = (name: string): PairEdge[] => edges.filter(({ nodes }) => nodes.includes(name));
-  await settled(
+  await awaitAll(
     live.map(async (node) => {
       const added = own(node.name).filter(
         ({ nodes }) => edgeBetween(topology, ...nodes) === undefined,
       ).length;
-      const problem = added === 0 ? null : await node.lacksRoomFor(added);
+      const problem = added === 0 ? null : await node.lacksSlotsFor(added);
       if (problem !== null)
         throw new PgquorumError(
           'too_few_slots',
@@ -55,7 +55,7 @@ export async function openEdges(
       return covers(open.get(origin), kind) || !live.some(({ name }) => name === origin);
     });
   };
-  const areOpen = async (): Promise<boolean> => !(await settled(live.map(isOpenInto))).includes(false);
+  const areOpen = async (): Promise<boolean> => !(await awaitAll(live.map(isOpenInto))).includes(false);
   return await until(areOpen, { everyMs: openedPollMs, ...patience });
 }
 

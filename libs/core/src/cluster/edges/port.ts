@@ -24,5 +24,5 @@ export interface EdgeReplica extends LogReplica {
   /** The origins whose logs this node reads, and how. */
   openSources(): Promise<ReadonlyMap<string, EdgeKind>>;
   /** Returns which setting of its server is too low for so many more peers. Null if none is. */
-  lacksRoomFor(peers: number): Promise<string | null>;
+  lacksSlotsFor(peers: number): Promise<string | null>;
 }

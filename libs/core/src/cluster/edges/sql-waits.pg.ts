@@ -19,7 +19,7 @@ import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { edgesIndexSql } from '../../replication/apply/reached.ts';
 import { beatSql, expediteSql } from '../../replication/drain/log-replica.pg.ts';
 import { ControlConnections } from '../control/connections.pg.ts';
@@ -40,7 +40,7 @@ const overlapMs = 20;
 /** A peer answers its questions in order, and waits this long for each. Together they stay below its timeout. */
 const questions = { max: 16, waitMs: 200 };
 /** A peer with a problem is left alone for this time. */
-const restMs = 200;
+const retryPauseMs = 200;
 /** An edge stays expedited for a second. */
 const expediteEveryMs = 400;
 /** After this time without a call, the connections are closed. */
@@ -91,7 +91,7 @@ interface Begun {
 interface Peer {
   readonly node: ClusterNode;
   questions: number;
-  restsUntilMs: number;
+  pausedUntilMs: number;
   expeditedAtMs: number;
   hasProblem: boolean;
 }
@@ -129,7 +129,7 @@ class SqlWaits implements AsyncDisposable {
   constructor(options: SqlWaitsOptions) {
     this.#options = options;
     this.#tickets = new Tickets(options.node.name);
-    const fresh = { questions: 0, restsUntilMs: 0, expeditedAtMs: -Infinity, hasProblem: false };
+    const fresh = { questions: 0, pausedUntilMs: 0, expeditedAtMs: -Infinity, hasProblem: false };
     this.#peers = options.nodes.map((node) => ({ node, ...fresh }));
   }
 
@@ -168,7 +168,7 @@ class SqlWaits implements AsyncDisposable {
       if (
         counting.includes(peer.node.name) &&
         peer.questions < questions.max &&
-        monotonicMs() >= peer.restsUntilMs
+        monotonicMs() >= peer.pausedUntilMs
       )
         this.#track(this.#ask(peer, round, begun));
     await this.#answer();
@@ -196,7 +196,7 @@ class SqlWaits implements AsyncDisposable {
     peer.questions += 1;
     const answer = await this.#question(peer, round, begun).finally(() => (peer.questions -= 1));
     if (this.#isDisposed) return;
-    if ('problem' in answer) peer.restsUntilMs = monotonicMs() + restMs;
+    if ('problem' in answer) peer.pausedUntilMs = monotonicMs() + retryPauseMs;
     else {
       await this.#learnTopology(answer.index);
       this.#tickets.heard(name, answer);
@@ -221,7 +221,7 @@ class SqlWaits implements AsyncDisposable {
       const expedites = monotonicMs() > peer.expeditedAtMs + expediteEveryMs;
       if (expedites) peer.expeditedAtMs = monotonicMs();
       // Three transactions, but one round trip.
-      const [, [found], [flushed]] = await settled([
+      const [, [found], [flushed]] = await awaitAll([
         expedites ? rowsOf(client, 'expedite', expediteSql, [[name]]) : undefined,
         rowsOf<{ applied: string; problem: string | null }>(client, 'question', questionSql, [
           number,
@@ -256,7 +256,7 @@ class SqlWaits implements AsyncDisposable {
       this.#options.onAnswered(level, monotonicMs() - round.beganMs);
     });
     this.#onChange?.();
-    await settled(storing);
+    await awaitAll(storing);
   }
 
   async #onOwn<R extends object>(name: string, text: string, values: unknown[]): Promise<R[]> {

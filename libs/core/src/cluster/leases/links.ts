@@ -16,7 +16,7 @@ import {
 } from './port.ts';
 
 /** After a node refuses a link, the next attempt waits this long. */
-const restMs = 200;
+const retryPauseMs = 200;
 /** A link gets no further calls while so many wait for their answers. */
 const pendingMax = 16;
 
@@ -188,7 +188,8 @@ export class Links {
   #placeOf(name: string): Place | undefined {
     const open = this.#places.get(name);
     if (open !== undefined || this.#isClosed) return open;
-    if (this.#network.timers.now() < (this.#failures.get(name)?.atMs ?? -Infinity) + restMs) return undefined;
+    if (this.#network.timers.now() < (this.#failures.get(name)?.atMs ?? -Infinity) + retryPauseMs)
+      return undefined;
     const link = this.#network.open(name, () => this.#drop(name, place));
     const place: Place = { pending: 0, link, prepared: link.then((one) => this.#options.prepare?.(one)) };
     this.#places.set(name, place);

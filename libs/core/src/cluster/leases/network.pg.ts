@@ -14,7 +14,7 @@ import {
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect, describeOther, type Server } from '../../postgres/connect.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { sendProposal } from '../control/tables.pg.ts';
 import { openAddress } from '../topology/sealed-address.ts';
@@ -95,7 +95,7 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
       throw cause;
     });
     try {
-      await settled([
+      await awaitAll([
         hasOwnProcess(client).then((isDirect) => (isDirect ? undefined : refusePooler(server))),
         this.#checkIdentity(client, name),
       ]);

@@ -100,17 +100,19 @@ export class LeaseStore implements AsyncDisposable {
     if (!(waitMs >= 0)) throw invalid('waitMs: must not be negative');
     const beganMs = timers.now();
     const untilMs = beganMs + waitMs;
-    const wish = { ...options, resource, holder, untilMs, wasInLine: false, attempts: 0 };
+    const acquiring = { ...options, resource, holder, untilMs, wasInLine: false, attempts: 0 };
     for (;;) {
       signal?.throwIfAborted();
       try {
-        const outcome = await this.#using((open) => this.#attempt(open, wish));
+        const outcome = await this.#using((open) => this.#attempt(open, acquiring));
         if (outcome !== null) return outcome;
         if (timers.now() > untilMs + decidedWithinMs) throw undecided();
       } catch (cause) {
         // A caller that waits for a lease also waits for the nodes. If they have never answered, a setting may be
         // wrong.
-        const patientUntilMs = wish.wasInLine ? untilMs : Math.min(untilMs, beganMs + firstAnswerWithinMs);
+        const patientUntilMs = acquiring.wasInLine
+          ? untilMs
+          : Math.min(untilMs, beganMs + firstAnswerWithinMs);
         if (this.#isClosed || timers.now() > patientUntilMs || !hasCode(cause, 'replicas_unavailable'))
           throw cause;
         await pauseOn(timers, pollEveryMs, signal);
@@ -214,14 +216,14 @@ export class LeaseStore implements AsyncDisposable {
   }
 
   /** Returns null if another attempt is needed. */
-  async #attempt(open: Open, wish: Wish): Promise<Granted | Held | null> {
+  async #attempt(open: Open, acquiring: Acquiring): Promise<Granted | Held | null> {
     const { session } = open;
     const { timers } = this.#network;
-    const { resource, holder, untilMs, signal, onBehalf } = wish;
+    const { resource, holder, untilMs, signal, onBehalf } = acquiring;
     if (session.presence.links.nodes.length === 2 && this.#options.isOwn !== true) throw twoNodes();
     const waits = timers.now() < untilMs;
     // A caller that does not want to wait adds nothing to the log if the lease is held. A wrong guess is not repeated.
-    const claimsAtOnce = waits || (wish.attempts++ === 0 && (await open.reader.seemsFree(resource)));
+    const claimsAtOnce = waits || (acquiring.attempts++ === 0 && (await open.reader.seemsFree(resource)));
     const before = claimsAtOnce ? null : await open.reader.get(resource);
     if (before !== null) {
       if (!(await session.endGone()).includes(before.session)) return held(before);
@@ -238,7 +240,7 @@ export class LeaseStore implements AsyncDisposable {
       ...onBehalf,
     });
     await orAfter(timers, decidedWithinMs, claim.placed.promise, signal);
-    wish.wasInLine ||= claim.isPlaced;
+    acquiring.wasInLine ||= claim.isPlaced;
     const isOwn = (): boolean =>
       claim.seen?.session === session.presence.id && claim.seen.ticket === claim.ticket;
     const wait = (ms: number) => orAfter(timers, ms, claim.granted.promise, signal);
@@ -338,7 +340,7 @@ export class LeaseStore implements AsyncDisposable {
   }
 }
 
-interface Wish extends AcquireOptions {
+interface Acquiring extends AcquireOptions {
   readonly resource: string;
   readonly holder: string;
   readonly untilMs: number;

@@ -3,11 +3,11 @@
  * connection or a probe fails, and again after probes succeed (breaker.ts). While it is down, only probes ask it.
  * Probes use their own connections, so that a busy pool does not look like a dead node.
  *
- * Bytes to a far node cost money, and a new connection to it takes six round trips. So a far node rests while nothing
+ * Bytes to a far node cost money, and a new connection to it takes six round trips. So a far node is idle while nothing
  * happens in the process and the cluster (nodes.pg.ts): it is probed less often. And while no request uses its pool,
  * the probes go through that pool. This keeps one connection ready for the next request, and needs no second one.
- * A replicator has no requests, so its near nodes rest too. It asks a far node that rests on the connection of Raft
- * (borrowed-session.pg.ts), and a resting node that is no peer not at all.
+ * A replicator has no requests, so its near nodes are idle too. It asks an idle far node on the connection of Raft
+ * (borrowed-session.pg.ts), and does not ask an idle node that is no peer.
  */
 import type pg from 'pg';
 import type { ChangedTable } from '../../collections/changed-table.ts';
@@ -18,7 +18,7 @@ import { toCommonMoment } from '../../platform/common-moment.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { largeShare } from '../../platform/requests/shares.ts';
-import { WaitingRoom, type Leave } from '../../platform/requests/waiting-room.ts';
+import { AdmissionQueue, type Leave } from '../../platform/requests/admission-queue.ts';
 import {
   clearTimer,
   monotonicMs,
@@ -57,9 +57,9 @@ import { TableLocks } from './table-locks.pg.ts';
 
 const probeUpMs = 1000;
 const probeDownMs = 200;
-const probeRestingMs = 4000;
-/** A node rests after this time without a request, a failed probe, or a change that a probe shows. */
-export const restsAfterMs = { far: 5000, near: 15_000 };
+const probeIdleMs = 4000;
+/** A node is idle after this time without a request, a failed probe, or a change that a probe shows. */
+export const idleAfterMs = { far: 5000, near: 15_000 };
 /** A node is far if each of so many probes or more has taken this long. A busy machine has some quick ones. */
 const far = { ms: 20, probes: 5 };
 /** A pool counts as unused after this time without a request. */
@@ -101,12 +101,12 @@ export interface NodeOptions {
   readonly probeEveryMs?: number | undefined;
   /** The process serves requests, so one connection of the pool stays open if the node is far. */
   readonly staysReady?: boolean | undefined;
-  /** Returns a connection of other work that the status may use while the node rests. */
+  /** Returns a connection of other work that the status may use while the node is idle. */
   readonly lend?: ((address: NodeAddress) => LentConnection | undefined) | undefined;
   /** The process writes to no collection through this node, so it needs no `changedTables`. */
   readonly onlyWatches?: boolean | undefined;
   /** For how long nothing has happened. */
-  readonly quietMs?: () => number;
+  readonly idleMs?: () => number;
   /** While this is true, the node is not probed as long as it counts as up. */
   readonly isUnwatched?: () => boolean;
   /** Called for each request, and if a probe fails or finds a change. */
@@ -136,7 +136,7 @@ export class Node implements RoutedNode, StatusSession {
   readonly statusPool: pg.Pool;
   readonly commits: StalledCommits;
   readonly locks: TableLocks;
-  readonly #callers: WaitingRoom;
+  readonly #callers: AdmissionQueue;
   readonly #inflight = new Set<() => void>();
   readonly #breaker = new Breaker();
   #asking: Promise<void> | null = null;
@@ -193,17 +193,17 @@ export class Node implements RoutedNode, StatusSession {
       patience: 'brief',
       answerWithinMs: probeTimeoutMs,
       // A gateway is asked for its status at intervals. Other processes need a second connection only by chance.
-      ...(options.staysReady === true ? {} : { idleMs: probeRestingMs + 2 * probeUpMs }),
+      ...(options.staysReady === true ? {} : { idleMs: probeIdleMs + 2 * probeUpMs }),
     });
     // The server may have stopped, or the pool has closed an old connection.
     for (const pool of [this.pool, this.statusPool])
-      pool.on('remove', () => this.isResting && pool.totalCount === 0 && this.#schedule(0));
+      pool.on('remove', () => this.isIdle && pool.totalCount === 0 && this.#schedule(0));
     this.#borrowed = new BorrowedSession({
       server: node.address,
       lend: () => this.#toBorrow(),
       useOwn: (work) => borrow(this.statusPool, work),
       answerWithinMs: probeTimeoutMs,
-      onEnd: () => this.isResting && this.#schedule(0),
+      onEnd: () => this.isIdle && this.#schedule(0),
     });
     this.commits = new StalledCommits(this.address);
     this.pool.on('connect', detectLostClient);
@@ -249,22 +249,22 @@ export class Node implements RoutedNode, StatusSession {
     return this.#answered.count >= far.probes && this.#answered.leastMs >= far.ms;
   }
 
-  get isResting(): boolean {
-    const { onlyWatches, quietMs } = this.#options;
-    const afterMs = this.isFar ? restsAfterMs.far : onlyWatches === true ? restsAfterMs.near : Infinity;
-    return this.isUp && (quietMs?.() ?? 0) > afterMs;
+  get isIdle(): boolean {
+    const { onlyWatches, idleMs } = this.#options;
+    const afterMs = this.isFar ? idleAfterMs.far : onlyWatches === true ? idleAfterMs.near : Infinity;
+    return this.isUp && (idleMs?.() ?? 0) > afterMs;
   }
 
   /** Nobody asks the node now, and what is known of it may be old. */
   get isDormant(): boolean {
-    return this.isResting && this.#options.isUnwatched?.() === true;
+    return this.isIdle && this.#options.isUnwatched?.() === true;
   }
 
   get changedAtMs(): number {
     return this.#changedAtMs;
   }
 
-  /** Ends the long pause of a node that has rested. */
+  /** Ends the long pause of a node that was idle. */
   wake(): void {
     this.#schedule(0);
   }
@@ -279,7 +279,7 @@ export class Node implements RoutedNode, StatusSession {
   /** When the rest ends, the status needs its own connection again. Nobody waits until that is open. */
   #toBorrow(): LentConnection | undefined {
     const lent = this.isUp && this.isFar && !this.#closed ? this.#options.lend?.(this.address) : undefined;
-    if (lent === undefined || (lent.isIdle && this.isResting)) return lent;
+    if (lent === undefined || (lent.isIdle && this.isIdle)) return lent;
     if (this.statusPool.totalCount === 0)
       borrow(this.statusPool, () => Promise.resolve()).catch(() => undefined); // the next call tries again
     return this.statusPool.idleCount === 0 ? lent : undefined;
@@ -518,7 +518,7 @@ export class Node implements RoutedNode, StatusSession {
 
   /** A failure may be that of the update. So it does not count against the node. The next probe comes as planned. */
   async probeWith(update: Prepared): Promise<boolean> {
-    const probed = await this.useStatus((client) => this.#probes.ask(client, this.isResting, update));
+    const probed = await this.useStatus((client) => this.#probes.ask(client, this.isIdle, update));
     this.#accept(probed);
     // A common moment could be just before the next update.
     this.#askIn(this.#pauseMs);
@@ -551,7 +551,7 @@ export class Node implements RoutedNode, StatusSession {
   get #pauseMs(): number {
     const { probeEveryMs = probeUpMs } = this.#options;
     if (!this.isUp) return probeDownMs;
-    return this.isResting ? Math.max(probeEveryMs, probeRestingMs) : probeEveryMs;
+    return this.isIdle ? Math.max(probeEveryMs, probeIdleMs) : probeEveryMs;
   }
 
   #schedule(afterMs = this.#pauseMs): void {
@@ -600,7 +600,7 @@ export class Node implements RoutedNode, StatusSession {
   /** The time counts from when the connection is open, which takes many round trips and does not make the node slow. */
   async #probe(use: Use): Promise<void> {
     try {
-      this.#accept(await use((client) => this.#probes.ask(client, this.isResting)));
+      this.#accept(await use((client) => this.#probes.ask(client, this.isIdle)));
     } catch (cause) {
       this.#problem = connectionProblem(cause);
       // The address may lead to another region after a failover.
@@ -662,8 +662,8 @@ export class Node implements RoutedNode, StatusSession {
 }
 
 /** Callers wait here as long as they would for the pool. The gateway limits their number. */
-const callersOf = (node: { readonly pool: pg.Pool; readonly connectionWaitMs: number }): WaitingRoom =>
-  new WaitingRoom({
+const callersOf = (node: { readonly pool: pg.Pool; readonly connectionWaitMs: number }): AdmissionQueue =>
+  new AdmissionQueue({
     get runningMax() {
       return Math.max(1, poolMaxOf(node.pool));
     },

@@ -23,7 +23,7 @@ import {
   type TopologyNode,
 } from '../topology/topology.ts';
 import { CatchingUp } from './catching-up.ts';
-import { Node, restsAfterMs, type KnownNode, type NodeOptions } from './node.pg.ts';
+import { Node, idleAfterMs, type KnownNode, type NodeOptions } from './node.pg.ts';
 import type { ProbeAnswer } from './probe.pg.ts';
 import { Revisions, type Committed } from './revisions.ts';
 import { inOrderOf, type RoutedNodes } from './routed-node.ts';
@@ -97,7 +97,7 @@ export class Nodes implements RoutedNodes<Node> {
       staysReady: this.#options.staysReady,
       lend: this.#options.lend,
       onlyWatches: this.#options.onlyWatches,
-      quietMs: () => monotonicMs() - this.#activeAtMs,
+      idleMs: () => monotonicMs() - this.#activeAtMs,
       isUnwatched: () => this.#options.watches?.(node.name, this.#topology) === false,
       onActivity: () => this.#noteActivity(),
       onAnswer: (from, answer, { wasAway, askedAtMs, hasPositions }) => {
@@ -109,7 +109,7 @@ export class Nodes implements RoutedNodes<Node> {
           );
         this.#noteVersion(answer.clusterVersion);
         if (hasPositions || wasAway) this.#catchingUp.answered(from.name, answer, wasAway);
-        // Resting nodes send no positions. Those of all nodes are needed to see that one has caught up.
+        // Idle nodes send no positions. Those of all nodes are needed to see that one has caught up.
         else if (this.#all.some((one) => one.isUp && this.isBehind(one))) this.#noteActivity();
         this.#revisions.answered(from.name, answer.revisions, {
           askedAtMs,
@@ -136,10 +136,10 @@ export class Nodes implements RoutedNodes<Node> {
   }
 
   #noteActivity(): void {
-    const resting =
-      monotonicMs() - this.#activeAtMs > restsAfterMs.far ? this.#all.filter((node) => node.isResting) : [];
+    const idle =
+      monotonicMs() - this.#activeAtMs > idleAfterMs.far ? this.#all.filter((node) => node.isIdle) : [];
     this.#activeAtMs = monotonicMs();
-    for (const node of resting) node.wake();
+    for (const node of idle) node.wake();
   }
 
   /** The current nodes. The array is replaced when nodes are added or removed. */

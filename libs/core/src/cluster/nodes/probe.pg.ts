@@ -6,7 +6,7 @@
 import { monotonicMs } from '../../platform/runtime.ts';
 import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
-import { publishedMarkSql } from '../../changelog/wal/publication.pg.ts';
+import { publishedFingerprintSql } from '../../changelog/wal/publication.pg.ts';
 import { changedTablesSql, type ChangedTable } from '../../collections/changed-table.ts';
 import type { Prepared, Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
@@ -55,9 +55,9 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly clusterVersion: number;
 }
 
-/** Nobody reads `published` here. A change of it makes resting readers of the WAL check the publication. */
+/** Nobody reads `published` here. A change of it makes idle readers of the WAL check the publication. */
 const steady = `${nodeStateSql},
-  'published', ${publishedMarkSql}, 'clusterVersion', ${clusterVersionSql},
+  'published', ${publishedFingerprintSql}, 'clusterVersion', ${clusterVersionSql},
   'isClosed', (select coalesce(bool_and(m.retired), false) from pgquorum.member m where m.name = n.name),
   'highestNumber', (select coalesce(max(m.number), 0) from pgquorum.member m),
   'reconciled', (select coalesce(max(t.reconciled), 0) from pgquorum.topology t),
@@ -128,10 +128,10 @@ export class Probe {
   }
 
   /** For `update`, see `StatusSession.probeWith`. */
-  async ask(client: Querying, isResting: boolean, update?: Prepared): Promise<Probed> {
+  async ask(client: Querying, isIdle: boolean, update?: Prepared): Promise<Probed> {
     const askedAtMs = monotonicMs();
     const asked = update === undefined ? this.#plain : this.#with(update);
-    const found = await this.#question.ask(client, asked, isResting ? 't' : 'f', ...(update?.values ?? []));
+    const found = await this.#question.ask(client, asked, isIdle ? 't' : 'f', ...(update?.values ?? []));
     const [nowMs, positions, updated = 0] = found.moving;
     const [position, before, edges] = (this.#positions = positions ?? this.#positions);
     const applied = Object.fromEntries(edges.map(([origin, at, ms]) => [origin, { position: at, ms }]));

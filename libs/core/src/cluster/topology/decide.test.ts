@@ -26,7 +26,7 @@ const described = (name: string, zone = 'z') => ({
   url: `postgres://${name}`,
   role: 'voter' as const,
 });
-const founded: Topology = {
+const initialized: Topology = {
   ...noTopology,
   index: 1,
   nodes: new Map(
@@ -75,7 +75,7 @@ const move = (epoch: number, next: string[]): Command => ({
 
 describe('the history', () => {
   test('says who decided what and when, and why a command was refused', () => {
-    expect([...after(founded, create(0), create(1)).history.values()]).toEqual([
+    expect([...after(initialized, create(0), create(1)).history.values()]).toEqual([
       { index: 2, by: 'ada', at: '2030-01-01T00:00:00Z', what: 'create collection docs', refusal: null },
       expect.objectContaining({
         index: 3,
@@ -85,7 +85,7 @@ describe('the history', () => {
   });
 
   test('makes a proposal count once', () => {
-    const once = after(founded, add('d'));
+    const once = after(initialized, add('d'));
     expect(decide(once, proposalOf(add('d'), 2), 3)).toBe(once);
   });
 
@@ -96,7 +96,7 @@ describe('the history', () => {
       revision,
       value: 1,
     }));
-    const indexes = [...after(founded, ...sets).history.values()].map(({ index }) => index);
+    const indexes = [...after(initialized, ...sets).history.values()].map(({ index }) => index);
     expect([indexes.length, Math.min(...indexes)]).toEqual([historyMax, 7]);
   });
 });
@@ -109,7 +109,7 @@ describe('collections', () => {
       epoch: 0,
       horizons: { 0: { clock: { 1: 5 }, hlc: '9' } },
     };
-    const first = after(founded, create(0), raise);
+    const first = after(initialized, create(0), raise);
     expect(first.horizons.has('docs')).toBe(true);
     const second = after(first, { kind: 'drop-collection', name: 'docs', revision: 1, epoch: 4 }, create(2));
     expect(collectionNamed(second, 'docs')).toMatchObject({ epoch: 4, revision: 3 });
@@ -118,7 +118,7 @@ describe('collections', () => {
   });
 
   test('a command that is based on an old revision or epoch is refused', () => {
-    const created = after(founded, create(0, [['a']]));
+    const created = after(initialized, create(0, [['a']]));
     expect(refusalOf(created, { kind: 'drop-collection', name: 'docs', revision: 0, epoch: 3 })).toBe(
       'not_ready',
     );
@@ -127,18 +127,18 @@ describe('collections', () => {
   });
 
   test('a name that objects have too is a name like any other', () => {
-    expect(refusalOf(founded, create(0, [], 'constructor'))).toBeNull();
+    expect(refusalOf(initialized, create(0, [], 'constructor'))).toBeNull();
   });
 
   test('none is created while a new node may lack its slots', () => {
-    const preparing = after(founded, add('d'));
+    const preparing = after(initialized, add('d'));
     expect(refusalOf(preparing, create(0))).toBe('not_ready');
     expect(refusalOf(after(preparing, { kind: 'activate-node', name: 'd' }), create(0))).toBeNull();
   });
 });
 
 describe('nodes', () => {
-  const used = after(founded, create(0, [['a']]));
+  const used = after(initialized, create(0, [['a']]));
 
   test('join and leave one at a time, but a lost one goes at once and first', () => {
     expect(refusalOf(after(used, add('d')), add('e'))).toBe('membership_busy');
@@ -209,8 +209,8 @@ const anyCommand: fc.Arbitrary<(topology: Topology) => Command> = fc.oneof(
 test('no number is used twice, a node stays, and snapshots and tables give the same topology', () => {
   fc.assert(
     fc.property(fc.array(anyCommand, { maxLength: 40, size: 'max' }), (commands) => {
-      let topology = founded;
-      const rows = new Map(allParts(founded).map((part) => [`${part.kind} ${part.name}`, part]));
+      let topology = initialized;
+      const rows = new Map(allParts(initialized).map((part) => [`${part.kind} ${part.name}`, part]));
       for (const commandFor of commands) {
         const next = after(topology, commandFor(topology));
         // A node that starts from a snapshot decides the same.

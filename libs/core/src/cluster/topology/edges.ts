@@ -57,8 +57,8 @@ export const covers = (kind: EdgeKind | undefined, other: EdgeKind | undefined):
 /** By `pairText`. */
 function neededEdges(topology: Topology): Map<string, PairEdge> {
   const names = presentNodes(topology).flatMap(({ name, role }) => (role === 'witness' ? [] : name));
-  const lives = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
-  const sharded = lives.filter(({ map }) => map.length > 0);
+  const collections = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
+  const sharded = collections.filter(({ map }) => map.length > 0);
   const needed = new Map<string, PairEdge>();
   const join = (group: readonly string[], kind: EdgeKind): void => {
     const present = names.filter((name) => group.includes(name));
@@ -66,9 +66,9 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
       for (const b of present.slice(at + 1)) needed.set(pairText(a, b), { nodes: [a, b], kind });
   };
   const joinsAll =
-    sharded.length < lives.length ||
+    sharded.length < collections.length ||
     schemaChangesOf(topology) !== null ||
-    (lives.length === 0 && names.length <= smallCluster);
+    (collections.length === 0 && names.length <= smallCluster);
   if (joinsAll) join(names, sharded.length > 0 ? 'thin' : 'full');
   const groups = sharded.flatMap(({ definition, map }) =>
     definition.nonHostWrites === 'accept' ? [names] : map.map(everyHolder),
@@ -82,13 +82,13 @@ function neededEdges(topology: Topology): Map<string, PairEdge> {
  * that are still joining do not count, as for a write of a gateway.
  */
 export function replicaSetsOf(topology: Topology, name: string): string[][] {
-  const lives = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
-  const sets = lives.flatMap(({ definition, map }) =>
+  const collections = [...topology.collections.values()].flatMap(({ live }) => live ?? []);
+  const sets = collections.flatMap(({ definition, map }) =>
     map
       .filter((entry) => definition.nonHostWrites === 'accept' || everyHolder(entry).includes(name))
       .flatMap(({ replicas, next }) => (next === null ? [replicas] : [replicas, next])),
   );
-  if (lives.some(({ map }) => map.length === 0) || schemaChangesOf(topology) !== null)
+  if (collections.some(({ map }) => map.length === 0) || schemaChangesOf(topology) !== null)
     sets.push(
       presentNodes(topology).flatMap((node) =>
         node.role === 'witness' || node.joining === 'copying' ? [] : node.name,

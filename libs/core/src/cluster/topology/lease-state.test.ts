@@ -58,37 +58,37 @@ describe('sessions', () => {
   });
 });
 
-describe('the lines of shards', () => {
+describe('the writer generations of shards', () => {
   const resource = shard(0);
   const inLine = [stepsOf('a', 1, claim('ada', { resource })), stepsOf('b', 1, claim('bob', { resource }))];
 
-  test('a transfer continues the line', () => {
+  test('a transfer continues the writer generation', () => {
     const state = after(...inLine, stepsOf('a', 2, { kind: 'transfer', resource, epoch: 1, to: 'bob' }));
     expect(state.leases.get(resource)).toMatchObject({
       holder: 'bob',
       epoch: 3,
-      line: { epoch: 1, number: 1 },
+      generation: { epoch: 1, number: 1 },
     });
-    expect(state.lines).toBe(1);
+    expect(state.generations).toBe(1);
   });
 
   test.each([
     ['the end of a session', end('a', 1)],
     ['a release', stepsOf('a', 2, { kind: 'release', resource, epoch: 1 })],
     ['a drop', stepsOf('a', 2, { kind: 'drop', resource, ticket: 1 })],
-  ])('%s begins a new line', (_, command) => {
-    expect(after(...inLine, command).leases.get(resource)?.line).toEqual({ epoch: 3, number: 2 });
+  ])('%s begins a new writer generation', (_, command) => {
+    expect(after(...inLine, command).leases.get(resource)?.generation).toEqual({ epoch: 3, number: 2 });
   });
 
   test('the shards of one command share a number, and other leases have none', () => {
     const claims = [shard(0), shard(1), 'job'].map((one, ticket) => claim('ada', { resource: one, ticket }));
     const state = after(stepsOf('a', 1, ...claims));
-    expect([...state.leases.values()].map(({ line }) => line?.number)).toEqual([1, 1, undefined]);
+    expect([...state.leases.values()].map(({ generation }) => generation?.number)).toEqual([1, 1, undefined]);
   });
 
   test('a number is not used again after all leases have ended', () => {
     const state = after(inLine[0]!, end('a', 1), inLine[1]!);
-    expect(state.leases.get(resource)?.line).toEqual({ epoch: 3, number: 2 });
+    expect(state.leases.get(resource)?.generation).toEqual({ epoch: 3, number: 2 });
   });
 });
 

@@ -22,10 +22,10 @@ export interface Claim {
 }
 
 /** The holders of a shard's lease that have handed it to each other, with all their writes (writers/handover.pg.ts). */
-export interface Line {
+export interface WriterGeneration {
   /** The epoch of the first of them. */
   readonly epoch: number;
-  /** Counts the lines of the cluster. The versions of rows have it (collections/epoch.ts). */
+  /** Counts the writer generations of the cluster. The versions of rows have it (collections/epoch.ts). */
   readonly number: number;
 }
 
@@ -37,7 +37,7 @@ export interface Lease extends Claim {
   readonly since: string;
   /** The first of them gets the lease next. */
   readonly waiting: readonly Claim[];
-  readonly line: Line | null;
+  readonly generation: WriterGeneration | null;
 }
 
 export interface SessionState {
@@ -54,20 +54,20 @@ export interface SessionState {
 export interface LeaseState {
   /** The place of the last command in the log that has changed something, or a node (reader.ts). */
   readonly index: number;
-  /** The number of the last line. */
-  readonly lines: number;
+  /** The number of the last writer generation. */
+  readonly generations: number;
   /** By resource. A free resource has no entry. */
   readonly leases: ReadonlyMap<string, Lease>;
   readonly sessions: ReadonlyMap<string, SessionState>;
 }
 
-export const noLeases: LeaseState = { index: 0, lines: 0, leases: new Map(), sessions: new Map() };
+export const noLeases: LeaseState = { index: 0, generations: 0, leases: new Map(), sessions: new Map() };
 
 /**
- * More lines than a Raft group can have lost. Rows have the number of their writer's line, and no writer with a lower
- * one may write them.
+ * More writer generations than a Raft group can have lost. Rows have the number of their writer generation, and no
+ * writer with a lower one may write them.
  */
-export const linesLeap = 10_000;
+export const generationsLeap = 10_000;
 
 export type LeaseStep = { readonly resource: string } & (
   | ({ readonly kind: 'claim'; readonly waits: boolean } & Omit<Claim, 'session'>)
@@ -130,22 +130,27 @@ const claimOf = ({ holder, session, ticket, ttlMs, request }: Claim): Claim => (
 class NextState {
   readonly sessions: Map<string, SessionState>;
   readonly #leases: Map<string, Lease>;
-  readonly #newLine: Line;
+  readonly #newGeneration: WriterGeneration;
   readonly #at: string;
   readonly #index: number;
-  #lines: number;
+  #generations: number;
 
   constructor(before: LeaseState, { at }: LeaseCommand, index: number) {
     this.sessions = new Map(before.sessions);
     this.#leases = new Map(before.leases);
-    this.#lines = before.lines;
-    this.#newLine = { epoch: index, number: before.lines + 1 };
+    this.#generations = before.generations;
+    this.#newGeneration = { epoch: index, number: before.generations + 1 };
     this.#at = at;
     this.#index = index;
   }
 
   get state(): LeaseState {
-    return { index: this.#index, lines: this.#lines, leases: this.#leases, sessions: this.sessions };
+    return {
+      index: this.#index,
+      generations: this.#generations,
+      leases: this.#leases,
+      sessions: this.sessions,
+    };
   }
 
   take(step: LeaseStep, session: string): void {
@@ -174,7 +179,7 @@ class NextState {
         return this.#grant(
           lease.resource,
           [next, ...lease.waiting.filter((one) => one !== next)],
-          lease.line,
+          lease.generation,
         );
       }
       default:
@@ -191,12 +196,23 @@ class NextState {
     } else if (waiting.length < lease.waiting.length) this.#leases.set(lease.resource, { ...lease, waiting });
   }
 
-  #grant(resource: string, [first, ...waiting]: readonly Claim[], handed: Line | null = null): void {
+  #grant(
+    resource: string,
+    [first, ...waiting]: readonly Claim[],
+    handed: WriterGeneration | null = null,
+  ): void {
     if (first === undefined) return void this.#leases.delete(resource);
-    const line = resource.startsWith(shardLeasePrefix) ? (handed ?? this.#newLine) : null;
-    this.#lines = Math.max(this.#lines, line?.number ?? 0);
+    const generation = resource.startsWith(shardLeasePrefix) ? (handed ?? this.#newGeneration) : null;
+    this.#generations = Math.max(this.#generations, generation?.number ?? 0);
     this.#touch(first);
-    this.#leases.set(resource, { ...first, resource, epoch: this.#index, since: this.#at, waiting, line });
+    this.#leases.set(resource, {
+      ...first,
+      resource,
+      epoch: this.#index,
+      since: this.#at,
+      waiting,
+      generation,
+    });
   }
 
   #touch({ session: id }: Claim): void {
@@ -206,7 +222,7 @@ class NextState {
 }
 
 /** The state as JSON, for snapshots. */
-export interface StoredLeases extends Pick<LeaseState, 'index' | 'lines'> {
+export interface StoredLeases extends Pick<LeaseState, 'index' | 'generations'> {
   readonly leases: readonly Lease[];
   readonly sessions: readonly SessionState[];
 }

@@ -2,7 +2,7 @@
 import {
   decideLeases,
   isLeaseCommand,
-  linesLeap,
+  generationsLeap,
   noLeases,
   type LeaseCommand,
   type LeaseState,
@@ -42,6 +42,6 @@ export function inNewGeneration(
   const settings = withEntry(topology.settings, generationSetting, { value, revision, by: 'pgquorum' });
   return {
     topology: { ...topology, index, settings },
-    leases: { ...noLeases, index, lines: leases.lines + leaps * linesLeap },
+    leases: { ...noLeases, index, generations: leases.generations + leaps * generationsLeap },
   };
 }

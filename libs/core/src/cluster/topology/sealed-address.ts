@@ -10,7 +10,7 @@ import { createDecipheriv, scryptSync } from 'node:crypto';
 export type Place = { readonly url: string };
 
 export const cipher = 'aes-256-gcm';
-export const mark = 'sealed-';
+export const sealedPrefix = 'sealed-';
 export const nonceBytes = 12;
 const tagBytes = 16;
 
@@ -62,9 +62,9 @@ export function withPassword(url: string, password: string): string {
  */
 export function openAddress(url: string, nodes: readonly Place[]): string {
   const sealed = passwordOf({ url });
-  if (!sealed.startsWith(mark)) return url;
+  if (!sealed.startsWith(sealedPrefix)) return url;
   const [salt, ...texts] = sealed
-    .slice(mark.length)
+    .slice(sealedPrefix.length)
     .split('.')
     .map((part) => Buffer.from(part, 'base64url'));
   for (const opener of passwordsOf(nodes))

@@ -58,8 +58,13 @@ test.each([
 });
 
 test('a commit needs its leases', () => {
-  const state = cluster({}, { resource: 'r', epoch: 5, holder: 'n1', line: { epoch: 3 } });
-  const needed = [{ epoch: 5 }, { epoch: 4 }, { holder: 'n1', line: 3 }, { holder: 'n1', line: 2 }];
+  const state = cluster({}, { resource: 'r', epoch: 5, holder: 'n1', generation: { epoch: 3 } });
+  const needed = [
+    { epoch: 5 },
+    { epoch: 4 },
+    { holder: 'n1', generation: 3 },
+    { holder: 'n1', generation: 2 },
+  ];
   const commands = needed.map((one, at) => commit(String(at), { leases: [{ resource: 'r', ...one }] }));
   const { decisions } = applied(commands, undefined, state).stored;
   expect(decisions.map(({ isCommitted }) => isCommitted)).toEqual([true, false, true, false]);

@@ -22,7 +22,7 @@ export interface TransactionPart {
 
 /** A lease that the caller holds, or that of a shard's writer. */
 export type NeededLease = { readonly resource: string } & (
-  { readonly epoch: number } | { readonly holder: string; readonly line: number }
+  { readonly epoch: number } | { readonly holder: string; readonly generation: number }
 );
 
 /** Made from an idempotency key. */
@@ -161,7 +161,7 @@ export class TransactionDecisions {
       const lease = leases.leases.get(one.resource);
       if ('epoch' in one) {
         if (lease?.epoch !== one.epoch) return notHeldText(one, lease);
-      } else if (lease?.holder !== one.holder || lease.line?.epoch !== one.line)
+      } else if (lease?.holder !== one.holder || lease.generation?.epoch !== one.generation)
         return `node ${one.holder} no longer writes ${one.resource}`;
     }
     return null;

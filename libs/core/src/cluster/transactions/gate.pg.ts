@@ -10,7 +10,7 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { listLockHolders } from '../../postgres/lock-holders.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { Reached } from '../../replication/drain/log-replica.pg.ts';
 
@@ -64,14 +64,14 @@ export async function whileClosed<T>(gates: Gates, work: (seal: Seal) => Promise
   const { collections, shard, signal } = gates;
   let isSealed = false;
   const seal: Seal = async (epoch) => {
-    await settled(ofNodes.map((one) => one.seal(epoch)));
+    await awaitAll(ofNodes.map((one) => one.seal(epoch)));
     isSealed = true;
   };
   for (const withinMs of attemptsMs) {
     let staysClosed = false;
     try {
-      await settled(ofNodes.map((one) => one.close(withinMs + workMs)));
-      const isFree = await settled(
+      await awaitAll(ofNodes.map((one) => one.close(withinMs + workMs)));
+      const isFree = await awaitAll(
         ofNodes.map((one) => until(() => one.isFree(), { everyMs, withinMs, signal })),
       );
       if (!isFree.includes(false)) {
@@ -79,13 +79,13 @@ export async function whileClosed<T>(gates: Gates, work: (seal: Seal) => Promise
         staysClosed = isSealed;
         return result;
       }
-      await settled(ofNodes.map((one) => one.notePassed()));
+      await awaitAll(ofNodes.map((one) => one.notePassed()));
     } finally {
       // A gate on a node that fails now opens when its time is over.
       if (!staysClosed) await Promise.allSettled(ofNodes.map((one) => one.open()));
     }
     const patience = { everyMs: 5 * everyMs, withinMs: openWaitMs, signal };
-    const haveEnded = await settled(
+    const haveEnded = await awaitAll(
       ofNodes.map((one) => until(async () => (await one.notePassed(true)) === 0, patience)),
     );
     if (haveEnded.includes(false)) break;

@@ -13,7 +13,7 @@ import type {
   SettleCommand,
   TransactionDecision,
 } from '../topology/transaction-state.ts';
-import type { DecidedPart, Evidence, Share, Trace } from './standing.ts';
+import type { DecidedPart, Evidence, Share, Trace } from './part-progress.ts';
 
 export interface DecisionReplicas<N extends RoutedNode = RoutedNode> {
   readonly nodes: RoutedNodes<N>;

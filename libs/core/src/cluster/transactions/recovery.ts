@@ -9,7 +9,7 @@ import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { edgeBetween } from '../topology/edges.ts';
 import { Round, type Page, type RoundOptions } from './round.ts';
-import { sharesOf, type DecidedPart } from './standing.ts';
+import { sharesOf, type DecidedPart } from './part-progress.ts';
 
 export interface RecoveryOptions extends Omit<RoundOptions, 'gone' | 'signal'> {
   /** One process works all the time. The others only step in now and then, in case it cannot. */
@@ -80,7 +80,7 @@ class Closer {
   /** The replicas that do not have the rows of the part yet, and those that do not answer. */
   #lacking(page: Page, part: DecidedPart, positions: Map<string, number>) {
     const lacking = { lagging: [] as string[], silent: [] as string[] };
-    if (page.standings.get(part)!.kind !== 'committed') return lacking;
+    if (page.progress.get(part)!.kind !== 'committed') return lacking;
     const { number, position: end } = page.holdings.get(part.node)!;
     const key = `${part.id} ${number}`;
     const position = this.#positions.get(key) ?? end;
@@ -111,7 +111,7 @@ function isOnHalf({ topology }: Page, part: DecidedPart, lacking: readonly strin
   return [...lead.values()].every((count) => count >= 0);
 }
 
-function isThere({ standings }: Page, part: DecidedPart): boolean {
-  const { kind, lacking } = standings.get(part)!;
+function isThere({ progress }: Page, part: DecidedPart): boolean {
+  const { kind, lacking } = progress.get(part)!;
   return kind !== 'pending' && lacking.length === 0;
 }

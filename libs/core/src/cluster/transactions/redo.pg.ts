@@ -10,7 +10,7 @@ import { wallClockMs } from '../../platform/runtime.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';
 import { park } from '../../replication/apply/parking/parking.pg.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
@@ -18,7 +18,7 @@ import { applyTransaction } from '../../replication/apply/transaction/transactio
 import type { Node } from '../nodes/node.pg.ts';
 import { markersKeptMs, type WriteSet } from './port.ts';
 import type { Topology } from '../topology/topology.ts';
-import { sharesOf, type DecidedPart, type Share } from './standing.ts';
+import { sharesOf, type DecidedPart, type Share } from './part-progress.ts';
 import { statesOf } from './write-set.ts';
 
 const writeSetSql = `select d.request, d.body_hash as "bodyHash", to_json(p.states) as states
@@ -69,7 +69,7 @@ export class Redoer implements AsyncDisposable {
       // A constraint refuses the rows. Like changes of the log they are parked, and become dead letters at worst.
       const commit = { origin: part.origin as NodeNumber, commitLsn: 0n, commitTimeMs: wallClockMs() };
       const items = changes.map((change) => ({ change, commit }));
-      const also = () => settled([park(session, part.origin, items), mark()]);
+      const also = () => awaitAll([park(session, part.origin, items), mark()]);
       await applyTransaction(session, { ...request, changes: [], also });
     } finally {
       unregister();
@@ -78,7 +78,7 @@ export class Redoer implements AsyncDisposable {
 
   /** A node that does not know yet that it holds a shard would skip its states. It must not get the marker then. */
   #mark({ client }: ApplySession, { part, request, bodyHash }: WriteSet, shares: readonly Share[]) {
-    return settled([
+    return awaitAll([
       ...shares.flatMap(({ collection, shards, epochs }) =>
         epochs === null
           ? []

@@ -2,7 +2,7 @@
 import type pg from 'pg';
 import { randomId } from '../../platform/runtime.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { sendProposal } from '../control/tables.pg.ts';
 import type { Node } from '../nodes/node.pg.ts';
 import type { Nodes } from '../nodes/nodes.pg.ts';
@@ -45,7 +45,7 @@ const awaitStatement = {
 };
 
 async function decideOn(client: pg.ClientBase, command: CommitCommand | AbortCommand, waitMs: number) {
-  const [, { rows }] = await settled([
+  const [, { rows }] = await awaitAll([
     sendProposal(client, randomId(), command),
     runPrepared<SeenVerdict>(client, { ...awaitStatement, values: [command.id, waitMs] }),
   ]);

@@ -3,7 +3,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { TopologyStore } from '../control/store.pg.ts';
 import type { Nodes } from '../nodes/nodes.pg.ts';
 import { settleTransactions } from './settle.pg.ts';
-import { endingOf } from './standing.ts';
+import { endingOf } from './part-progress.ts';
 import { askUp, readEvidence, readOverview } from './survey.pg.ts';
 
 export interface Resolved {

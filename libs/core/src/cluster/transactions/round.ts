@@ -29,7 +29,7 @@ import {
   type PartRedoer,
   type TransactionEvent,
 } from './port.ts';
-import { endingOf, sharesOf, standingOf, type DecidedPart, type Standing } from './standing.ts';
+import { endingOf, sharesOf, progressOf, type DecidedPart, type PartProgress } from './part-progress.ts';
 
 export interface RoundOptions {
   readonly replicas: DecisionReplicas;
@@ -49,7 +49,7 @@ export interface Page {
   readonly decisions: readonly Decided[];
   /** By the names of the nodes that have answered. */
   readonly holdings: ReadonlyMap<string, Holdings>;
-  readonly standings: ReadonlyMap<DecidedPart, Standing>;
+  readonly progress: ReadonlyMap<DecidedPart, PartProgress>;
 }
 
 /** Beyond its round trips, a coordinator has this long from its prepare to the decision. */
@@ -88,11 +88,11 @@ export class Round {
     return new Round(options, overviews);
   }
 
-  /** Carries out what is decided, and has the log abort what has been undecided for too long. */
+  /** Executes what is decided, and has the log abort what has been undecided for too long. */
   async endPrepared(): Promise<void> {
     const { replicas, signal, only } = this.#options;
     const prepared = [...this.overviews.values()].flatMap((overview) => overview.prepared);
-    const undecided = await this.#carryOut(
+    const undecided = await this.#execute(
       [...new Set(prepared.map(({ id }) => id))],
       only === undefined ? decidedMs : 0,
     );
@@ -104,12 +104,12 @@ export class Round {
       const command = { kind: 'abort-transaction', id, reason } as const;
       // Without a majority the other transactions would wait in vain too.
       if ((await decideTransaction(replicas, command, deadlineIn(limitMs, signal))) === null) return;
-      await this.#carryOut([id], 0);
+      await this.#execute([id], 0);
     }
   }
 
   /** Returns those that are undecided. */
-  async #carryOut(ids: readonly string[], afterMs: number): Promise<string[]> {
+  async #execute(ids: readonly string[], afterMs: number): Promise<string[]> {
     if (ids.length === 0) return [];
     const answers = await askUp(this.#options.replicas, this.overviews.keys(), (replica, deadline) =>
       replica.readEvidence(ids, deadline),
@@ -161,8 +161,7 @@ export class Round {
         source,
         decisions.filter(({ id }) => id === (only ?? id)),
       );
-      for (const [part, standing] of page.standings)
-        if (standing.needsRedo) await this.#redo(redoer, page, part);
+      for (const [part, one] of page.progress) if (one.needsRedo) await this.#redo(redoer, page, part);
       await this.#emitEvents();
       yield page;
       wanted.afterIndex = decisions.at(-1)!.index;
@@ -177,19 +176,19 @@ export class Round {
       replica.readHoldings(ids, deadline),
     );
     const holdings = new Map([...answers].map(([{ name }, answer]) => [name, answer]));
-    const standings = new Map<DecidedPart, Standing>();
+    const progress = new Map<DecidedPart, PartProgress>();
     for (const part of decisions.flatMap(({ parts }) => parts)) {
       const traceOn = (name: string) => holdings.get(name)?.traceOf(part);
-      standings.set(part, standingOf(topology, part, traceOn, this.#options.gone));
+      progress.set(part, progressOf(topology, part, traceOn, this.#options.gone));
     }
-    return { topology, decisions, holdings, standings };
+    return { topology, decisions, holdings, progress };
   }
 
-  async #redo(redoer: PartRedoer, { topology, holdings, standings }: Page, part: DecidedPart): Promise<void> {
+  async #redo(redoer: PartRedoer, { topology, holdings, progress }: Page, part: DecidedPart): Promise<void> {
     const { replicas, signal, logger } = this.#options;
     const source = this.#source!;
     // A node that is not confirmed may have given the dots of this part to other writes. These get new dots first.
-    const targets = standings
+    const targets = progress
       .get(part)!
       .lacking.flatMap(
         (name) => (holdings.get(name)?.isConfirmed === true && replicas.nodes.byName(name)) || [],

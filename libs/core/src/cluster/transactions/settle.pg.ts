@@ -3,7 +3,7 @@ import { hasRetryCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import type { Reached } from '../../replication/drain/log-replica.pg.ts';
 import { Nodes } from '../nodes/nodes.pg.ts';
 import { postgresDecisions } from './replica.pg.ts';
@@ -48,7 +48,7 @@ export async function settleIfInDoubt(
   sessions: readonly (Reached & { readonly node: ClusterNode })[],
   options: SettleOptions = {},
 ): Promise<void> {
-  const found = await settled(
+  const found = await awaitAll(
     sessions.map(({ client }) => client.query('select from pgquorum.transaction_in_doubt limit 1')),
   );
   const nodes = sessions.map(({ node }) => node);
@@ -97,13 +97,13 @@ class Settling {
     this.#index ??= Math.max(...[...round.overviews.values()].map(({ index }) => index));
     obstacles.push(...(await this.#stillPrepared(round, on)));
     const early = new Set([...this.#prepared.values()].flat());
-    for await (const { decisions, standings } of round.pages(Infinity))
+    for await (const { decisions, progress } of round.pages(Infinity))
       for (const { id, index, parts } of decisions) {
         if (index > this.#index && !early.has(id)) continue;
         for (const part of parts) {
           if (collection !== undefined && !part.collections.some((one) => one.collection === collection))
             continue;
-          const name = standings.get(part)!.lacking.find((one) => on.includes(one));
+          const name = progress.get(part)!.lacking.find((one) => on.includes(one));
           if (name !== undefined) obstacles.push(`node ${name} lacks a part of transaction ${id}`);
         }
       }

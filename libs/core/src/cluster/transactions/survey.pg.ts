@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import type { Node } from '../nodes/node.pg.ts';
@@ -24,7 +24,7 @@ import {
   type WantedDecisions,
 } from './port.ts';
 import { preparedSql } from './prepared.pg.ts';
-import type { Evidence, Trace } from './standing.ts';
+import type { Evidence, Trace } from './part-progress.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -113,7 +113,7 @@ const holdingsSql = `select n.number, ${confirmedSql} as "isConfirmed",
   from pgquorum.node n`;
 
 export async function readHoldings(client: Client, ids: readonly string[]): Promise<Holdings> {
-  const [prepared, { rows }] = await settled([
+  const [prepared, { rows }] = await awaitAll([
     client.query<PreparedPart>(`select p.id, p.node from ${preparedSql} p`),
     client.query<Omit<Holdings, 'traceOf'> & { markers: Record<string, Trace> }>(holdingsSql, [ids]),
   ]);

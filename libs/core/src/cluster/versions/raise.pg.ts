@@ -3,7 +3,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { programVersions, requireKnownVersion } from '../../platform/config/versions.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { TopologyStore } from '../control/store.pg.ts';
 import { hasTopologyTables } from '../control/tables.pg.ts';
 import { clusterVersion, clusterVersionSql, versionSetting } from '../topology/cluster-version.ts';
@@ -27,7 +27,7 @@ const connection = { application: 'pgquorum cli', patience: 'brief', answerWithi
  * Nodes that are down are left to the caller.
  */
 export async function requireVersionOn(nodes: readonly NodeAddress[]): Promise<void> {
-  const versions = await settled(
+  const versions = await awaitAll(
     nodes.map((node) =>
       withConnection(node, connection, async (client) => {
         if (!(await hasTopologyTables(client))) return [];

@@ -27,13 +27,13 @@ export interface BulkDecisionJob {
   readonly arguments: BulkDecisionArguments;
   readonly unit: 'conflicts';
   readonly checkpoint: Checkpoint;
-  readonly result: Pick<Checkpoint, 'settled' | 'refused' | 'listed'> & {
+  readonly result: Pick<Checkpoint, 'decided' | 'refused' | 'listed'> & {
     readonly action: BulkDecision['action'];
     readonly collection: string | null;
   };
 }
 export const bulkDecisionJob = defineJob<BulkDecisionJob>({
-  kind: 'settle-conflicts',
+  kind: 'decide-conflicts',
   unit: 'conflicts',
 });
 
@@ -48,12 +48,12 @@ interface Checkpoint {
   /** The last key that is done on the current node. */
   readonly after: string | null;
   readonly total: number;
-  readonly settled: number;
+  readonly decided: number;
   readonly refused: number;
   readonly listed: readonly { readonly id: string; readonly code: string; readonly reason: string }[];
 }
 
-const beginning: Checkpoint = { past: [], after: null, total: 0, settled: 0, refused: 0, listed: [] };
+const beginning: Checkpoint = { past: [], after: null, total: 0, decided: 0, refused: 0, listed: [] };
 
 interface OpenNode {
   readonly name: string;
@@ -131,8 +131,8 @@ class BulkDecisionRun {
       await this.#decideOn(node);
       await this.#note({ past: [...this.#at.past, node.name], after: null });
     }
-    const { settled, refused, listed } = this.#at;
-    return { action: wanted.action, collection: wanted.filter.collection, settled, refused, listed };
+    const { decided, refused, listed } = this.#at;
+    return { action: wanted.action, collection: wanted.filter.collection, decided, refused, listed };
   }
 
   async #decideOn(node: OpenNode): Promise<void> {
@@ -157,7 +157,7 @@ class BulkDecisionRun {
     };
     try {
       const done = await retryOnLock(client, attempt, (on, record) => this.#work(on, record));
-      if (done !== null) this.#at = { ...this.#at, settled: this.#at.settled + 1 };
+      if (done !== null) this.#at = { ...this.#at, decided: this.#at.decided + 1 };
     } catch (cause) {
       if (isConnectionError(cause)) throw cause;
       const error = requestError(cause);
@@ -217,7 +217,7 @@ class BulkDecisionRun {
 
   async #note(change: Partial<Checkpoint>): Promise<void> {
     this.#at = { ...this.#at, ...change };
-    const done = this.#at.settled + this.#at.refused;
+    const done = this.#at.decided + this.#at.refused;
     await this.#parts.job.report(
       { done, total: Math.max(done, this.#at.total), unit: 'conflicts' },
       this.#at,

@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
-import { lineOf } from '../../collections/writers.ts';
+import { generationOf } from '../../collections/writers.ts';
 import { keyText } from '../../model/changes/change.ts';
 import { completedRecordSql, type ConflictJson } from '../../model/changes/conflict-record.ts';
 import {
@@ -179,7 +179,7 @@ const deciding = (id: string, work: Work<Decided>): WriteKind<KeyItem> => ({
       dots: [dotOf(version)],
       coordinator: node.name,
       fresh,
-      line: lineOf(collection, item),
+      generation: generationOf(collection, item),
     };
     const shown = versionView(version, (number) => router.nodes.nameOf(number));
     return new Map([

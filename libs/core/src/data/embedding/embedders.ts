@@ -6,9 +6,9 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { Counter, Histogram, type Registry } from '../../platform/observability/metrics.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { embeddingBytes } from '../writes/embedding.ts';
-import { Endpoint, type Embedding, type OnCall, type Wish } from './endpoint.ts';
+import { Endpoint, type Embedding, type OnCall, type CallOptions } from './endpoint.ts';
 
-export interface Texts extends Omit<Wish, 'embedder'> {
+export interface Texts extends Omit<CallOptions, 'embedder'> {
   readonly kind: 'passage' | 'query';
   readonly texts: readonly string[];
 }
@@ -58,7 +58,7 @@ export class Embedders {
     return found!.length;
   }
 
-  async #embed(embedder: Embedder, { kind, texts, ...wish }: Texts): Promise<Embedding[]> {
+  async #embed(embedder: Embedder, { kind, texts, ...call }: Texts): Promise<Embedding[]> {
     const endpoint = this.#endpoints.get(embedder.endpoint);
     if (endpoint === undefined) {
       const error = unknownEndpoint(embedder.endpoint, this.known);
@@ -68,7 +68,7 @@ export class Embedders {
     const distinct = [...new Set(texts)];
     const found = await endpoint.embed(
       distinct.map((text) => prefix + text),
-      { ...wish, embedder },
+      { ...call, embedder },
     );
     const byText = new Map(distinct.map((text, at) => [text, found[at]!]));
     return texts.map((text) => byText.get(text)!);

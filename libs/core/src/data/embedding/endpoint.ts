@@ -16,7 +16,7 @@ import { callEndpoint, type CallOutcome, type Failure } from './call.ts';
 
 export type Embedding = Float32Array | PgquorumError;
 
-export interface Wish {
+export interface CallOptions {
   readonly embedder: Pick<Embedder, 'model' | 'dimensions'>;
   readonly deadline: Deadline;
   /** Called for each text that has its result. */
@@ -25,16 +25,16 @@ export interface Wish {
 
 export type OnCall = (outcome: CallOutcome, texts: number, tookMs: number) => void;
 
-interface Waiting extends Wish {
+interface Waiting extends CallOptions {
   readonly text: string;
-  /** Settles the text. Later calls do nothing. */
-  readonly settle: (result: Embedding) => void;
-  isSettled: boolean;
+  /** Finishes the text. Later calls do nothing. */
+  readonly finish: (result: Embedding) => void;
+  isFinished: boolean;
   failures: number;
   /** The most texts of a call with this one. */
   batchMax: number;
-  /** Called when it is settled during a call. */
-  onSettled?: () => void;
+  /** Called when it is finished during a call. */
+  onFinished?: () => void;
 }
 
 /** OpenAI takes 300,000 tokens in a call, and some scripts need a token for each character. */
@@ -71,22 +71,22 @@ export class Endpoint {
   }
 
   /** Returns a result for each text, at the deadline at the latest. */
-  async embed(texts: readonly string[], wish: Wish): Promise<Embedding[]> {
+  async embed(texts: readonly string[], call: CallOptions): Promise<Embedding[]> {
     const added: Waiting[] = [];
     const results = texts.map((text) => {
       const { promise, resolve } = Promise.withResolvers<Embedding>();
-      const settle = (result: Embedding): void => {
-        if (one.isSettled) return;
-        one.isSettled = true;
+      const finish = (result: Embedding): void => {
+        if (one.isFinished) return;
+        one.isFinished = true;
         resolve(result);
-        one.onSettled?.();
-        wish.onResult?.();
+        one.onFinished?.();
+        call.onResult?.();
       };
       const one: Waiting = {
-        ...wish,
+        ...call,
         text,
-        settle,
-        isSettled: false,
+        finish,
+        isFinished: false,
         failures: 0,
         batchMax: this.#settings.batchSize,
       };
@@ -96,13 +96,13 @@ export class Endpoint {
     const giveUp = (): void => {
       const error = this.#error(
         'down',
-        this.#trouble?.why ?? `needs more than ${wish.deadline.timeoutMs} ms`,
+        this.#trouble?.why ?? `needs more than ${call.deadline.timeoutMs} ms`,
       );
-      for (const one of added) one.settle(error);
-      this.#waiting = this.#waiting.filter(({ isSettled }) => !isSettled);
+      for (const one of added) one.finish(error);
+      this.#waiting = this.#waiting.filter(({ isFinished }) => !isFinished);
     };
-    const { signal } = wish.deadline;
-    using _ = setTimer(giveUp, remainingMs(wish.deadline));
+    const { signal } = call.deadline;
+    using _ = setTimer(giveUp, remainingMs(call.deadline));
     signal?.addEventListener('abort', giveUp);
     if (signal?.aborted === true) giveUp();
     else this.#enqueue(added);
@@ -111,7 +111,7 @@ export class Endpoint {
   }
 
   #enqueue(texts: readonly Waiting[]): void {
-    this.#waiting = [...texts.filter(({ isSettled }) => !isSettled), ...this.#waiting].toSorted(
+    this.#waiting = [...texts.filter(({ isFinished }) => !isFinished), ...this.#waiting].toSorted(
       (a, b) => a.deadline.atMs - b.deadline.atMs,
     );
   }
@@ -149,7 +149,7 @@ export class Endpoint {
   async #call(batch: readonly Waiting[]): Promise<void> {
     const unwanted = new AbortController();
     let open = batch.length;
-    for (const one of batch) one.onSettled = () => void (--open === 0 && unwanted.abort());
+    for (const one of batch) one.onFinished = () => void (--open === 0 && unwanted.abort());
     const beganMs = monotonicMs();
     const texts = batch.map(({ text }) => text);
     const outcome = await callEndpoint(this.#settings, batch[0]!.embedder, texts, unwanted.signal);
@@ -157,7 +157,7 @@ export class Endpoint {
     if (unwanted.signal.aborted) return;
     if (outcome.kind !== 'ok') return this.#failed(batch, outcome);
     this.#trouble = null;
-    batch.forEach((one, at) => one.settle(outcome.vectors[at]!));
+    batch.forEach((one, at) => one.finish(outcome.vectors[at]!));
   }
 
   #failed(batch: readonly Waiting[], { kind, why, retryAfterMs = 0 }: CallOutcome & { kind: Failure }): void {
@@ -169,7 +169,7 @@ export class Endpoint {
     const isDivided = (kind === 'refused' || kind === 'broken') && batch.length > 1;
     for (const one of batch.filter((one) => !isRepeated(one)))
       if (isDivided) one.batchMax = Math.ceil(batch.length / 2);
-      else one.settle(this.#error(kind, why));
+      else one.finish(this.#error(kind, why));
     this.#enqueue(batch);
   }
 

@@ -17,7 +17,7 @@ import { isDatabaseError, isLockConflict, isStatementError } from '../../postgre
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { deadlineIn } from '../../postgres/deadline.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { failedOn } from '../../schema/ddl/nodes.pg.ts';
 import type { Embedders } from './embedders.ts';
 import {
@@ -48,7 +48,7 @@ const idleMs = 60_000;
 /** If a share fails for this time, the holder gives up the lease. Another region may reach the endpoint. */
 const failingMsMax = 20_000;
 /** The pause after a failure of the endpoint or of a node. */
-const restMs = 3000;
+const retryPauseMs = 3000;
 /** A row that was not written is tried again after this time. */
 const againMs = 500;
 const embeddedWithinMs = 300_000;
@@ -77,7 +77,7 @@ export class Holder implements AsyncDisposable {
   readonly #options: HolderOptions;
   readonly #sessions: Sessions<ClusterNode>;
   readonly #prepared = new WeakMap<pg.Client, Promise<void>>();
-  readonly #restsUntilMs = new Map<string, number>();
+  readonly #pausedUntilMs = new Map<string, number>();
   /** Each share has work of its own, so that a slow endpoint holds up no other collection. These never reject. */
   readonly #working = new Map<string, Promise<void>>();
   readonly #failsSinceMs = new Map<string, number>();
@@ -123,7 +123,7 @@ export class Holder implements AsyncDisposable {
   async #shares(): Promise<Share[]> {
     const { node: own, nodes } = this.#options;
     const rank = (name: string): number =>
-      monotonicMs() < (this.#restsUntilMs.get(name) ?? 0) ? 2 : Number(name !== own.name);
+      monotonicMs() < (this.#pausedUntilMs.get(name) ?? 0) ? 2 : Number(name !== own.name);
     const collections = await listCollections(await this.#on(own.name));
     return collections.flatMap((collection) => {
       const { table, map, writers } = collection;
@@ -143,7 +143,7 @@ export class Holder implements AsyncDisposable {
 
   async #withWork(shares: readonly Share[]): Promise<Share[]> {
     const found = [...Map.groupBy(shares, ({ node }) => node)].map(async ([node, own]) => {
-      if (monotonicMs() < (this.#restsUntilMs.get(node) ?? 0)) return [];
+      if (monotonicMs() < (this.#pausedUntilMs.get(node) ?? 0)) return [];
       try {
         const { rows } = await (await this.#on(node)).query<{ due: string[] }>(`select ${dueSql} as due`);
         return own.filter(({ collection }) => rows[0]!.due.includes(collection.name));
@@ -153,12 +153,12 @@ export class Holder implements AsyncDisposable {
         return [];
       }
     });
-    return (await settled(found)).flat();
+    return (await awaitAll(found)).flat();
   }
 
   async #lose(node: string, cause: unknown): Promise<void> {
     if (!isDatabaseError(cause) && !isPgquorumError(cause)) throw cause;
-    this.#restsUntilMs.set(node, monotonicMs() + 10 * restMs);
+    this.#pausedUntilMs.set(node, monotonicMs() + 10 * retryPauseMs);
     await this.#sessions.close(node);
   }
 
@@ -178,7 +178,7 @@ export class Holder implements AsyncDisposable {
       if (problem === null) return void this.#failsSinceMs.delete(nameOfShare(share));
       this.#failsSinceMs.set(nameOfShare(share), sinceMs);
       if (monotonicMs() > sinceMs + failingMsMax) this.#ended.abort('failing');
-      await pause(restMs, signal);
+      await pause(retryPauseMs, signal);
     } catch (cause) {
       if (signal.aborted || isLockConflict(cause)) return;
       // If the node is lost, the next poll notices that.
@@ -186,7 +186,7 @@ export class Holder implements AsyncDisposable {
         { err: cause, collection: collection.name, on: node },
         'rows could not be embedded',
       );
-      await pause(restMs, signal);
+      await pause(retryPauseMs, signal);
     }
   }
 
@@ -204,7 +204,7 @@ export class Holder implements AsyncDisposable {
         this.#fillOrDivide(share, column, batch, signal),
       );
     });
-    const outcomes = (await settled(parts)).flat();
+    const outcomes = (await awaitAll(parts)).flat();
     if (signal.aborted) return undefined;
     const works = outcomes.some(({ isWritten }) => isWritten === true);
     // An internal error of the endpoint counts against the text only if the endpoint works for others.
@@ -235,7 +235,7 @@ export class Holder implements AsyncDisposable {
       const error = new PgquorumError('text_refused', `the row cannot be updated: ${problemText(cause)}`);
       if (rows.length === 1) return [{ row: rows[0]!, error }];
       // The embeddings are kept, so the texts are not sent again.
-      return (await settled(rows.map((row) => this.#fillOrDivide(share, column, [row], signal)))).flat();
+      return (await awaitAll(rows.map((row) => this.#fillOrDivide(share, column, [row], signal)))).flat();
     }
   }
 
@@ -266,7 +266,7 @@ export class Holder implements AsyncDisposable {
   /** A node that cannot write leaves the rows to the next one. */
   async #elsewhere(node: string, write: () => ReturnType<typeof writeEmbeddings>, rows: readonly Embedded[]) {
     const none = { written: [], blocked: rows.map(({ key }) => key) };
-    if (monotonicMs() < (this.#restsUntilMs.get(node) ?? 0)) return none;
+    if (monotonicMs() < (this.#pausedUntilMs.get(node) ?? 0)) return none;
     return write().catch(async (cause: unknown) => {
       if (!isStatementError(cause)) await this.#lose(node, cause);
       return none;

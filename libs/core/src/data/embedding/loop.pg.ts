@@ -12,7 +12,7 @@ import { every, until, type Schedule } from '../../platform/loops.ts';
 import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { failedOn } from '../../schema/ddl/nodes.pg.ts';
 import { Holder, type HolderOptions } from './holder.pg.ts';
@@ -65,7 +65,7 @@ export function runEmbedder(options: EmbedderOptions, schedule: Schedule): Promi
       ended.abort();
       await Promise.allSettled(loops);
     }
-    await settled(loops);
+    await awaitAll(loops);
   });
 }
 

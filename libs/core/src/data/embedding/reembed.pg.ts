@@ -22,7 +22,7 @@ import { invalid } from '../../platform/requests/fields.ts';
 import { sleep } from '../../platform/runtime.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { changeCollection } from '../../schema/create/change.pg.ts';
 import { ddlWork } from '../../schema/ddl/ddl-job.pg.ts';
 import { indexWork } from '../../schema/ddl/index-job.pg.ts';
@@ -92,7 +92,7 @@ class Move {
     await this.#await((nodes, table) => this.#whyNotFilled(nodes, table));
     await this.#change((before) => ({ ...before, nextEmbedder: { ...next, isFilled: true } }));
     await this.#await(async (nodes, table) => {
-      const built = await settled(nodes.map(({ client }) => hasNextGraph(client, table.collection)));
+      const built = await awaitAll(nodes.map(({ client }) => hasNextGraph(client, table.collection)));
       const building = nodes.filter((_, at) => !built[at]).map(({ name }) => name);
       if (building.length > 0) return `the index for the new model is being built on ${building.join(', ')}`;
       return this.#whyNotFilled(nodes, table);
@@ -108,7 +108,7 @@ class Move {
     const type = `${definition.vectorType}(${next.dimension})`;
     const isThere = await this.#onAll(async (nodes, table) => {
       await checkEmbedder(nodes[0]!.client, table, { ...definition, nextEmbedder: next });
-      const found = await settled(nodes.map(({ client }) => checkColumn(client, table, next.into, type)));
+      const found = await awaitAll(nodes.map(({ client }) => checkColumn(client, table, next.into, type)));
       return found.every(Boolean);
     });
     if (!isThere) {
@@ -124,7 +124,7 @@ class Move {
   }
 
   async #whyNotFilled(nodes: readonly OpenNode[], { collection }: CollectionTable): Promise<string | null> {
-    const states = await settled(nodes.map(({ client }) => readState(client, collection)));
+    const states = await awaitAll(nodes.map(({ client }) => readState(client, collection)));
     if (states.includes(undefined)) throw givenUp();
     const waiting = Math.max(...states.map((one) => one!.waiting));
     const failed = states.reduce((sum, one) => sum + one!.failed, 0);
@@ -147,7 +147,7 @@ class Move {
     const { from, next, allowMissing } = this.#job.arguments;
     if (allowMissing) return;
     const found = await this.#onAll((nodes, table) =>
-      settled(nodes.map(({ client }) => findMissing(client, table, from, next.into))),
+      awaitAll(nodes.map(({ client }) => findMissing(client, table, from, next.into))),
     );
     const key = found.find((one) => one !== undefined);
     if (key === undefined) return;

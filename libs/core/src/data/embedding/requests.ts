@@ -17,12 +17,12 @@ export interface Embedding {
 
 /** Returns a function that gives the result of each text in turn. */
 async function embed(
-  { embedders, collection, ...wish }: Embedding,
+  { embedders, collection, ...call }: Embedding,
   kind: Texts['kind'],
   texts: readonly string[],
 ) {
   const column = collection.table.embedded!.columns[0]!;
-  const results = (await embedders.embed(column, { ...wish, kind, texts })).values();
+  const results = (await embedders.embed(column, { ...call, kind, texts })).values();
   return (): Buffer | PgquorumError => results.next().value!;
 }
 

@@ -3,7 +3,7 @@
  * has time. Errors of single lines are recorded. Any other error ends the import.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { Turn } from '../../platform/event-loop/turns.ts';
+import { TimeSlice } from '../../platform/event-loop/time-slices.ts';
 import { retry } from '../../platform/loops.ts';
 import { patiently } from '../../postgres/session.pg.ts';
 import { shapeOf } from '../writes/attached.ts';
@@ -55,9 +55,9 @@ export async function readyBlock(options: BlockOptions): Promise<ReadyBlock> {
   const failures: FailedLine[] = [];
   const rounds: Numbered[][] = [];
   const times = new Map<string, number>();
-  const turn = new Turn();
+  const slice = new TimeSlice();
   for (const [at, bytes] of block.lines.entries()) {
-    if (turn.isOver) await turn.next();
+    if (slice.isOver) await slice.next();
     const line = block.before + at + 1;
     const parsed = bytes === null ? tooLong() : await parse(bytes, shape);
     if (parsed === null) continue;

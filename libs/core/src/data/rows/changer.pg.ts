@@ -19,7 +19,7 @@ import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import type { PostgresReplica } from '../../replica/postgres/replica.pg.ts';
 import {
   checkVersioned,
@@ -137,7 +137,7 @@ export async function changeRows(
   const ids = textArray(keys);
   const values: unknown[] = [ids];
   const text = changeSql(collection, change, (value) => `$${values.push(value)}`);
-  const [, changed, versions] = await settled([
+  const [, changed, versions] = await awaitAll([
     run(client, lockRowsStatement(table, change.metadata === null ? 'update' : 'no key update'), [ids]),
     // A separate statement after the lock: its snapshot includes the writes that the lock waited for.
     client.query<{ id: string; isTooLarge: boolean }>(text, values),

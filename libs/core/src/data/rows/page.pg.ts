@@ -12,7 +12,7 @@ import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { isServedByIndex, rowFilterSql, type FilterIndexes, groupsSql } from '../search/filter-sql.ts';
 import type { Bind, Filter } from '../search/filter.ts';
 import { sampleStatement, tableStatement } from '../search/statement.ts';
@@ -198,7 +198,7 @@ async function queryWith<R extends object>(
 ): Promise<R[]> {
   const values: unknown[] = [];
   const text = sql((value) => `$${values.push(value)}`);
-  const [, { rows }] = await settled([
+  const [, { rows }] = await awaitAll([
     client.query('select set_config($1, $2, true)', [setting, String(isOn)]),
     client.query<R>(text, values),
   ]);

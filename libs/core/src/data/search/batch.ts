@@ -3,7 +3,7 @@
  */
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { mapInTurns } from '../../platform/event-loop/turns.ts';
+import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
 import { checkEmbeddingFields } from '../writes/item.ts';
 import { kMax, parseSearch, rowsOf, searchFields, type SearchRequest } from './request.ts';
@@ -39,7 +39,7 @@ export async function parseSearches(
     checkFields(search, `searches.${at}`, searchFields);
     checkEmbeddingFields(search['embedding'], `searches.${at}.embedding`);
   });
-  const parsed = await mapInTurns(searches, (search) => attempt(() => parseSearch(search, definition)));
+  const parsed = await mapInSlices(searches, (search) => attempt(() => parseSearch(search, definition)));
   // The answer may be as large as that of one search, but not larger.
   const wanted = parsed.reduce((sum, one) => sum + (one instanceof PgquorumError ? 0 : rowsOf(one)), 0);
   if (wanted > kMax)

@@ -7,7 +7,7 @@ import type pg from 'pg';
 import { monotonicMs } from '../../platform/runtime.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import type { SearchRequest } from './request.ts';
@@ -144,7 +144,7 @@ const timeoutStatement = statement(`select set_config('statement_timeout', $1, t
 /** The server cancels the statement after this time. */
 async function inTime<T>(client: pg.ClientBase, timeoutMs: number, send: () => Promise<T>): Promise<T> {
   const [, answer] = await inOneAnswer(client, () =>
-    settled([runPrepared(client, { ...timeoutStatement, values: [String(timeoutMs)] }), send()]),
+    awaitAll([runPrepared(client, { ...timeoutStatement, values: [String(timeoutMs)] }), send()]),
   );
   return answer;
 }

@@ -33,8 +33,8 @@ export function checkNotForeign(filter: Fields, path: string): void {
   if (field !== undefined) throw refusal(path, field, filter, () => translate(filter));
   const bare = Object.entries(filter).filter(([key, value]) => key !== '$not' && hasOnly(value, operators));
   if (bare.length === 0) return;
-  const mended = Object.fromEntries(bare.map(([key, value]) => [key, withDollars(value as Fields)]));
-  throw refusal(path, bare[0]![0], filter, () => ({ ...filter, ...mended }));
+  const corrected = Object.fromEntries(bare.map(([key, value]) => [key, withDollars(value as Fields)]));
+  throw refusal(path, bare[0]![0], filter, () => ({ ...filter, ...corrected }));
 }
 
 function isForeign(key: string, filter: Fields): boolean {

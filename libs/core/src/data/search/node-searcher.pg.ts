@@ -3,7 +3,7 @@
  * is no longer needed is cut off, which also ends its statement on the server.
  */
 import type pg from 'pg';
-import { mapInTurns } from '../../platform/event-loop/turns.ts';
+import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import { Hedging } from '../../cluster/nodes/hedging.ts';
@@ -18,7 +18,7 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { forUsers } from '../../postgres/session.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { isStatementError, isTemporary } from '../../postgres/classify.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
@@ -292,7 +292,7 @@ async function findWith(
   const run = async (some: readonly Planned[]): Promise<Row[][]> => {
     const found = await runSearches(
       client,
-      await mapInTurns(some, ({ search, way }) =>
+      await mapInSlices(some, ({ search, way }) =>
         searchStatement(collection, search, { shards, way, index }),
       ),
       finding,
@@ -318,7 +318,7 @@ async function findWith(
     });
   };
   const planning = { ...finding, client, collection, shards };
-  const first = await settled(searches.map((search) => plan(search, planning)));
+  const first = await awaitAll(searches.map((search) => plan(search, planning)));
   const [planned, found] = await againIfLarge([first, await run(first)], { planning, run });
   const againIfShort = async (wayOf: (one: Planned) => SearchPlan | null): Promise<void> => {
     const short = planned.flatMap((one, at) => {
@@ -358,7 +358,7 @@ async function againIfLarge(
   const empty = planned.filter(
     ({ way }, at) => ('ifSmallTenant' in way || 'ifFoundAtMost' in way) && found[at]!.length === 0,
   );
-  const anew = await settled(empty.map(({ search }) => plan(search, { ...planning, measures: true })));
+  const anew = await awaitAll(empty.map(({ search }) => plan(search, { ...planning, measures: true })));
   const again = await run(anew);
   return [
     planned.map((one) => anew[empty.indexOf(one)] ?? one),
@@ -383,7 +383,7 @@ async function planTenant(search: Search, tenant: string, planning: Planning): P
     return { ...planned, way: { kind: 'nearest', isTenantIndexed: true, quantization } };
   const sampleOf = (filter: unknown) =>
     samples.of(client, { ...planning, request: { ...request, filter } }, timeoutOf(deadline));
-  const [sample, whole] = await settled([sampleOf(request.filter), sampleOf({ $tenant: tenant })]);
+  const [sample, whole] = await awaitAll([sampleOf(request.filter), sampleOf({ $tenant: tenant })]);
   // Its index has only the rows of the tenant.
   const way = planFilteredSearch(
     candidatesOf(request, quantization),
@@ -442,7 +442,7 @@ async function runSearches(
     });
     const setting = statement(`select set_config('statement_timeout', $1, true), ${set.join(', ')}`);
     const [applied, began, found, ended] = await inOneAnswer(client, () =>
-      settled([
+      awaitAll([
         runPrepared<{ [indexSetting]?: string }>(client, { ...setting, values: bound }),
         clock(isTimed),
         isCommon
@@ -458,7 +458,7 @@ async function runSearches(
       ms: (ended?.rows[0]!.ms ?? 0) - (began?.rows[0]!.ms ?? 0),
     };
   });
-  return settled(sent);
+  return awaitAll(sent);
 }
 
 /**

@@ -54,14 +54,14 @@ export function tenantStatement(collection: Filtered, tenant: string): { text: s
   const values: unknown[] = [];
   const bind: Bind = (value) => `$${values.push(value)}`;
   const isAttached = collection.table.attached !== undefined;
-  const marks = isAttached ? [` = '${tenant}'`, ` = ${tenant})`] : [` >= '${tenant}/'`];
+  const parts = isAttached ? [` = '${tenant}'`, ` = ${tenant})`] : [` >= '${tenant}/'`];
   const text = `select ${isLargeSql(collection, tenant, bind)} as "isLarge",
     (select case when i.indexprs is null then 'none' when o.opcname like 'halfvec%' then 'halfvec'
         when o.opcname like 'bit%' then 'binary' else 'none' end
       from pg_index i join pg_opclass o on o.oid = i.indclass[0] join pg_am a on a.oid = o.opcmethod,
-      unnest(${bind(marks)}::text[]) m(mark)
+      unnest(${bind(parts)}::text[]) m(part)
       where i.indrelid = ${quoteText(quoteTable(tableNameOf(collection.table)))}::regclass and i.indisvalid
-      and a.amname in ('hnsw', 'ivfflat') and strpos(pg_get_expr(i.indpred, i.indrelid), m.mark) > 0
+      and a.amname in ('hnsw', 'ivfflat') and strpos(pg_get_expr(i.indpred, i.indrelid), m.part) > 0
       order by 1 desc limit 1) as quantization`;
   return { text, values };
 }

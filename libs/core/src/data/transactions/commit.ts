@@ -16,13 +16,13 @@ import {
   type NeededLease,
   type TransactionPart,
 } from '../../cluster/topology/transaction-state.ts';
-import { lineOf, shardLease } from '../../collections/writers.ts';
+import { generationOf, shardLease } from '../../collections/writers.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
@@ -95,7 +95,7 @@ class Commit {
 
   async run(): Promise<Committed> {
     // A node that has lost its connection has also lost its locks.
-    await settled(this.#readers.map(({ transaction }) => transaction.ping()));
+    await awaitAll(this.#readers.map(({ transaction }) => transaction.ping()));
     const [writer, ...others] = this.#writers;
     if (others.length > 0 || (writer !== undefined && (await this.#mustSurvive(writer))))
       return this.#inTwoPhases();
@@ -168,9 +168,9 @@ class Commit {
     const key = this.#plan.key && { request: this.#plan.key.request, bodyHash: this.#plan.key.bodyHash };
     this.#requireMajority();
     this.#committed = { ...this.#committed, hasTwoPhases: true };
-    const read = await settled(
+    const read = await awaitAll(
       this.#writers.map((writer) =>
-        settled([writer.transaction.mark(this.#markerOf(writer)), this.#partsOf(writer)]),
+        awaitAll([writer.transaction.mark(this.#markerOf(writer)), this.#partsOf(writer)]),
       ),
     );
     const parts = read.flatMap(([, some]) => some);
@@ -204,7 +204,7 @@ class Commit {
   }
 
   async #partsOf({ node, transaction, writtenUses }: Participant): Promise<TransactionPart[]> {
-    return settled(
+    return awaitAll(
       writtenUses.map(async ({ collection, written: rows }) => {
         const states = await transaction.readStates(collection, [...rows.keys()], this.#plan.deadline);
         if (states?.size !== rows.size)
@@ -233,7 +233,7 @@ class Commit {
 
   async #prepare(): Promise<void> {
     try {
-      await settled(
+      await awaitAll(
         this.#writers.map(async ({ transaction }) => {
           await transaction.prepare(this.#plan.uuid);
           failpoint('transaction-part-prepared');
@@ -258,11 +258,15 @@ class Commit {
     const all = using.flatMap(({ node: { name: holder }, uses }) =>
       [...uses.values()].flatMap(({ collection, shards, holders }) =>
         collection.writers === undefined
-          ? [...holders.values()].map(({ resource, line }) => ({ resource, holder, line: line.epoch }))
+          ? [...holders.values()].map(({ resource, generation }) => ({
+              resource,
+              holder,
+              generation: generation.epoch,
+            }))
           : [...shards].map((shard) => ({
               resource: shardLease(collection, shard),
               holder,
-              line: lineOf(collection, { shard })!,
+              generation: generationOf(collection, { shard })!,
             })),
       ),
     );
@@ -307,7 +311,10 @@ const namesOf = (uses: readonly Use[]): string =>
 const rowsOf = ({ node, uses }: Participant): CommittedRows[] =>
   [...uses.values()].flatMap(({ collection, written }) => {
     if (written.size === 0) return [];
-    const lines = [...written.values()].map(({ shard }) => [shard, lineOf(collection, { shard })]);
+    const generations = [...written.values()].map(({ shard }) => [
+      shard,
+      generationOf(collection, { shard }),
+    ]);
     return {
       node: node.name,
       collection: collection.name,
@@ -316,6 +323,6 @@ const rowsOf = ({ node, uses }: Participant): CommittedRows[] =>
           ? ([id, dot.origin, dot.counter] as const)
           : ([id, dot.origin, dot.counter, row?.counter ?? null] as const),
       ),
-      ...(collection.writers && { lines: Object.fromEntries(lines) }),
+      ...(collection.writers && { generations: Object.fromEntries(generations) }),
     };
   });

@@ -17,7 +17,7 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { retry, until, type RetryPolicy } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { claimantOf, largeShare, Shares } from '../../platform/requests/shares.ts';
-import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
+import { AdmissionQueue } from '../../platform/requests/admission-queue.ts';
 import {
   clearTimer,
   jittered,
@@ -180,7 +180,7 @@ export class Coordinator {
   readonly #onEnd: (end: TransactionEnd) => void;
   readonly #open = new Map<string, Open>();
   readonly #ended = new Map<string, Ended>();
-  readonly #runs = new WaitingRoom({ runningMax: runsAtOnce, share: largeShare, ...runsWaiting });
+  readonly #runs = new AdmissionQueue({ runningMax: runsAtOnce, share: largeShare, ...runsWaiting });
   #isDraining = false;
   #isClosed = false;
 

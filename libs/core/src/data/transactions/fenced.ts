@@ -24,8 +24,8 @@ import type { TransactionParts } from './transaction.ts';
 export interface ShardLease {
   readonly resource: string;
   readonly holder: string;
-  /** The epoch of its line. */
-  readonly line: number;
+  /** The epoch of its writer generation. */
+  readonly generation: number;
 }
 
 const askMs = 2000;
@@ -38,7 +38,10 @@ async function readLeases(
   const now = await leases.read(needed.map(({ resource }) => resource)).catch((cause: unknown) => {
     throw isPgquorumError(cause) ? failure(`its leases could not be confirmed: ${cause.detail}`) : cause;
   });
-  return { now, ended: needed.find(({ resource, line }) => now.get(resource)?.line?.epoch !== line) };
+  return {
+    now,
+    ended: needed.find(({ resource, generation }) => now.get(resource)?.generation?.epoch !== generation),
+  };
 }
 
 /** Before the commit. A node that is cut off must not commit what could never be acknowledged. */

@@ -42,8 +42,8 @@ const contentOf = ({ kind, content }: RequestRecord): Committed[] =>
   kind === 'commit' && content !== null ? [parseLossless(content) as Committed] : [];
 
 /** A commit in one phase may be superseded by a try under a later lease (fenced.ts). Other commits are final. */
-const lineOf = ({ leases }: Committed): number =>
-  leases === undefined ? Number.MAX_SAFE_INTEGER : Math.max(0, ...leases.map(({ line }) => line));
+const generationOf = ({ leases }: Committed): number =>
+  leases === undefined ? Number.MAX_SAFE_INTEGER : Math.max(0, ...leases.map(({ generation }) => generation));
 
 const find = (replicas: Replicas, key: KeyAtLevel, deadline: Deadline): Promise<RequestRecord[]> =>
   findRecords(replicas, key, {
@@ -54,7 +54,7 @@ const find = (replicas: Replicas, key: KeyAtLevel, deadline: Deadline): Promise<
 
 /** The record of a redo has no answer. */
 function committedOf(records: readonly RequestRecord[], key: KeyAtLevel): Committed | null {
-  const [latest] = records.flatMap(contentOf).toSorted((a, b) => lineOf(b) - lineOf(a));
+  const [latest] = records.flatMap(contentOf).toSorted((a, b) => generationOf(b) - generationOf(a));
   const record = records.find(({ kind }) => kind === 'commit');
   return latest ?? (record ? { id: record.name.split(' ')[0]!, level: null, rows: [], key } : null);
 }

@@ -8,7 +8,7 @@
  * A holder may be out of date. Then its node refuses the transaction, or the commit fails, and `doubt` is called.
  */
 import { answersOf, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/routed-node.ts';
-import type { Line } from '../../cluster/topology/lease-state.ts';
+import type { WriterGeneration } from '../../cluster/topology/lease-state.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { transactionGroup, transactionLease } from '../../collections/writers.ts';
 import { hasRetryCode } from '../../platform/errors/error.ts';
@@ -22,7 +22,7 @@ import type { TransactionReplicas } from './port.ts';
 export interface Holder {
   readonly node: RoutedNode;
   readonly resource: string;
-  readonly line: Line;
+  readonly generation: WriterGeneration;
 }
 
 interface Known {
@@ -125,8 +125,9 @@ export class LeaseHolders {
     const epochs = new Map(newest?.leases.map(({ resource, epoch }) => [resource, epoch]));
     const holders = new Map<string, Holder>();
     for (const { node, leases } of reports)
-      for (const { resource, epoch, line, isOpen } of leases)
-        if (isOpen && epochs.get(resource) === epoch) holders.set(resource, { node, resource, line: line! });
+      for (const { resource, epoch, generation, isOpen } of leases)
+        if (isOpen && epochs.get(resource) === epoch)
+          holders.set(resource, { node, resource, generation: generation! });
     this.#known.set(group.name, { holders, isInDoubt: false, usedAtMs: -Infinity });
     if (newest === undefined || reports.some(({ isNeeded }) => isNeeded)) return;
     await this.#replicas.requestLeases(collection).catch((cause: unknown) => {

@@ -51,7 +51,7 @@ const sweepSql = `delete from pgquorum.gateway_message m where (m.receiver, m.id
   where o.expires_at < clock_timestamp() for update skip locked)`;
 
 /** The connection to one node. */
-interface Line {
+interface Link {
   readonly client: pg.Client;
   /** Whether a statement that takes the messages runs, and whether another one must follow it. */
   taking: 'no' | 'once' | 'again';
@@ -60,7 +60,7 @@ interface Line {
 export class Mailbox {
   readonly #nodes: Nodes;
   readonly #options: MailboxOptions;
-  readonly #lines = new Map<Node, Line>();
+  readonly #links = new Map<Node, Link>();
   readonly #opening = new Map<Node, Promise<void>>();
   readonly #closing = new Set<Promise<void>>();
   /** Nodes behind a pooler in transaction mode, through which nobody can listen. */
@@ -75,27 +75,27 @@ export class Mailbox {
 
   /** Why this process listens on no node. Null if it listens. */
   get problem(): string | null {
-    return this.#lines.size > 0 ? null : this.#problem;
+    return this.#links.size > 0 ? null : this.#problem;
   }
 
   /** Resolves when this process listens on a node, or has failed to on all. */
   async open(): Promise<void> {
     this.#isWanted = true;
-    if (this.#lines.size === 0) this.#openMissing();
-    while (this.#lines.size === 0 && this.#opening.size > 0) await Promise.race(this.#opening.values());
+    if (this.#links.size === 0) this.#openMissing();
+    while (this.#links.size === 0 && this.#opening.size > 0) await Promise.race(this.#opening.values());
   }
 
   /** Call this regularly while the mailbox is open. It replaces lost connections, and deletes old messages. */
   maintain(): void {
-    for (const [node, line] of this.#lines)
-      if (!this.#nodes.all.includes(node)) this.#drop(node, line);
-      else if (line.taking === 'no') void this.#take(node, line, { sweeps: true });
+    for (const [node, link] of this.#links)
+      if (!this.#nodes.all.includes(node)) this.#drop(node, link);
+      else if (link.taking === 'no') void this.#take(node, link, { sweeps: true });
     this.#openMissing();
   }
 
   /** The nodes on which this process listens, nearest first. */
   get carriers(): Node[] {
-    const names = [...this.#lines.keys()].map(({ name }) => name);
+    const names = [...this.#links.keys()].map(({ name }) => name);
     return this.#nodes.inOrder(names, 'nearest');
   }
 
@@ -103,10 +103,10 @@ export class Mailbox {
   async send(receiver: string, body: string, first: Node | undefined): Promise<Delivery> {
     let delivery: Delivery = 'failed';
     for (const node of new Set([...(first ? [first] : []), ...this.carriers])) {
-      const line = this.#lines.get(node);
-      if (line === undefined) continue;
+      const link = this.#links.get(node);
+      if (link === undefined) continue;
       try {
-        const { rowCount } = await line.client.query(sendSql, [
+        const { rowCount } = await link.client.query(sendSql, [
           addressOf(receiver),
           body,
           this.#options.keptMs,
@@ -114,7 +114,7 @@ export class Mailbox {
         if (rowCount === 1) return 'delivered';
         delivery = 'absent';
       } catch (cause) {
-        this.#failed(node, cause, line);
+        this.#failed(node, cause, link);
       }
     }
     return delivery;
@@ -123,7 +123,7 @@ export class Mailbox {
   /** It can be opened again afterwards. */
   async close(): Promise<void> {
     this.#isWanted = false;
-    for (const [node, line] of this.#lines) this.#drop(node, line);
+    for (const [node, link] of this.#links) this.#drop(node, link);
     await Promise.all(this.#opening.values());
     await Promise.all(this.#closing);
   }
@@ -131,7 +131,7 @@ export class Mailbox {
   #openMissing(): void {
     if (!this.#isWanted) return;
     for (const node of this.#nodes.serving) {
-      if (!node.takesWrites || this.#lines.has(node) || this.#opening.has(node) || this.#pooled.has(node))
+      if (!node.takesWrites || this.#links.has(node) || this.#opening.has(node) || this.#pooled.has(node))
         continue;
       const opening = this.#listen(node).catch((cause: unknown) => this.#failed(node, cause));
       this.#opening.set(
@@ -144,12 +144,12 @@ export class Mailbox {
   async #listen(node: Node): Promise<void> {
     const server = { ...node.address, places: undefined };
     const client = await connect(server, { application, answerWithinMs, patience: 'brief' });
-    const line: Line = { client, taking: 'no' };
+    const link: Link = { client, taking: 'no' };
     const unregister = node.whenLost(() => void closeClient(client));
     client.once('end', () => {
       unregister();
-      if (this.#lines.get(node) !== line) return;
-      this.#lines.delete(node);
+      if (this.#links.get(node) !== link) return;
+      this.#links.delete(node);
       this.#openMissing();
     });
     try {
@@ -157,41 +157,41 @@ export class Mailbox {
         this.#pooled.add(node);
         throw new Error('a pooler in transaction mode answers at its address; use the address of the server');
       }
-      client.on('notification', () => void this.#take(node, line));
+      client.on('notification', () => void this.#take(node, link));
       const address = addressOf(this.#options.name);
       await client.query(`${keepAliveSql}; listen "${address}"; set application_name = '${address}'`);
-      if (this.#isWanted) this.#lines.set(node, line);
+      if (this.#isWanted) this.#links.set(node, link);
     } finally {
-      if (this.#lines.get(node) !== line) await closeClient(client);
+      if (this.#links.get(node) !== link) await closeClient(client);
     }
   }
 
-  async #take(node: Node, line: Line, { sweeps = false } = {}): Promise<void> {
-    if (line.taking !== 'no') {
-      line.taking = 'again';
+  async #take(node: Node, link: Link, { sweeps = false } = {}): Promise<void> {
+    if (link.taking !== 'no') {
+      link.taking = 'again';
       return;
     }
-    line.taking = 'once';
+    link.taking = 'once';
     try {
-      if (sweeps) await line.client.query(sweepSql);
-      const { rows } = await line.client.query<{ body: string }>(takeSql, [addressOf(this.#options.name)]);
+      if (sweeps) await link.client.query(sweepSql);
+      const { rows } = await link.client.query<{ body: string }>(takeSql, [addressOf(this.#options.name)]);
       for (const { body } of rows) this.#options.onMessage(body, node);
     } catch (cause) {
-      return this.#failed(node, cause, line);
+      return this.#failed(node, cause, link);
     }
-    const isAgain = (line.taking as Line['taking']) === 'again';
-    line.taking = 'no';
-    if (isAgain) void this.#take(node, line);
+    const isAgain = (link.taking as Link['taking']) === 'again';
+    link.taking = 'no';
+    if (isAgain) void this.#take(node, link);
   }
 
-  #failed(node: Node, cause: unknown, line?: Line): void {
+  #failed(node: Node, cause: unknown, link?: Link): void {
     this.#problem = `node ${node.name}: ${connectionProblem(cause)}`.replace(/^(node \S+ )\1/, '$1');
-    if (line !== undefined) this.#drop(node, line);
+    if (link !== undefined) this.#drop(node, link);
   }
 
-  #drop(node: Node, line: Line): void {
-    if (this.#lines.get(node) === line) this.#lines.delete(node);
-    const closing = closeClient(line.client).finally(() => this.#closing.delete(closing));
+  #drop(node: Node, link: Link): void {
+    if (this.#links.get(node) === link) this.#links.delete(node);
+    const closing = closeClient(link.client).finally(() => this.#closing.delete(closing));
     this.#closing.add(closing);
   }
 }

@@ -7,7 +7,7 @@ import type { Lease } from '../../cluster/topology/lease-state.ts';
 import { livenessNamed, type Topology } from '../../cluster/topology/topology.ts';
 import type { TransactionCommand, TransactionDecision } from '../../cluster/topology/transaction-state.ts';
 import type { Ending, WriteSet } from '../../cluster/transactions/port.ts';
-import type { DecidedPart, Share, Trace } from '../../cluster/transactions/standing.ts';
+import type { DecidedPart, Share, Trace } from '../../cluster/transactions/part-progress.ts';
 import { statesOf } from '../../cluster/transactions/write-set.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import { until } from '../../platform/loops.ts';

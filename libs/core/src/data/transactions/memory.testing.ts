@@ -295,12 +295,12 @@ class MemoryTransaction implements NodeTransaction {
   ): Promise<unknown> {
     const node = this.#node;
     return this.#run((server) => {
-      for (const { shard, line } of leases) {
+      for (const { shard, generation } of leases) {
         const resource = shardLease(transactionGroup(collection), shard);
         const lease = node.log.leases.get(resource);
         if (node.closedGates.has(resource))
           throw refusal('transaction_unsettled', 'the transactions are moving');
-        if (lease?.line?.epoch !== line || node.opened.get(resource) !== lease.epoch)
+        if (lease?.generation?.epoch !== generation || node.opened.get(resource) !== lease.epoch)
           throw refusal('writer_elsewhere', `node ${node.store.name} does not hold ${resource}`);
         server.gates.add(resource);
       }

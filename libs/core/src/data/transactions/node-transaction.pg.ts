@@ -17,7 +17,7 @@ import { textArray } from '../../postgres/binary-array.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { socketOf } from '../../postgres/driver/fields.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { committingAtOnce, rollBack, type CommitProgress } from '../../postgres/transaction.pg.ts';
 import type { ExpectedTopology } from '../../replica/expected-topology.ts';
 import type { StoredRow } from '../../replica/port.ts';
@@ -132,7 +132,7 @@ export class PostgresTransaction implements NodeTransaction {
         ? beginWrite({ ...this.#options(collection), ...this.#limits }, this.#limits.request ?? '')
         : this.#shortenIdleLimit();
     this.#state = 'open';
-    return settled([
+    return awaitAll([
       begun,
       ...expected.map((one) => assertTopology(this.#client, one)),
       added.length === 0 || (map === undefined && writers === undefined)
@@ -148,8 +148,8 @@ export class PostgresTransaction implements NodeTransaction {
   ): Promise<unknown> {
     const client = this.#client;
     const { name } = transactionGroup(collection);
-    const [shards, epochs] = [leases.map(({ shard }) => shard), leases.map(({ line }) => line)];
-    return settled([
+    const [shards, epochs] = [leases.map(({ shard }) => shard), leases.map(({ generation }) => generation)];
+    return awaitAll([
       shards.length > 0 && run(client, gatesStatement, [name, shards]),
       shards.length > 0 && assertTopology(client, { kind: 'writer', collection: name, shards, epochs }),
       run(client, settledStatement, [collection.name, used, true]),
@@ -199,7 +199,7 @@ export class PostgresTransaction implements NodeTransaction {
         select from ${quoteTable(tableNameOf(table))} t where ${hasIdSql(table, 't', 'u.id')} offset 0)))`,
     );
     for (;;) {
-      const [, , again, rows] = await settled([
+      const [, , again, rows] = await awaitAll([
         lockRows(),
         run(client, lockMissing, [keys, name]),
         // The transaction that held a missing key may have inserted its row.
@@ -259,8 +259,8 @@ export class PostgresTransaction implements NodeTransaction {
 
   async mark({ uuid, answer, writers, confirmedAs, fence, record, epochs }: Marker): Promise<number> {
     const client = this.#client;
-    const [, , , { rows }] = await settled([
-      settled(
+    const [, , , { rows }] = await awaitAll([
+      awaitAll(
         epochs.map(({ collection: { table, name }, ids, epoch }) =>
           run(client, epochStatement(table), [textArray(ids), String(epoch), name]),
         ),

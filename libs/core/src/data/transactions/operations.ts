@@ -63,7 +63,7 @@ export interface CommittedRows {
   /** `row` is set if the last write was an operation on CRDT fields: the counter of the write of the row, if any. */
   readonly keys: readonly (readonly [id: string, origin: number, counter: number, row?: number | null])[];
   /** In a leased collection, by shard. */
-  readonly lines?: Readonly<Record<number, number>>;
+  readonly generations?: Readonly<Record<number, number>>;
 }
 
 export interface OperationResult {

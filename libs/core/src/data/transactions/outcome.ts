@@ -194,12 +194,19 @@ async function acknowledgeIn(
   const collection = await router.directory.get(name, deadline);
   const level = levelOf(collection, options.level, settings);
   const context = { collection, deadline, level, onTimeout, fence: options.fence };
-  const writes = rows.flatMap(({ node, keys, lines }) =>
+  const writes = rows.flatMap(({ node, keys, generations }) =>
     keys.map(([key, origin, counter]): CommittedWrite => {
       const shard = shardOf(key, collection.definition);
       const fresh = visibleOn.includes(node);
       const dots = [{ origin: origin as NodeNumber, counter }];
-      return { id: key, shard, dots, coordinator: node, fresh, line: fresh ? lines?.[shard] : undefined };
+      return {
+        id: key,
+        shard,
+        dots,
+        coordinator: node,
+        fresh,
+        generation: fresh ? generations?.[shard] : undefined,
+      };
     }),
   );
   const [acknowledged, token] = await Promise.all([

@@ -114,25 +114,25 @@ export class Participant {
     return this.transaction.useLeases(
       collection,
       added.map(([shard]) => shard),
-      unchecked.map(([shard, { line }]) => ({
+      unchecked.map(([shard, { generation }]) => ({
         shard: transactionShard(collection, shard),
-        line: line.epoch,
+        generation: generation.epoch,
       })),
     );
   }
 
   /**
-   * The written rows get the line of their transaction lease. So they win against a commit of an earlier holder that
-   * arrives late, whatever the clocks say.
+   * The written rows get the writer generation of their transaction lease. So they win against a commit of an earlier
+   * holder that arrives late, whatever the clocks say.
    */
   get epochs(): Marker['epochs'] {
     return this.writtenUses.flatMap(({ collection, holders, written }) => {
       const rows = [...written].filter(([, { shard, row }]) => row !== null && holders.has(shard));
-      return [...Map.groupBy(rows, ([, { shard }]) => holders.get(shard)!.line.number)].map(
-        ([line, some]) => ({
+      return [...Map.groupBy(rows, ([, { shard }]) => holders.get(shard)!.generation.number)].map(
+        ([generation, some]) => ({
           collection,
           ids: some.map(([id]) => id),
-          epoch: versionEpoch(collection.epoch, line),
+          epoch: versionEpoch(collection.epoch, generation),
         }),
       );
     });

@@ -139,10 +139,12 @@ export interface TransactionLimits {
   readonly request: string | null;
 }
 
-/** A transaction lease: its number in the `transactionGroup` of the collection, and the epoch of its line. */
+/**
+ * A transaction lease: its number in the `transactionGroup` of the collection, and the epoch of its writer generation.
+ */
 export interface HeldLease {
   readonly shard: number;
-  readonly line: number;
+  readonly generation: number;
 }
 
 /** A search for ids stops when it has more than `max`. */

@@ -12,7 +12,7 @@ import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { readJsonBytes, ValueBudget } from '../../platform/event-loop/bounded-json.ts';
-import { mapInTurns } from '../../platform/event-loop/turns.ts';
+import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { until } from '../../platform/loops.ts';
 import { invalid, isObject } from '../../platform/requests/fields.ts';
 import { clearTimer, monotonicMs, randomId, setRepeatingTimer, type Timer } from '../../platform/runtime.ts';
@@ -293,14 +293,14 @@ function valueOf(answer: Answer): unknown {
   throw new PgquorumError(code, detail, { extra });
 }
 
-/** The vectors of an upsert may have millions of numbers, so they are encoded in turns. */
+/** The vectors of an upsert may have millions of numbers, so they are encoded in time slices. */
 async function encodeRequest({ kind, id, from, operation, ...work }: Request): Promise<string> {
   const request = { kind, id, from, ...work };
   if (!isObject(operation) || !Array.isArray(operation['vectors'])) return encode({ ...request, operation });
   const { vectors, ...rest } = operation;
   const end = ']}}';
   const start = encode({ ...request, operation: { ...rest, vectors: [] } }).slice(0, -end.length);
-  return start + (await mapInTurns(vectors as unknown[], (one) => encode(one ?? null))).join() + end;
+  return start + (await mapInSlices(vectors as unknown[], (one) => encode(one ?? null))).join() + end;
 }
 
 /** gRPC and the library pass embeddings as bytes. They are sent in the form that HTTP has for them. */

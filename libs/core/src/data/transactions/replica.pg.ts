@@ -24,7 +24,7 @@ import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
 import { recordsOn } from '../../replica/postgres/requests.pg.ts';
 import { run } from '../../replica/postgres/transaction.pg.ts';
-import { leaseGroups } from '../../shards/writers/wishes.ts';
+import { leaseGroups } from '../../shards/writers/desired.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { RowScanner } from '../rows/scanner.pg.ts';
 import { findIds, PostgresTransaction } from './node-transaction.pg.ts';

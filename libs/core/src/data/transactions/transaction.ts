@@ -16,11 +16,11 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError, unreachable } from '../../platform/errors/error.ts';
-import { mapInTurns } from '../../platform/event-loop/turns.ts';
+import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { clearTimer, jittered, setTimer } from '../../platform/runtime.ts';
 import { isConnectionError, isKind } from '../../postgres/classify.ts';
 import { timeOver, deadlineIn, isOver, remainingMs, type Deadline } from '../../postgres/deadline.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { expectInTransaction } from '../../replica/expected-topology.ts';
 import { resultOf } from '../reads/stored-vector.ts';
@@ -298,7 +298,7 @@ export class Transaction {
         if (error !== null) throw error;
       }
     }
-    await settled([...steps.keys()].map((node) => this.#join(node)));
+    await awaitAll([...steps.keys()].map((node) => this.#join(node)));
     await this.#requirePrepared(steps);
     return steps;
   }
@@ -374,7 +374,7 @@ export class Transaction {
       ({ node, hasWritten }) => hasWritten || steps.get(node)?.some(({ operation }) => isWrite(operation)),
     );
     if (writing.length < 2) return;
-    const allowed = await settled(writing.map((one) => one.transaction.allowsPrepared()));
+    const allowed = await awaitAll(writing.map((one) => one.transaction.allowsPrepared()));
     const names = (some: readonly Participant[]): string => some.map(({ node }) => node.name).join(', ');
     if (allowed.includes(false))
       throw new PgquorumError(
@@ -431,7 +431,7 @@ export class Transaction {
       }
     };
     const leased = participant.useLeases(collection, this.#holdersOf(collection, shards));
-    return (await settled([entered, leased, work()]))[2];
+    return (await awaitAll([entered, leased, work()]))[2];
   }
 
   /**
@@ -526,7 +526,7 @@ export class Transaction {
         'answer_too_large',
         `one request of a transaction may read ${readBytesMax} bytes`,
       );
-    const vectors = await mapInTurns(read, (found): TransactionVector => ({
+    const vectors = await mapInSlices(read, (found): TransactionVector => ({
       ...found,
       embedding: found.embedding?.parse() ?? null,
       metadata: found.metadata?.parse() ?? null,

@@ -119,8 +119,8 @@ export interface CommittedWrite {
   readonly coordinator: string;
   /** True if this request committed it. False if an earlier request with the same idempotency key did. */
   readonly fresh: boolean;
-  /** For a fresh write in a leased collection: the line of the writer that committed it. */
-  readonly line?: number | undefined;
+  /** For a fresh write in a leased collection: the writer generation of the writer that committed it. */
+  readonly generation?: number | undefined;
   /** For a fresh write: what it had seen. */
   readonly clock?: Clock;
   /** True if the transaction that committed it has found that the identity of its node is confirmed. */

@@ -77,12 +77,12 @@ export class VectorArena {
 export function parseEmbedding(
   value: unknown,
   shape: EmbeddingShape,
-  room: VectorArena = new VectorArena(1),
+  arena: VectorArena = new VectorArena(1),
 ): Embedding {
   switch (shape.vectorType) {
     case 'vector':
     case 'halfvec':
-      return parseDense(value, shape, room);
+      return parseDense(value, shape, arena);
     case 'sparsevec':
       if (!isObject(value) || 'base64' in value)
         throw invalidVector(
@@ -95,8 +95,8 @@ export function parseEmbedding(
 }
 
 /** Converts an embedding as users send it to the binary format of its type. */
-export const embeddingBytes = (value: unknown, shape: EmbeddingShape, room?: VectorArena): Buffer =>
-  encodeEmbedding(parseEmbedding(value, shape, room));
+export const embeddingBytes = (value: unknown, shape: EmbeddingShape, arena?: VectorArena): Buffer =>
+  encodeEmbedding(parseEmbedding(value, shape, arena));
 
 /** Converts to the binary format. The memory of a dense embedding is reused, so the embedding itself is lost. */
 export function encodeEmbedding(embedding: Embedding): Buffer {
@@ -104,14 +104,14 @@ export function encodeEmbedding(embedding: Embedding): Buffer {
   return embedding instanceof Float32Array ? encodeInPlace(embedding) : encodeSparse(embedding);
 }
 
-function parseDense(value: unknown, shape: EmbeddingShape, room: VectorArena): Float32Array {
-  if (Array.isArray(value)) return fromNumbers(value, shape, room);
-  if (value instanceof Float32Array) return fromBytes(bytesOf(value), shape, room);
-  if (value instanceof Uint8Array) return fromBytes(value, shape, room);
+function parseDense(value: unknown, shape: EmbeddingShape, arena: VectorArena): Float32Array {
+  if (Array.isArray(value)) return fromNumbers(value, shape, arena);
+  if (value instanceof Float32Array) return fromBytes(bytesOf(value), shape, arena);
+  if (value instanceof Uint8Array) return fromBytes(value, shape, arena);
   if (isObject(value) && 'base64' in value) {
     const other = Object.keys(value).find((field) => field !== 'base64');
     if (other !== undefined) throw unknownField(`embedding.${other}`);
-    return fromBase64(value['base64'], shape, room);
+    return fromBase64(value['base64'], shape, arena);
   }
   throw invalidVector('embedding: must be an array of numbers or {"base64"}');
 }
@@ -132,10 +132,10 @@ const isHalf = ({ vectorType, quantization }: Precision): boolean =>
 
 const limitOf = (shape: EmbeddingShape): number => (isHalf(shape) ? halfLimit : valueLimit);
 
-function fromNumbers(numbers: readonly unknown[], shape: EmbeddingShape, room: VectorArena): Float32Array {
+function fromNumbers(numbers: readonly unknown[], shape: EmbeddingShape, arena: VectorArena): Float32Array {
   checkDimension(numbers.length, shape);
   const limit = limitOf(shape);
-  const floats = room.take(numbers.length);
+  const floats = arena.take(numbers.length);
   for (let at = 0; at < numbers.length; at++) {
     const given = numbers[at];
     const number = typeof given === 'object' && isRawNumber(given) ? rawNumber(given) : given;
@@ -162,12 +162,12 @@ const notWithinLimit = (at: number, shape: EmbeddingShape): PgquorumError =>
       : `embedding.${at}: must be a number below ${valueLimit}, because distances have single precision`,
   );
 
-function fromBase64(text: unknown, shape: EmbeddingShape, room: VectorArena): Float32Array {
+function fromBase64(text: unknown, shape: EmbeddingShape, arena: VectorArena): Float32Array {
   if (typeof text !== 'string' || text.length % 4 !== 0) throw notBase64();
   const padding = text.endsWith('==') ? 2 : text.endsWith('=') ? 1 : 0;
   const length = (text.length / 4) * 3 - padding;
   const fits = length === shape.dimension * Float32Array.BYTES_PER_ELEMENT;
-  const floats = fits ? room.take(shape.dimension) : new Float32Array(Math.ceil(length / 4));
+  const floats = fits ? arena.take(shape.dimension) : new Float32Array(Math.ceil(length / 4));
   // Node's decoder skips characters that are not base64, so that fewer bytes come out. It also accepts the URL alphabet
   // (- and _), and takes other characters by their lowest byte. The checks below reject all of these.
   const written = bytesOf(floats).write(text, 'base64');
@@ -185,9 +185,9 @@ function fromBase64(text: unknown, shape: EmbeddingShape, room: VectorArena): Fl
 const notBase64 = (): PgquorumError => invalidVector('embedding.base64: must be valid base64');
 
 /** The bytes are little-endian single-precision numbers. */
-function fromBytes(bytes: Uint8Array, shape: EmbeddingShape, room: VectorArena): Float32Array {
+function fromBytes(bytes: Uint8Array, shape: EmbeddingShape, arena: VectorArena): Float32Array {
   checkLength(bytes.length, shape);
-  const floats = room.take(shape.dimension);
+  const floats = arena.take(shape.dimension);
   bytesOf(floats).set(bytes);
   return checkFloats(floats, shape);
 }

@@ -16,8 +16,8 @@ import { monotonicMs } from '../../platform/runtime.ts';
 
 /** A write that is on enough replicas. */
 export interface FencedWrite {
-  /** In a leased collection: the resource of its shard, and the line in which it was committed. */
-  readonly writer?: { readonly resource: string; readonly line: number | undefined } | undefined;
+  /** In a leased collection: the resource of its shard, and the writer generation in which it was committed. */
+  readonly writer?: { readonly resource: string; readonly generation: number | undefined } | undefined;
   /** The nodes that have it. */
   readonly acks: readonly string[];
 }
@@ -79,12 +79,14 @@ export class Fencing {
   }
 }
 
-/** A repeated request has no line: it was committed earlier. Then the writer must have it. */
+/** A repeated request has no writer generation: it was committed earlier. Then the writer must have it. */
 function isOnWriter({ writer, acks }: FencedWrite, leases: LeasesRead): boolean {
   if (writer === undefined) return true;
   const lease = leases.get(writer.resource);
   if (lease === undefined) return false;
-  return writer.line === undefined ? acks.includes(lease.holder) : lease.line?.epoch === writer.line;
+  return writer.generation === undefined
+    ? acks.includes(lease.holder)
+    : lease.generation?.epoch === writer.generation;
 }
 
 const fenced = (fence: Fence, lease: Lease | undefined, outcome: string): PgquorumError =>

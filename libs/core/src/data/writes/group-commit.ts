@@ -12,7 +12,7 @@ import { expectAll } from '../../replica/expected-topology.ts';
 import { classifyGroupFailure, GroupQueue, lastDeadline, type Grouped } from '../../replica/group-queue.ts';
 import type { Replica } from '../../replica/port.ts';
 import { bytesOf, type WriteGroup, type KeyItem, type WritePart } from '../../replica/writes.ts';
-import { Waves } from './waves.ts';
+import { CommitDelay } from './commit-delay.ts';
 
 /** One way to write. Only requests with the same object share a transaction. */
 export interface GroupWrite<T extends KeyItem, R> {
@@ -25,7 +25,7 @@ export interface NodeWrite<T extends KeyItem, R> extends Pick<
 > {
   readonly write: GroupWrite<T, R>;
   readonly part: WritePart<T>;
-  /** Resolves when the request is answered. Set if later writes may wait for that (waves.ts). */
+  /** Resolves when the request is answered. Set if later writes may wait for that (commit-delay.ts). */
   readonly answered?: Promise<void> | undefined;
 }
 
@@ -40,7 +40,7 @@ const afterRaces: RetryPolicy = { on: (cause) => isKind(cause, 'deadlock', 'late
 
 export class GroupCommit {
   readonly #queues = new WeakMap<Replica, Map<string, Queue>>();
-  readonly #waves = new Map<string, Waves>();
+  readonly #delays = new Map<string, CommitDelay>();
 
   /** Resolves with the outcome of the whole transaction, which may have keys of other requests too. */
   async commit<T extends KeyItem, R>(replica: Replica, given: NodeWrite<T, R>): Promise<R> {
@@ -49,9 +49,10 @@ export class GroupCommit {
       part,
       progress,
     } = given;
-    let waves = this.#waves.get(name);
-    if (waves === undefined) this.#waves.set(name, (waves = new Waves(() => this.#waves.delete(name))));
-    await waves.turn(given.answered);
+    let delay = this.#delays.get(name);
+    if (delay === undefined)
+      this.#delays.set(name, (delay = new CommitDelay(() => this.#delays.delete(name))));
+    await delay.admit(given.answered);
     let queues = this.#queues.get(replica);
     if (queues === undefined) this.#queues.set(replica, (queues = new Map()));
     let queue = queues.get(name);

@@ -7,7 +7,7 @@ import { valuesProblem } from '../../model/crdt/operation.ts';
 import { shardOf, type Partitioned } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
-import { mapInTurns } from '../../platform/event-loop/turns.ts';
+import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
 import { isRawNumber } from '../../platform/requests/lossless-json.ts';
 import { modelOfEmbedding, namedModel, type Models } from '../../replica/models.ts';
@@ -73,9 +73,9 @@ export async function parseItems(values: unknown, shape: ItemShape): Promise<Par
   if (!Array.isArray(values)) throw invalid('vectors: must be an array');
   values.forEach((value, at) => checkItemFields(value, `vectors.${at}`));
   const repeated = repeatedIds(values.map((value: { id?: unknown }) => value.id));
-  const room = new VectorArena(values.length);
-  return mapInTurns(values as Record<string, unknown>[], (value) =>
-    attempt(value['id'], () => itemOf(value, shape, repeated, room)),
+  const arena = new VectorArena(values.length);
+  return mapInSlices(values as Record<string, unknown>[], (value) =>
+    attempt(value['id'], () => itemOf(value, shape, repeated, arena)),
   );
 }
 
@@ -162,7 +162,7 @@ function itemOf(
   value: Readonly<Record<string, unknown>>,
   shape: ItemShape,
   repeated: ReadonlySet<unknown>,
-  room?: VectorArena,
+  arena?: VectorArena,
 ): WriteItem {
   const id = checkNew(value['id'], repeated, shape.storedIdOf);
   const { embedding = null } = value;
@@ -174,7 +174,7 @@ function itemOf(
   return {
     id,
     shard: shardOf(id, shape),
-    embedding: embedding === null ? null : embeddingBytes(embedding, shape, room),
+    embedding: embedding === null ? null : embeddingBytes(embedding, shape, arena),
     metadata:
       shape.keepsMetadata === true && value['metadata'] === undefined
         ? null

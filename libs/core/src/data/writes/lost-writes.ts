@@ -147,17 +147,19 @@ function outcomeOf(
   const { evidence, silent, nodes, guard } = found;
   const newest = evidence.flatMap(versionOf).toSorted(compareVersions).at(-1);
   const isNewest = newest !== undefined && sameDot(newest.dot, dot);
-  const isBeaten = evidence.some(({ hasSeen }) => hasSeen) && !covers(newest!.clock, dot);
-  if (isBeaten || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
+  const isSuperseded = evidence.some(({ hasSeen }) => hasSeen) && !covers(newest!.clock, dot);
+  if (isSuperseded || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
   if (guard === undefined || level === 'one') return 'won';
-  const line = Math.max(0, ...evidence.map((one) => one.line ?? 0));
+  const generation = Math.max(0, ...evidence.map((one) => one.generation ?? 0));
   // A node that was the writer in between may have a write of the row that will win when it arrives.
-  const mayBeBeatenOn = (name: string): boolean =>
+  const mayBeSupersededOn = (name: string): boolean =>
     newest !== undefined &&
-    newest.epoch < versionEpoch(collection.epoch, line) &&
+    newest.epoch < versionEpoch(collection.epoch, generation) &&
     name !== nodes.nameOf(newest.dot.origin);
   const mayHaveNote = !isNewest && evidence.some(({ mayBeLost }) => mayBeLost);
-  const needed = silent.find((name) => mayHaveNote || mayBeBeatenOn(name) || name === guard.holderOf(shard));
+  const needed = silent.find(
+    (name) => mayHaveNote || mayBeSupersededOn(name) || name === guard.holderOf(shard),
+  );
   if (needed === undefined) return 'won';
   return new PgquorumError(
     'write_outcome_unknown',

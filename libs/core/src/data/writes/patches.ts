@@ -3,13 +3,13 @@
  *
  * A patch is done only if its node has seen what other replicas have of the key (catch-up.ts). If the gateway's own
  * replica and that node are a majority, this costs no round trip between regions. The question cannot leave together
- * with the patch: nothing takes back a committed write.
+ * with the patch: nothing rolls back a committed write.
  *
  * In a leased collection, patches beyond ONE are linearizable. So an earlier try counts only if it has not lost against
  * the next writer (lost-writes.ts), and a refusal for If-Match is confirmed like a write.
  */
 import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
-import { lineOf } from '../../collections/writers.ts';
+import { generationOf } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import {
   dotOf,
@@ -130,7 +130,7 @@ function written(attempt: NodeAttempt, item: PatchItem, outcome: WrittenPatch): 
       dots: dots.map(dotOf),
       coordinator: node.name,
       fresh: true,
-      line: lineOf(collection, item),
+      generation: generationOf(collection, item),
       isConfirmed: dots.every(({ origin }) => origin === confirmed),
       unchanged,
     },
@@ -231,8 +231,8 @@ async function doubtRefusal(
       `only node ${author.name} can have version ${ifMatch}, and it does not answer; an earlier try of this ` +
         'request may have been committed there',
     );
-  const line = lineOf(collection, { shard });
-  const found = { id, shard, dots: [dotOf(version)], coordinator: node.name, fresh: false, line };
+  const generation = generationOf(collection, { shard });
+  const found = { id, shard, dots: [dotOf(version)], coordinator: node.name, fresh: false, generation };
   const confirming = { ...attempt, level: 'quorum', onTimeout: 'fail', fence: undefined } as const;
   const { met, refusal } = (await replicator.replicate(confirming, [found])).get(id)!;
   if (met && refusal === undefined) return null;

@@ -23,9 +23,9 @@ const raiseHorizonSql = `with reached as (
       where p.origin = s.origin and p.log = s.log), 'epoch') else 'epoch' end)) - interval '${repeatedWithin}' as at
     from pgquorum.source s where s.log <> 'capture'
   )
-  select setval('pgquorum.request_horizon', m.mark) from (
-    select (extract(epoch from r.at) * 1000)::bigint << 16 as mark from reached r
-  ) m where m.mark > coalesce(pg_sequence_last_value('pgquorum.request_horizon'), 0)
+  select setval('pgquorum.request_horizon', m.horizon) from (
+    select (extract(epoch from r.at) * 1000)::bigint << 16 as horizon from reached r
+  ) m where m.horizon > coalesce(pg_sequence_last_value('pgquorum.request_horizon'), 0)
   and not exists (select from pgquorum.parked)`;
 
 const horizonAt = `to_timestamp((coalesce(pg_sequence_last_value('pgquorum.request_horizon'), 0) >> 16) / 1000.0)`;

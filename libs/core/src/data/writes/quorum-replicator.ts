@@ -23,7 +23,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { isOver, remainingMs, within, type Deadline } from '../../postgres/deadline.ts';
 import { staleMapTries, expectHolders, replicaLists } from '../../replica/expected-topology.ts';
-import type { LogPace } from '../../replica/log-pace.ts';
+import type { LogLatency } from '../../replica/log-latency.ts';
 import type { Winner, Arrived } from '../../replica/port.ts';
 import { keyOf, type Unchanged } from '../../replica/writes.ts';
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';
@@ -141,14 +141,14 @@ export class QuorumReplicator {
     { sets, holders }: Pick<PendingKey, 'sets' | 'holders'>,
     level: Consistency,
   ): RoutedNode[] {
-    const paceOf = (node: RoutedNode): LogPace => this.#router.replicas.of(node).paceFrom(source);
+    const latencyOf = (node: RoutedNode): LogLatency => this.#router.replicas.of(node).latencyFrom(source);
     const coming = everyReplica(sets)
       .filter((name) => !holders.has(name))
       .flatMap((name) => this.#router.nodes.byName(name) ?? [])
-      .filter((node) => node.isUp && paceOf(node).isFast(monotonicMs()));
+      .filter((node) => node.isUp && latencyOf(node).isFast(monotonicMs()));
     const chosen: RoutedNode[] = [];
     const had = new Set(holders);
-    for (const node of coming.toSorted((a, b) => paceOf(a).usualMs - paceOf(b).usualMs)) {
+    for (const node of coming.toSorted((a, b) => latencyOf(a).usualMs - latencyOf(b).usualMs)) {
       if (isMet(level, sets, had)) break;
       chosen.push(node);
       had.add(node.name);
@@ -480,9 +480,9 @@ async function confirmLeases(
   const refusalsIn = ({ writers }: CollectionRow) =>
     fencing.after(
       fence,
-      done.map(({ id, shard, line }) => ({
+      done.map(({ id, shard, generation }) => ({
         acks: acknowledged.get(id)!.acks,
-        writer: writers === undefined ? undefined : { resource: shardLease(collection, shard), line },
+        writer: writers === undefined ? undefined : { resource: shardLease(collection, shard), generation },
       })),
     );
   let refusals = await refusalsIn(collection);

@@ -100,12 +100,12 @@ export async function replicateRecord(
   const send = async (node: RoutedNode): Promise<void> => {
     ((await replicas.of(node).copyRecord(record, deadline)) ? holders : rivals).add(node.name);
   };
-  const isBeaten = (): boolean =>
+  const isSuperseded = (): boolean =>
     rivals.size > 0 &&
     !isMet('quorum', sets(), new Set(everyReplica(sets()).filter((one) => !rivals.has(one))));
   const isDone = (): boolean => {
     if (isReached()) return true;
-    if (isBeaten())
+    if (isSuperseded())
       throw new PgquorumError(
         'consistency_not_met',
         'another try with this idempotency key ran at the same time, and this one has changed nothing; repeat the ' +

@@ -1,6 +1,6 @@
 /** Upserts and deletes, as kinds of writes (write-kind.ts). */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { lineOf } from '../../collections/writers.ts';
+import { generationOf } from '../../collections/writers.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
 import { dotOf, versionView } from '../../model/versioning/version-view.ts';
@@ -132,7 +132,7 @@ function outcomeOf(
       dots: dotsOf(row),
       coordinator: node.name,
       fresh: true,
-      line: lineOf(collection, item),
+      generation: generationOf(collection, item),
       clock: row.clock,
       isConfirmed: row.confirmed === true,
       state: states?.get(keyText(keyOf(collection, id))),

@@ -27,7 +27,7 @@ export interface Attempt extends WriteContext, WriterParts {
   readonly request: RequestIdentity;
   /** The same for all kinds of writes, so that those of one key keep their order. */
   readonly groups: GroupCommit;
-  /** Resolves when the request is answered. Set if later writes may wait for that (waves.ts). */
+  /** Resolves when the request is answered. Set if later writes may wait for that (commit-delay.ts). */
   readonly answered?: Promise<void> | undefined;
 }
 

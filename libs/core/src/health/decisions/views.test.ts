@@ -51,8 +51,8 @@ test.each([
   ['a learner votes', state({}, { 3: { role: 'learner' } }), ['node n3 still votes']],
   ['a voter is missing', state({ 1: { applied: 10, voters: [1, 2] } }), ['node n3 does not vote yet']],
   ['leases do not count a voter yet', state({}, { 3: { votes: false } }), ['node n3 does not vote yet']],
-  ['a node is behind', state({ 2: { reconciled: 8 } }), ['node n2 has not carried out decision 9 yet']],
-  ['a witness carries out nothing', state({ 3: { reconciled: 0 } }, { 3: { role: 'witness' } }), []],
+  ['a node is behind', state({ 2: { reconciled: 8 } }), ['node n2 has not reconciled decision 9 yet']],
+  ['a witness reconciles nothing', state({ 3: { reconciled: 0 } }, { 3: { role: 'witness' } }), []],
   ['a job waits', state({ 2: { jobs: [{ id: 'j', kind: 'move' }] } }), ['job j (move) is not finished']],
 ])('why the cluster is not stable, if %s', (_name, now, reasons) => {
   expect(unstableReasons(now)).toEqual(reasons);

@@ -218,6 +218,6 @@ function unstableReason(state: ControlState, node: TopologyNode): string | null 
   if (report === undefined || role === 'witness') return null;
   if (livenessOf(topology, node) === 'returning') return `${who} is catching up`;
   return report.reconciled < topology.index
-    ? `${who} has not carried out decision ${topology.index} yet${why}`
+    ? `${who} has not reconciled decision ${topology.index} yet${why}`
     : null;
 }

@@ -278,7 +278,7 @@ function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
       {
         code: 'topology_behind',
         node: name,
-        what: `node ${name} has carried out the decisions up to ${member.reconciled}, but the newest is ${newest}`,
+        what: `node ${name} has reconciled the decisions up to ${member.reconciled}, but the newest is ${newest}`,
         sinceMs,
         mayWait: 'topology',
         ...(whyUnwritable(node) ?? usual),

@@ -194,8 +194,8 @@ export const lostWritesSql = `select c.name as collection,
 
 const schemasSql = `json_build_object('setting', ${settingSql(schemaChangesSetting)},
   'number', (select coalesce(max(c.number), 0) from pgquorum.schema_change c),
-  'closedSinceMs', (select ${msSql('min(q.since)')} from pgquorum.quiet q where q.state = 'closed'),
-  'hasPermit', exists (select from pgquorum.quiet q where q.expires_at > clock_timestamp()))`;
+  'closedSinceMs', (select ${msSql('min(q.since)')} from pgquorum.quiesce q where q.state = 'closed'),
+  'hasPermit', exists (select from pgquorum.quiesce q where q.expires_at > clock_timestamp()))`;
 
 /**
  * Counts sessions by their database and user, because Postgres hides backend_type from other roles. WAL senders do not

@@ -47,7 +47,7 @@ export async function watchReplication(options: WatchOptions, schedule: Schedule
     let last: ClusterStatus | undefined;
     await every(schedule, async () => {
       const status = await options.board.readRarely();
-      if (status === last && options.board.isResting) return;
+      if (status === last && options.board.isIdle) return;
       last = status;
       await lock.check();
       const emitted = await checks.use(readEmitted);

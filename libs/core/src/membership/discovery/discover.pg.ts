@@ -1,6 +1,6 @@
 /**
  * The nodes with which a process begins: those of PGQUORUM_NODES, or those that DNS names. It is called once, at the
- * start. The topology has the addresses of all other nodes (founding/survey.pg.ts). This changes no database.
+ * start. The topology has the addresses of all other nodes (startup/survey.pg.ts). This changes no database.
  */
 import type pg from 'pg';
 import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
@@ -8,7 +8,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { noTopology } from '../../cluster/topology/topology.ts';
-import { readIdentity } from '../founding/survey.pg.ts';
+import { readIdentity } from '../startup/survey.pg.ts';
 import { type Database, type DnsRecord, namedNodes, placeOf, type Unusable } from './named-nodes.ts';
 import { findRecords } from './records.ts';
 
@@ -25,12 +25,12 @@ export async function listedNodes(
   settings: Settings,
   say: (line: string) => void,
 ): Promise<readonly NodeAddress[]> {
-  const { nodes, discovery, dnsServers, cluster, discoveryFounders: founders } = settings;
+  const { nodes, discovery, dnsServers, cluster, discoveryInitialNodes: initialNodes } = settings;
   if (nodes !== undefined) return nodes;
   if (discovery === undefined)
     throw new PgquorumError('settings_invalid', 'PGQUORUM_NODES or PGQUORUM_DISCOVERY: one is required');
   const records = await findRecords(discovery, dnsServers);
-  const found = namedNodes(await Promise.all(records.map(identify)), { cluster, founders });
+  const found = namedNodes(await Promise.all(records.map(identify)), { cluster, initialNodes });
   for (const one of found.ignored) say(`DNS names ${placeOf(one)}, which is left out: ${one.problem}`);
   return found.nodes;
 }

@@ -2,8 +2,8 @@
  * Turns the databases that DNS names into the list of nodes that PGQUORUM_NODES would give. Pure.
  *
  * Invariant: DNS only gives addresses. If one of the databases is a node of a cluster, the list has nothing but its
- * nodes, with the name, zone and weight that they have. New databases are listed only to found a cluster, and only if
- * all records answer and there are exactly as many as were announced. An answer of DNS may be incomplete.
+ * nodes, with the name, zone and weight that they have. New databases are listed only to initialize a cluster, and only
+ * if all records answer and there are exactly as many as were announced. An answer of DNS may be incomplete.
  */
 import { type NodeAddress, nodeNamePattern } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -36,8 +36,8 @@ export interface Discovered {
 
 export interface Expected {
   readonly cluster: string;
-  /** The number of databases with which a new cluster is founded. Undefined if none may be founded. */
-  readonly founders: number | undefined;
+  /** The number of databases with which a new cluster is initialized. Undefined if none may be initialized. */
+  readonly initialNodes: number | undefined;
 }
 
 export const placeOf = ({ host, port }: DnsRecord): string => `${host} port ${port}`;
@@ -50,7 +50,7 @@ export function namedNodes(answers: readonly (Database | Unusable)[], expected: 
   if (newest === undefined) throw failed('no database that DNS names can be used', unusable);
   for (const database of databases) checkCluster(database, newest, expected.cluster);
   const { topology } = newest;
-  if (topology.index === 0) return { nodes: founders(databases, unusable, expected), ignored: [] };
+  if (topology.index === 0) return { nodes: initialNodes(databases, unusable, expected), ignored: [] };
   const nodes = new Map<string, Database & NodeAddress>();
   const ignored = [...unusable];
   for (const database of databases) {
@@ -102,10 +102,10 @@ function checkCluster(database: Database, newest: Database, cluster: string): vo
     );
 }
 
-function founders(
+function initialNodes(
   databases: readonly Database[],
   unusable: readonly Unusable[],
-  { founders: wanted }: Expected,
+  { initialNodes: wanted }: Expected,
 ): NodeAddress[] {
   const { length } = databases;
   // A database that does not answer may be a node of a cluster that exists.
@@ -113,12 +113,13 @@ function founders(
     throw failed('no node of a cluster was found, and to found one, all databases must be usable', unusable);
   if (wanted === undefined)
     throw failed(
-      `none of the ${length} databases that DNS names is a node: to found a cluster, set PGQUORUM_DISCOVERY_FOUNDERS`,
+      `none of the ${length} databases that DNS names is a node: to initialize a cluster, ` +
+        'set PGQUORUM_DISCOVERY_INITIAL_NODES',
       [],
     );
   if (length !== wanted)
-    throw failed(`DNS names ${length} databases, but PGQUORUM_DISCOVERY_FOUNDERS is ${wanted}`, []);
-  return foundersNames(databases).map((name, at) => ({
+    throw failed(`DNS names ${length} databases, but PGQUORUM_DISCOVERY_INITIAL_NODES is ${wanted}`, []);
+  return initialNames(databases).map((name, at) => ({
     // An attempt that was interrupted may have named it.
     name: databases[at]!.identity?.name ?? name,
     url: databases[at]!.url,
@@ -127,8 +128,10 @@ function founders(
   }));
 }
 
-/** Returns the shortest names that differ for all founders: the first labels of the host, with the port if needed. */
-function foundersNames(databases: readonly Database[]): string[] {
+/**
+ * Returns the shortest names that differ for all initial nodes: the first labels of the host, with the port if needed.
+ */
+function initialNames(databases: readonly Database[]): string[] {
   const nameOf = ({ host, port }: Database, labels: number, withPort: boolean): string => {
     const isAddress = /^[\d.]+$|:/.test(host);
     const parts = isAddress ? host.split(/[.:]+/).slice(-4) : host.split('.').slice(0, labels);
@@ -141,7 +144,7 @@ function foundersNames(databases: readonly Database[]): string[] {
   if (names === undefined)
     throw failed(
       `the hosts ${databases.map(({ host }) => host).join(', ')} give no distinct node names of at most 32 ` +
-        'characters: found the cluster with PGQUORUM_NODES',
+        'characters: initialize the cluster with PGQUORUM_NODES',
       [],
     );
   return names;

@@ -81,21 +81,21 @@ interface PeerFacts extends PeerIdentity {
   readonly spare_used: boolean;
   readonly numbers: readonly number[];
   readonly removed: boolean;
-  readonly mark: string;
+  readonly fingerprint: string;
   readonly index: number;
 }
 
 /** The last whole round has found this, and short rounds check that it still holds. */
-interface Settled {
+interface Stable {
   readonly own: string;
-  readonly peers: readonly SettledPeer[];
+  readonly peers: readonly StablePeer[];
   rounds: number;
 }
 
-interface SettledPeer {
+interface StablePeer {
   readonly name: string;
-  /** The mark of its answer. */
-  readonly mark: string;
+  /** The fingerprint of its answer. */
+  readonly fingerprint: string;
   token: string;
   /** The dot counter of the node when that token was drawn, if it is known. */
   dot: string | null;
@@ -140,7 +140,8 @@ const ownSql = `select n.name, n.number, n.spare, n.zone, n.former, ${indexSql},
   from pgquorum.node n, pgquorum.unconfirmed_us u, pgquorum.unconfirmed_lsn l`;
 
 /** SQL: a hash of all that a peer answers, except for the token and the positions. */
-const markSql = `to_hex(hashtextextended(concat_ws(' ', n.name, n.number, n.spare, n.zone, pg_postmaster_start_time(),
+const fingerprintSql = `to_hex(hashtextextended(concat_ws(' ', n.name, n.number, n.spare, n.zone,
+  pg_postmaster_start_time(),
   array(select (m.number, m.name, m.spare, m.retired, m.change) from pgquorum.member m order by m.number)), 0))`;
 
 /** Reads what a peer knows about the node with this name, number and spare number, and the identity of the peer. */
@@ -151,7 +152,7 @@ const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembe
     exists (select from pgquorum.member m where m.number = $3 and not m.spare) as spare_used,
     array(select m.number from pgquorum.member m where m.name = $1 and not m.spare) as numbers,
     coalesce((select bool_and(m.retired) or bool_or(m.number = $2 and m.retired and m.change is not null)
-    from pgquorum.member m where m.name = $1), false) as removed, ${markSql} as mark,
+    from pgquorum.member m where m.name = $1), false) as removed, ${fingerprintSql} as fingerprint,
     ${indexSql}
   from pgquorum.node n left join pgquorum.remembered r on r.name = $1`;
 
@@ -167,14 +168,14 @@ export const rememberSql = `insert into pgquorum.remembered as r (name, number, 
   at = clock_timestamp()
     where r.number <> excluded.number or r.lsn <= excluded.lsn`;
 
-/** $5 is the `checkOf` the token that the peer must have, and of the mark of its last answer. */
+/** $5 is the `checkOf` the token that the peer must have, and of the fingerprint of its last answer. */
 const renewSql = `update pgquorum.remembered r set token = $3::uuid, lsn = $4::bigint, at = clock_timestamp()
-  from pgquorum.node n where substr(sha256(uuid_send(r.token) || convert_to(${markSql}, 'UTF8')), 1, 8) = $5
+  from pgquorum.node n where substr(sha256(uuid_send(r.token) || convert_to(${fingerprintSql}, 'UTF8')), 1, 8) = $5
     and ${unwritableSql} is distinct from 'commits_hang'`;
 
 const bytesOf = (uuid: string): Buffer => Buffer.from(uuid.replaceAll('-', ''), 'hex');
-const checkOf = ({ token, mark }: SettledPeer): Buffer =>
-  createHash('sha256').update(bytesOf(token)).update(mark).digest().subarray(0, 8);
+const checkOf = ({ token, fingerprint }: StablePeer): Buffer =>
+  createHash('sha256').update(bytesOf(token)).update(fingerprint).digest().subarray(0, 8);
 const textOf = (own: OwnFacts): string => JSON.stringify({ ...own, since: null });
 
 /**
@@ -218,7 +219,7 @@ class IdentityWatch {
   #forgotMs = -Infinity;
   /** The last token, if all peers have it. */
   #token: string | null = null;
-  #settled: Settled | null = null;
+  #stable: Stable | null = null;
   #calm = { rounds: 0, needed: calmRounds.first };
 
   constructor(options: IdentityOptions, schedule: Schedule) {
@@ -262,7 +263,7 @@ class IdentityWatch {
           return reopen({ ...this.#options, peers: [...this.#reached.values()], signal });
         await this.#same(client, own);
         this.#calm.rounds = calm;
-        return this.#settleIfCalm(own, known);
+        return this.#noteIfStable(own, known);
       case 'unknown':
         if (own.preparation !== null) await openAloneIfCancelled(client, this.#options.logger);
         return this.#trouble(client, unconfirmed.alone);
@@ -310,29 +311,34 @@ class IdentityWatch {
     await this.#patiently((patient) => startRenumbering(patient, own, renumbering));
   }
 
-  async #settleIfCalm(own: OwnFacts, known: ReadonlyMap<string, PeerFacts>): Promise<void> {
+  async #noteIfStable(own: OwnFacts, known: ReadonlyMap<string, PeerFacts>): Promise<void> {
     const [peers, { statusOf }] = [this.#guardians, this.#options];
     const isDue = this.#calm.rounds >= this.#calm.needed && this.#token !== null;
     if (!isDue || !own.confirmed || !own.noted || this.#isOutdated(own)) return;
     if ([...known.values()].some(({ number }) => !own.known.includes(number))) return;
-    if (!peers.some(({ name }) => statusOf?.(name)?.isResting)) return;
-    const settled = [...known].map(([name, { mark }]) => ({ name, mark, token: this.#token!, dot: null }));
-    this.#settled = { own: textOf(own), peers: settled, rounds: 0 };
+    if (!peers.some(({ name }) => statusOf?.(name)?.isIdle)) return;
+    const stable = [...known].map(([name, { fingerprint }]) => ({
+      name,
+      fingerprint,
+      token: this.#token!,
+      dot: null,
+    }));
+    this.#stable = { own: textOf(own), peers: stable, rounds: 0 };
     this.#reached.clear();
     await this.#peers.close();
   }
 
   /** Returns false if a whole round is needed. */
   async #shortRound(client: pg.Client, own: OwnFacts): Promise<boolean> {
-    const settled = this.#settled;
-    if (settled === null) return false;
-    this.#settled = null;
+    const stable = this.#stable;
+    if (stable === null) return false;
+    this.#stable = null;
     this.#calm = { rounds: 0, needed: calmRounds.again };
-    if (settled.own !== textOf(own)) return false;
+    if (stable.own !== textOf(own)) return false;
     const { token, lsn, dot } = await this.#drawToken(client);
-    const takeTurns = settled.peers.length > 1 && this.#schedule.everyMs <= this.#options.aliveMs / 3;
-    const turn = settled.rounds++ % 2;
-    const due = settled.peers.filter((peer, at) => !takeTurns || at % 2 === turn || peer.dot !== dot);
+    const takeTurns = stable.peers.length > 1 && this.#schedule.everyMs <= this.#options.aliveMs / 3;
+    const turn = stable.rounds++ % 2;
+    const due = stable.peers.filter((peer, at) => !takeTurns || at % 2 === turn || peer.dot !== dot);
     const renewing = due.map(async (peer) => {
       const values = [bytesOf(token), lsn, checkOf(peer)];
       Object.assign(peer, { token, dot });
@@ -342,8 +348,8 @@ class IdentityWatch {
         .catch(() => false); // the whole round meets the cause, and handles it
     });
     if (!(await Promise.all(renewing)).every(Boolean)) return false;
-    await this.#forgetBefore(client, settled.peers.find((peer) => !due.includes(peer))?.token ?? token);
-    this.#settled = settled;
+    await this.#forgetBefore(client, stable.peers.find((peer) => !due.includes(peer))?.token ?? token);
+    this.#stable = stable;
     return true;
   }
 
@@ -568,7 +574,7 @@ class IdentityWatch {
 
   async close(): Promise<void> {
     const own = this.#own;
-    this.#settled = this.#token = null;
+    this.#stable = this.#token = null;
     [this.#own, this.#lost] = [null, new AbortController()];
     if (own !== null) await closeClient(own);
     this.#reached.clear();

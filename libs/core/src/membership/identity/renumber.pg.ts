@@ -206,7 +206,7 @@ function restampSql(table: CollectionTable): string {
   const known = (clock: string): string =>
     `(v.${clock} - array(select e.key from jsonb_each_text(v.${clock}) e where e.key = any($1::smallint[]::text[])
       and e.value::bigint > $3::bigint))`;
-  const life = `v.origin || '.' || v.counter`;
+  const incarnation = `v.origin || '.' || v.counter`;
   return `with locked as materialized (
       select ${keys} from ${version} v where (v.origin = any($1::smallint[]) and v.counter > $3::bigint
         or v.crdt ? 'columns' and v.origin = (select n.number from pgquorum.node n) and v.clock <> ${known('clock')})
@@ -215,8 +215,8 @@ function restampSql(table: CollectionTable): string {
     update ${version} v set origin = n.number, counter = d.__drawn, applied = false,
       clock = ${known('clock')} || jsonb_build_object(n.number, d.__drawn),
       seen = ${known('seen')} || jsonb_build_object(n.number, d.__drawn),
-      crdt = case when v.crdt ? (${life}) then (v.crdt - (${life})) ||
-      jsonb_build_object(n.number || '.' || d.__drawn, v.crdt -> (${life})) else pgquorum.renumbered_columns(
+      crdt = case when v.crdt ? (${incarnation}) then (v.crdt - (${incarnation})) ||
+      jsonb_build_object(n.number || '.' || d.__drawn, v.crdt -> (${incarnation})) else pgquorum.renumbered_columns(
         v.crdt, v.origin, v.counter, $1::smallint[], $3::bigint, $2::bigint << 16, n.number, d.__drawn) end
     from d, pgquorum.node n where ${same}`;
 }

@@ -1,8 +1,8 @@
 /**
- * The job `add-replica` makes a database a node while the cluster runs. It first checks the database. Then the founding
- * of all nodes (membership/founding/found.pg.ts) registers the node and creates its slots, collections and edges. From
- * then on, every process finds its address in the topology and uses the node, and the replicator that serves the
- * node copies the data.
+ * The job `add-replica` makes a database a node while the cluster runs. It first checks the database. Then the
+ * initialization of all nodes (membership/startup/initialize.pg.ts) registers the node and creates its slots,
+ * collections and edges. From then on, every process finds its address in the topology and uses the node, and the
+ * replicator that serves the node copies the data.
  *
  * Each step may be repeated. Until the checkpoint is stored, the registration runs again and finds what already exists.
  * A cancelled job registers no node any more. One that it has registered stays, until an operator removes it.
@@ -16,7 +16,7 @@ import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { readJob } from '../../jobs/job-store.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { PreflightNeeds } from '../preflight/facts.ts';
-import { foundCluster } from '../founding/found.pg.ts';
+import { initCluster } from '../startup/initialize.pg.ts';
 import { nodeNamed } from '../../cluster/topology/topology.ts';
 import { newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
 import { checkJoinable } from './joinable.pg.ts';
@@ -52,7 +52,7 @@ export const addReplicaWork =
         throw new PgquorumError('node_exists', `node ${name}`);
       const found = await withoutSchemaChanges(pause, async () => {
         await checkJoinable({ joiner, nodes: known, needs, allow, pgBin, isRegistered, signal: job.signal });
-        return foundCluster({
+        return initCluster({
           ...needs,
           nodes: [...others, joiner],
           adding: name,

@@ -17,7 +17,7 @@ import { type ExistingTable, type NodeTable, tableDifferences } from '../../sche
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import type { PreflightNeeds } from '../preflight/facts.ts';
 import { preflight } from '../preflight/preflight.pg.ts';
 import { countNodesEver, createAttachedSchemas, type SchemasOptions } from './attached-schemas.pg.ts';
@@ -80,7 +80,7 @@ async function databaseProblems(options: JoinableOptions, isServerFit: boolean):
   const own: CollectionRow[] = [];
   const collections = await listCollections(members[0]!.client);
   const nodesEver = await countNodesEver(members[0]!.client, here.name);
-  const inspected = await settled([...members, here].map((place) => inspectAll(place, collections)));
+  const inspected = await awaitAll([...members, here].map((place) => inspectAll(place, collections)));
   for (const [at, collection] of collections.entries()) {
     const tables = inspected.map((ofNode) => ofNode[at]!);
     const problems = await tableProblems(collection, tables, { client, nodesEver, allow: options.allow });
@@ -146,7 +146,7 @@ interface Place {
 /** The node may be far away, so the tables share their round trips. */
 const inspectAll = ({ name, client }: Place, collections: readonly CollectionRow[]): Promise<NodeTable[]> =>
   dryRun(client, () =>
-    settled(collections.map(({ table }) => inspectTable(client, name, tableNameOf(table)))),
+    awaitAll(collections.map(({ table }) => inspectTable(client, name, tableNameOf(table)))),
   );
 
 /** The last of `inspected` is the joining node, and `client` is a session there. */

@@ -24,10 +24,10 @@ async function answerOf({ name, address }: Pick<ClusterNode, 'name' | 'address'>
   try {
     // Without the expected identity, so that any database is accepted.
     return await withConnection({ name, url: address.url }, options, async (client) => {
-      const { rows } = await client.query<{ founded: boolean }>(
-        `select to_regclass('pgquorum.node') is not null as founded`,
+      const { rows } = await client.query<{ initialized: boolean }>(
+        `select to_regclass('pgquorum.node') is not null as initialized`,
       );
-      const found = rows[0]!.founded
+      const found = rows[0]!.initialized
         ? await client.query(
             'select from pgquorum.node where name = $1 and cluster = coalesce($2, cluster)',
             [name, address.expected?.cluster ?? null],

@@ -52,7 +52,7 @@ import { Mover, type MoverSettings } from '../../shards/moves/mover.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { TopologyStore, newestTopology, decideOn } from '../../cluster/control/store.pg.ts';
 import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
-import { decideOrRegroup } from '../founding/found.pg.ts';
+import { decideOrRegroup } from '../startup/initialize.pg.ts';
 import {
   isRemoved,
   newestOf,
@@ -362,7 +362,7 @@ class Removal implements AsyncDisposable {
     const nodes = (await this.#staying()).filter(({ joins }) => !joins).map(({ node }) => node);
     const { signal } = this.#job;
     await this.#options.readToEnd?.(this.#known(), nodes, signal);
-    // Since the mark, the log commits no more parts of the node.
+    // Since the node was marked, the log commits no more parts of the node.
     await settleTransactions(nodes, { gone: this.#given.node, on: nodes.map(({ name }) => name), signal });
   }
 
@@ -418,8 +418,8 @@ class Removal implements AsyncDisposable {
   }
 
   #handing(nodes: readonly ClusterNode[]): HandOverOptions {
-    const { cluster, paces, logger } = this.#options;
-    return { cluster, paces, logger, nodes, signal: this.#job.signal };
+    const { cluster, limiters, logger } = this.#options;
+    return { cluster, limiters, logger, nodes, signal: this.#job.signal };
   }
 }
 

@@ -22,10 +22,10 @@ import { until } from '../../platform/loops.ts';
 import { timeoutSignal } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import { waitForRunningTransactions } from '../../replication/resync/recreate-slot.pg.ts';
-import { readIdentity } from '../founding/survey.pg.ts';
+import { readIdentity } from '../startup/survey.pg.ts';
 import { unconfirmed } from '../identity/identity.ts';
 import { serverSql, writesSql, type Drained, type Preparation } from '../identity/upgraded.pg.ts';
 
@@ -58,7 +58,7 @@ const refused = (detail: string): PgquorumError => new PgquorumError('pg_upgrade
 export async function prepareForPgUpgrade(options: PrepareOptions): Promise<PreparedNode> {
   await using sessions = new Sessions(await findNodes(options), connection);
   const open = await sessions.onAll('to prepare a node for pg_upgrade');
-  const all = await settled(open.map((one) => identify(one, options.cluster)));
+  const all = await awaitAll(open.map((one) => identify(one, options.cluster)));
   const own = all.find(({ node }) => node.name === options.node)!;
   const peers = all.filter((one) => one !== own);
   for (const { node, client } of peers)

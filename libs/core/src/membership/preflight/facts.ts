@@ -134,12 +134,12 @@ export interface ServerFacts {
   readonly origins: {
     /** The replication origins of the server that are not pgquorum's. */
     readonly others: number;
-    /** Whether one of them may mark writes in this database. */
+    /** Whether one of them may tag writes in this database. */
     readonly areForeign: boolean;
   };
   /** Connections that do not belong to pgquorum. */
   readonly connections: number;
-  readonly founded: {
+  readonly initialized: {
     readonly cluster: string;
     readonly name: string;
     readonly log: string;

@@ -29,7 +29,7 @@ import { vectorSchemaSql } from './check-server.pg.ts';
 import { providerSql } from './providers.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { standbysSql } from '../../postgres/standbys.pg.ts';
-import { foreignMarksSql } from '../../changelog/wal/marks.pg.ts';
+import { foreignOriginsSql } from '../../changelog/wal/origins.pg.ts';
 import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
 import { isCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
@@ -41,18 +41,18 @@ const clockSamples = 5;
 
 export interface PreflightOptions extends PreflightNeeds {
   readonly nodes: readonly NodeAddress[];
-  readonly onLooked?: (looked: number) => void;
+  readonly onChecked?: (checked: number) => void;
 }
 
 export const preflight = async (options: PreflightOptions): Promise<PreflightReport> =>
   preflightReport(await inspectNodes(options), options);
 
 export function inspectNodes(options: PreflightOptions): Promise<Inspection[]> {
-  let looked = 0;
+  let checked = 0;
   return Promise.all(
     options.nodes.map(async (node) => {
       const inspection = await inspect(node, options);
-      options.onLooked?.(++looked);
+      options.onChecked?.(++checked);
       return inspection;
     }),
   );
@@ -148,7 +148,7 @@ const catalogSql = `
     (select jsonb_build_object('used', count(*), 'ours', count(*) filter (where exists (
         select from pg_replication_slots s where s.active_pid = w.pid and starts_with(s.slot_name, $1)
       ))) from pg_stat_replication w) as "walSenders", ${standbysSql} as standbys,
-    jsonb_build_object('areForeign', ${foreignMarksSql}, 'others',
+    jsonb_build_object('areForeign', ${foreignOriginsSql}, 'others',
       (select count(*) from pg_replication_origin o where not starts_with(o.roname, 'pgquorum_'))) as origins,
     (select count(*)::integer from pg_stat_activity a where a.backend_type = 'client backend'
       and (a.usename = current_user and a.application_name like 'pgquorum%') is not true) as connections,
@@ -210,7 +210,7 @@ const inDoubtSql = `select d.id, d.node, d.state, date_part('epoch', clock_times
 
 type Tried = Pick<
   ServerFacts,
-  'may' | 'foreignObjects' | 'foreignTables' | 'founded' | 'collections' | 'inDoubt'
+  'may' | 'foreignObjects' | 'foreignTables' | 'initialized' | 'collections' | 'inDoubt'
 >;
 type Catalog = Omit<ServerFacts, keyof Tried | 'others' | 'disk'> & { readonly hasSchema: boolean };
 
@@ -248,7 +248,7 @@ async function tryRights(client: pg.Client, { settings }: Catalog): Promise<Serv
   };
 }
 
-const foundedSql = `select n.cluster, n.name, n.log,
+const initializedSql = `select n.cluster, n.name, n.log,
     (select count(*)::int from pgquorum.source s where s.log <> 'capture') as peers,
     (select case when bool_or(c.definition ? 'nonHostWrites' or not c.definition ? 'replicationFactor')
       then '"all"' else to_jsonb(max((c.definition ->> 'replicationFactor')::int)) end
@@ -264,7 +264,9 @@ async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<O
       client,
       'select from pgquorum.node, pgquorum.source, pgquorum.collection, pgquorum.shard_map limit 0',
     ));
-  const [founded = null] = isReadable ? await rowsOf<NonNullable<ServerFacts['founded']>>(foundedSql) : [];
+  const [initialized = null] = isReadable
+    ? await rowsOf<NonNullable<ServerFacts['initialized']>>(initializedSql)
+    : [];
   const collections = isReadable ? await rowsOf<CollectionFact>(collectionsSql) : [];
   const ofOthers = collections.filter(({ owned }) => !owned);
   const notOwned = await refused(client, ofOthers, (one) => trials.ownRelation(tableOf(one)));
@@ -277,7 +279,7 @@ async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<O
   const hasView = `select where to_regclass('pgquorum.transaction_in_doubt') is not null`;
   const showsDoubts = isReadable && (await rowsOf(hasView)).length > 0 && (await mayRun(client, inDoubtSql));
   return {
-    founded,
+    initialized,
     inDoubt: showsDoubts ? await rowsOf<DoubtFact>(inDoubtSql) : [],
     collections: collections.map((one) => ({ ...one, owned: !notOwned.includes(one) })),
     foreignObjects: await refused(client, objects, ({ kind, name }) =>

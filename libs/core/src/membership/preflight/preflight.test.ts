@@ -42,7 +42,7 @@ const facts: ServerFacts = {
   standbys: { count: 0, withSlot: 0, withFeedback: 0, synchronizing: 0, absent: [] },
   origins: { others: 0, areForeign: false },
   connections: 5,
-  founded: null,
+  initialized: null,
   collections: [],
   inDoubt: [],
   disk: null,
@@ -254,15 +254,15 @@ test('a setting is corrected where it was set', () => {
 });
 
 test('a database that is a node of another cluster, or under another name or log, is refused', () => {
-  for (const founded of [
+  for (const initialized of [
     { cluster: 'other', name: 'n1', log: 'wal' },
     { cluster: 'c', name: 'n9', log: 'wal' },
     { cluster: 'c', name: 'n1', log: 'kafka' },
   ])
-    expect(said([node(1, { founded: { ...founded, peers: 0, factor: null } })])).toEqual([
+    expect(said([node(1, { initialized: { ...initialized, peers: 0, factor: null } })])).toEqual([
       'error n1 identity',
     ]);
   expect(
-    said([node(1, { founded: { cluster: 'c', name: 'n1', log: 'wal', peers: 0, factor: null } })]),
+    said([node(1, { initialized: { cluster: 'c', name: 'n1', log: 'wal', peers: 0, factor: null } })]),
   ).toEqual([]);
 });

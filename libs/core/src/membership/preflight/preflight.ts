@@ -16,7 +16,7 @@ export interface PreflightNode {
   /** Null if the node was not reached. */
   readonly version: number | null;
   readonly pgvector: string | null;
-  readonly founded: boolean;
+  readonly initialized: boolean;
 }
 
 export interface PreflightReport {
@@ -32,13 +32,13 @@ const order: Readonly<Record<Severity, number>> = { error: 0, warning: 1, advice
 export function preflightReport(inspections: readonly Inspection[], needs: PreflightNeeds): PreflightReport {
   const reached = inspections.filter((inspection): inspection is Reached => inspection.reached);
   const factor =
-    reached.map(({ facts }) => facts.founded?.factor).find(Boolean) ?? needs.replicationFactor ?? 'all';
+    reached.map(({ facts }) => facts.initialized?.factor).find(Boolean) ?? needs.replicationFactor ?? 'all';
   const peers = peersWith(inspections.length, factor);
   const findings = [
     ...inspections.flatMap((inspection) => (inspection.reached ? [] : [unreached(inspection)])),
     ...reached.flatMap((inspection) => [
       ...serverRules.flatMap((rule) =>
-        rule(inspection, needs, Math.max(peers, inspection.facts.founded?.peers ?? 0)),
+        rule(inspection, needs, Math.max(peers, inspection.facts.initialized?.peers ?? 0)),
       ),
       ...between(inspection),
       ...rights(inspection),
@@ -61,7 +61,7 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
       reached: inspection.reached,
       version: inspection.reached ? inspection.facts.version : null,
       pgvector: inspection.reached ? inspection.facts.vector.installed : null,
-      founded: inspection.reached && inspection.facts.founded !== null,
+      initialized: inspection.reached && inspection.facts.initialized !== null,
     })),
     findings: findings.toSorted((a, b) => order[a.severity] - order[b.severity]),
   };
@@ -350,15 +350,17 @@ const inDoubt = (inspection: Reached): Finding[] =>
     );
 
 function identity(inspection: Reached, { cluster, log }: PreflightNeeds): Finding[] {
-  const { founded } = inspection.facts;
+  const { initialized } = inspection.facts;
   if (
-    founded === null ||
-    (founded.cluster === cluster && founded.name === inspection.name && founded.log === log)
+    initialized === null ||
+    (initialized.cluster === cluster && initialized.name === inspection.name && initialized.log === log)
   )
     return [];
   return [
     finding(inspection, 'identity', 'error', {
-      seen: `the database is node ${founded.name} of cluster ${founded.cluster}, with the change log ${founded.log}`,
+      seen:
+        `the database is node ${initialized.name} of cluster ${initialized.cluster}, ` +
+        `with the change log ${initialized.log}`,
       why:
         `according to the settings it is ${inspection.name} of cluster ${cluster}, with the change log ${log}: ` +
         'a node cannot change its name, cluster or change log',

@@ -3,13 +3,13 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { describeOther, withConnection } from '../../postgres/connect.pg.ts';
-import { settled } from '../../postgres/settled.ts';
-import { hasUninstallMark } from '../../postgres/uninstalled.pg.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
+import { hasUninstallFlag } from '../../postgres/uninstalled.pg.ts';
 import { hasTopologyTables, readMemberStatus, readTopology } from '../../cluster/control/tables.pg.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
 import { newestOf, noTopology, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
 import { refusing, type DrainReason, type Refusal } from '../../schema/attach/drain.pg.ts';
-import { readIdentity } from '../founding/survey.pg.ts';
+import { readIdentity } from '../startup/survey.pg.ts';
 import { requireUsable } from '../../cluster/topology/cluster-version.ts';
 
 type Reason =
@@ -26,7 +26,7 @@ export interface Database {
   readonly address: NodeAddress;
   /** `voter`: it has the schema and is no node, like a witness. `plain`: it has no schema pgquorum. */
   readonly kind: 'node' | 'voter' | 'plain';
-  readonly isMarked: boolean;
+  readonly isFlagged: boolean;
   readonly topology: Topology;
 }
 
@@ -56,7 +56,7 @@ export async function findDatabases(options: FindOptions): Promise<Databases> {
   const { nodes, force = false } = options;
   const skipped: { name: string; why: string }[] = [];
   const readAll = async (addresses: readonly NodeAddress[]): Promise<Database[]> =>
-    (await settled(addresses.map((address) => readIfUp(address, options)))).flatMap((found, at) => {
+    (await awaitAll(addresses.map((address) => readIfUp(address, options)))).flatMap((found, at) => {
       if (typeof found !== 'string') return [found];
       skipped.push({ name: addresses[at]!.name, why: found });
       return [];
@@ -99,7 +99,7 @@ async function readIfUp(address: NodeAddress, { cluster }: FindOptions): Promise
 
 async function read(client: pg.Client, address: NodeAddress, cluster: string): Promise<Database> {
   const { name } = address;
-  const found = { name, address, isMarked: await hasUninstallMark(client) };
+  const found = { name, address, isFlagged: await hasUninstallFlag(client) };
   if (!(await hasTopologyTables(client))) return { ...found, kind: 'plain', topology: noTopology };
   const identity = await readIdentity(client);
   const owner = identity ?? (await readMemberStatus(client));

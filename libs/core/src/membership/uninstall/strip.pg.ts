@@ -10,9 +10,9 @@ import { originPrefix, slotPrefix } from '../../model/names.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { setUninstallMark } from '../../postgres/uninstalled.pg.ts';
+import { setUninstallFlag } from '../../postgres/uninstalled.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableComment } from '../../collections/install.ts';
 import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
@@ -88,7 +88,7 @@ export async function strip({ name, node, client }: Session<NodeAddress>): Promi
         [tableComment],
       );
       for (const { target } of rows) await client.query(`comment on table ${target} is null`);
-      await setUninstallMark(client);
+      await setUninstallFlag(client);
     }),
   );
   failpoint('uninstall-dropped');
@@ -119,7 +119,7 @@ async function withPrecedence(
   const { rows } = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
   const done = new AbortController();
   await withConnection(node, { application: 'pgquorum uninstall' }, (other) =>
-    settled([
+    awaitAll([
       work().finally(() => done.abort()),
       every({ everyMs: 20, signal: done.signal }, async () => {
         await other.query(

@@ -3,11 +3,11 @@
  *
  * 1. While users go on writing, the changes are drained and all rows are compared, as for a detach.
  * 2. Every node is closed to writes, and the last changes are drained.
- * 3. Every node gets the mark of an uninstall (postgres/uninstalled.pg.ts).
+ * 3. Every node gets the flag of an uninstall (postgres/uninstalled.pg.ts).
  * 4. One database after the other loses its schema, and then its slots. It takes writes again.
  *
- * Invariant: a node has the mark only while it is closed, and no schema is dropped before all nodes have the mark. So
- * every write that commits under pgquorum is on all nodes, and a run that finds all marks continues with step 4. A
+ * Invariant: a node has the flag only while it is closed, and no schema is dropped before all nodes have the flag. So
+ * every write that commits under pgquorum is on all nodes, and a run that finds all flags continues with step 4. A
  * detach closes its table by locks. These would end with a killed process, while some nodes no longer replicate.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -19,9 +19,9 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { inLockOrder, locks } from '../../postgres/locks.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { dryRun } from '../../postgres/transaction.pg.ts';
-import { clearUninstallMark, setUninstallMark } from '../../postgres/uninstalled.pg.ts';
+import { clearUninstallFlag, setUninstallFlag } from '../../postgres/uninstalled.pg.ts';
 import { withWatchdog } from '../../postgres/watchdog.pg.ts';
 import { listCollections, lockBriefly } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -30,7 +30,7 @@ import { presentNodes } from '../../cluster/topology/topology.ts';
 import { detachWaitMsDefault } from '../../schema/attach/attach-request.ts';
 import { lockOutWriters } from '../../schema/attach/attach.pg.ts';
 import { Drain } from '../../schema/attach/drain.pg.ts';
-import { withMembershipLocks } from '../founding/found.pg.ts';
+import { withMembershipLocks } from '../startup/initialize.pg.ts';
 import { closeNode, isClosedBecause, openNode } from '../identity/close.pg.ts';
 import { refuseDependents, requireComplete } from './checks.pg.ts';
 import {
@@ -93,7 +93,7 @@ export async function cancelUninstall(
 ): Promise<{ readonly opened: readonly string[]; readonly skipped: Databases['skipped'] }> {
   const options = { ...given, withoutDown: true };
   const found = await findDatabases(options);
-  const plain = found.all.find(({ kind, isMarked }) => kind === 'plain' && isMarked);
+  const plain = found.all.find(({ kind, isFlagged }) => kind === 'plain' && isFlagged);
   if (plain !== undefined)
     throw uninstallRefused(
       'interrupted',
@@ -106,7 +106,7 @@ export async function cancelUninstall(
 /** The parts of the cluster on which the checks rely. */
 const fingerprint = ({ all, topology }: Databases): string =>
   JSON.stringify([
-    all.map(({ name, kind, isMarked }) => [name, kind, isMarked]),
+    all.map(({ name, kind, isFlagged }) => [name, kind, isFlagged]),
     presentNodes(topology).map(({ name, number, joining, change }) => [name, number, joining, change]),
     [...topology.collections.values()].map(({ name, revision, live }) => [name, revision, live?.map]),
   ]);
@@ -144,10 +144,10 @@ const whileLocked = <T>(
 
 /** Each node is opened on a new connection, so that one that hangs or fails does not keep the others closed. */
 async function reopen(nodes: readonly Open[], options: UninstallOptions): Promise<string[]> {
-  const opened = await settled(
+  const opened = await awaitAll(
     nodes.map(({ name, node }) =>
       withConnection(node, { application: 'pgquorum uninstall', answerWithinMs: 30_000 }, async (client) => {
-        await clearUninstallMark(client);
+        await clearUninstallFlag(client);
         if (!(await isClosedBecause(client, closedBecause))) return [];
         await whileLocked(options, () => openNode(client, name, () => Promise.resolve(true)));
         return [name];
@@ -172,7 +172,7 @@ class Uninstall {
     this.#found = found;
     this.#waitMs = options.waitMs ?? detachWaitMsDefault;
     this.#tables = [...found.topology.collections.values()].flatMap(({ live }) => live?.table ?? []);
-    this.#isDecided = found.all.every(({ kind, isMarked }) => kind !== 'node' || isMarked);
+    this.#isDecided = found.all.every(({ kind, isFlagged }) => kind !== 'node' || isFlagged);
   }
 
   /** Step 1. */
@@ -274,7 +274,7 @@ class Uninstall {
           await (await Drain.on(nodes, table, ofUninstall)).trySettling(this.#waitMs);
       await this.#requireNoLongReaders(nodes);
       await this.#options.onStep?.('closing all nodes to writes');
-      return await withWatchdog(nodes, () => this.#closeAndMark(nodes));
+      return await withWatchdog(nodes, () => this.#closeAndFlag(nodes));
     } catch (cause) {
       await reopen(nodes, this.#options).catch((opening: unknown) => {
         throw uninstallRefused(
@@ -287,8 +287,8 @@ class Uninstall {
     }
   }
 
-  async #closeAndMark(nodes: readonly Open[]): Promise<string[]> {
-    await settled(
+  async #closeAndFlag(nodes: readonly Open[]): Promise<string[]> {
+    await awaitAll(
       nodes.map(async ({ name, client }) => {
         await whileLocked(this.#options, () => closeNode(client, name, closedBecause));
         failpoint('uninstall-closed');
@@ -297,8 +297,8 @@ class Uninstall {
     await this.#drain(nodes);
     const written = await this.#written(nodes);
     for (const { client } of nodes) {
-      await setUninstallMark(client);
-      failpoint('uninstall-marked');
+      await setUninstallFlag(client);
+      failpoint('uninstall-flagged');
     }
     return written;
   }
@@ -322,7 +322,7 @@ class Uninstall {
   async #drain(nodes: readonly Open[]): Promise<void> {
     if (this.#options.force !== true)
       for (const one of nodes) await requireComplete(one, this.#found.topology);
-    await settled(
+    await awaitAll(
       this.#tables.map(async (table) => {
         const drain = await Drain.on(nodes, table, ofUninstall);
         if (this.#options.force === true) await drain.wait(this.#waitMs, { parked: true });

@@ -12,7 +12,7 @@ import { isDatabaseError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { migrate } from '../../postgres/migrate.pg.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
-import { decideOrRegroup } from '../founding/found.pg.ts';
+import { decideOrRegroup } from '../startup/initialize.pg.ts';
 import { leaveTables } from '../leaving/left.pg.ts';
 import { sealAddress } from '../../cluster/control/seal-address.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';

@@ -96,8 +96,8 @@ export const stampIn = (state: Pick<ColumnState, 'set' | 'base'>, column: string
 /** The rest of the column `crdt`: the state of the CRDT fields. */
 export function withoutColumns(crdt: CrdtState): CrdtState {
   if (storedColumns(crdt) === undefined) return crdt;
-  const { columns: _, ...lives } = crdt!;
-  return Object.keys(lives).length === 0 ? null : lives;
+  const { columns: _, ...incarnations } = crdt!;
+  return Object.keys(incarnations).length === 0 ? null : incarnations;
 }
 
 export const hasFields = (crdt: CrdtState): boolean => withoutColumns(crdt) !== null;

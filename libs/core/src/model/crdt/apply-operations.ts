@@ -10,7 +10,7 @@ import { emptyIncarnation, type Incarnation } from './incarnation.ts';
 import { setRegister } from './lww-register.ts';
 import { operationProblem, type CrdtProblem, type Operation, type Operations } from './operation.ts';
 import { addElement, elementsMax, elementText, removeElement, type Element } from './or-set.ts';
-import { currentLife, livesOf, type CrdtState, type Lives } from './state.ts';
+import { currentIncarnation, incarnationsOf, type CrdtState, type Incarnations } from './state.ts';
 import { counterParts, greatestRegister, keyedAmounts } from './values.ts';
 import { unlessEmpty } from './entries.ts';
 
@@ -36,30 +36,30 @@ export type AppliedOperations =
 /** Applies all operations or none. */
 export function applyOperations(input: ApplyOperations): AppliedOperations {
   const { state, fields, operations, dot, request } = input;
-  let lives = livesOf(state);
+  let incarnations = incarnationsOf(state);
   const names = Object.keys(operations).sort();
   for (const field of names) {
     const problem = operationProblem(field, operations[field], fields);
     if (problem !== null) return { ok: false, problem };
   }
-  if (request !== null && knowsRequest(lives, request)) return { ok: true, state, changed: false };
+  if (request !== null && knowsRequest(incarnations, request)) return { ok: true, state, changed: false };
   const amounts: Record<string, number> = {};
   for (const field of names) {
-    const change = changeField(lives, field, operations[field]!, input);
+    const change = changeField(incarnations, field, operations[field]!, input);
     if (!change.ok) return change;
-    lives = change.lives;
+    incarnations = change.incarnations;
     if (change.keyed !== undefined) amounts[field] = change.keyed;
   }
-  const life = currentLife(lives);
-  const ops = { ...lives[life]!.ops, [dot.origin]: dot.counter };
-  const next: Incarnation = { ...lives[life]!, ops };
+  const incarnation = currentIncarnation(incarnations);
+  const ops = { ...incarnations[incarnation]!.ops, [dot.origin]: dot.counter };
+  const next: Incarnation = { ...incarnations[incarnation]!, ops };
   const keyed = unlessEmpty(amounts);
   return {
     ok: true,
     changed: true,
     state: {
-      ...lives,
-      [life]:
+      ...incarnations,
+      [incarnation]:
         request === null || keyed === undefined
           ? next
           : { ...next, k: { ...next.k, [request]: { at: { [dot.origin]: dot.counter }, d: keyed } } },
@@ -67,22 +67,30 @@ export function applyOperations(input: ApplyOperations): AppliedOperations {
   };
 }
 
-const knowsRequest = (lives: Lives, request: string): boolean =>
-  Object.values(lives).some((life) => life.k?.[request] !== undefined);
+const knowsRequest = (incarnations: Incarnations, request: string): boolean =>
+  Object.values(incarnations).some((incarnation) => incarnation.k?.[request] !== undefined);
 
 type Changed =
-  | { readonly ok: true; readonly lives: Lives; readonly keyed?: number }
+  | { readonly ok: true; readonly incarnations: Incarnations; readonly keyed?: number }
   | { readonly ok: false; readonly problem: CrdtProblem };
 
-function changeField(lives: Lives, field: string, operation: Operation, input: ApplyOperations): Changed {
-  if ('increment' in operation) return count(lives, field, operation.increment, input);
-  if ('decrement' in operation) return count(lives, field, -operation.decrement, input);
-  if ('add' in operation) return add(lives, field, operation.add, input.dot);
-  if ('remove' in operation) return { ok: true, lives: remove(lives, field, operation.remove) };
+function changeField(
+  incarnations: Incarnations,
+  field: string,
+  operation: Operation,
+  input: ApplyOperations,
+): Changed {
+  if ('increment' in operation) return count(incarnations, field, operation.increment, input);
+  if ('decrement' in operation) return count(incarnations, field, -operation.decrement, input);
+  if ('add' in operation) return add(incarnations, field, operation.add, input.dot);
+  if ('remove' in operation) return { ok: true, incarnations: remove(incarnations, field, operation.remove) };
   if ('set' in operation) {
     const { dot, hlc } = input;
-    const r = setRegister(greatestRegister(lives, field), { value: operation.set, hlc, dot });
-    return { ok: true, lives: withField(lives, currentLife(lives), field, { r }) };
+    const r = setRegister(greatestRegister(incarnations, field), { value: operation.set, hlc, dot });
+    return {
+      ok: true,
+      incarnations: withField(incarnations, currentIncarnation(incarnations), field, { r }),
+    };
   }
   return unreachable(operation);
 }
@@ -92,17 +100,24 @@ const overflow = (field: string, detail: string): Changed => ({
   problem: { code: 'crdt_overflow', field, detail: `crdt.${field}: ${detail}` },
 });
 
-function count(lives: Lives, field: string, amount: number, input: ApplyOperations): Changed {
+function count(incarnations: Incarnations, field: string, amount: number, input: ApplyOperations): Changed {
   const type = input.fields[field] === 'g-counter' ? 'g-counter' : 'pn-counter';
   const beyond = overflow(field, 'the counter would exceed 9007199254740991');
-  if (sumOverflows(counterParts(lives, keyedAmounts(lives), field, type), amount)) return beyond;
-  if (input.request !== null) return { ok: true, lives, keyed: amount };
-  const counted = addToOwn(lives, { life: currentLife(lives), field, type, node: input.dot.origin, amount });
-  return counted === null ? beyond : { ok: true, lives: counted };
+  if (sumOverflows(counterParts(incarnations, keyedAmounts(incarnations), field, type), amount))
+    return beyond;
+  if (input.request !== null) return { ok: true, incarnations, keyed: amount };
+  const counted = addToOwn(incarnations, {
+    incarnation: currentIncarnation(incarnations),
+    field,
+    type,
+    node: input.dot.origin,
+    amount,
+  });
+  return counted === null ? beyond : { ok: true, incarnations: counted };
 }
 
 export interface OwnAmount {
-  readonly life: string;
+  readonly incarnation: string;
   readonly field: string;
   readonly type: 'g-counter' | 'pn-counter';
   readonly node: number;
@@ -110,42 +125,53 @@ export interface OwnAmount {
 }
 
 /** Adds an amount to a node's own cell. Null if the result would exceed 2^53 - 1. */
-export function addToOwn(lives: Lives, { life, field, type, node, amount }: OwnAmount): Lives | null {
-  const state = lives[life]!.f?.[field];
+export function addToOwn(
+  incarnations: Incarnations,
+  { incarnation, field, type, node, amount }: OwnAmount,
+): Incarnations | null {
+  const state = incarnations[incarnation]!.f?.[field];
   if (type === 'g-counter') {
     const g = addToCell(state?.g ?? noCells, node, amount);
-    return g === null ? null : withField(lives, life, field, { g });
+    return g === null ? null : withField(incarnations, incarnation, field, { g });
   }
   const p = addToPair(state?.p ?? noPairs, node, amount);
-  return p === null ? null : withField(lives, life, field, { p });
+  return p === null ? null : withField(incarnations, incarnation, field, { p });
 }
 
-function add(lives: Lives, field: string, value: Element, dot: Dot): Changed {
-  const life = currentLife(lives);
-  const elements = lives[life]!.f?.[field]?.s ?? {};
+function add(incarnations: Incarnations, field: string, value: Element, dot: Dot): Changed {
+  const incarnation = currentIncarnation(incarnations);
+  const elements = incarnations[incarnation]!.f?.[field]?.s ?? {};
   const element = elementText(value)!;
   if (!Object.hasOwn(elements, element) && Object.keys(elements).length >= elementsMax)
     return overflow(field, `the set would have more than ${elementsMax} elements`);
-  return { ok: true, lives: withField(lives, life, field, { s: addElement(elements, element, dot) }) };
+  return {
+    ok: true,
+    incarnations: withField(incarnations, incarnation, field, { s: addElement(elements, element, dot) }),
+  };
 }
 
-/** Removes the element from all lives, so that it cannot reappear. */
-function remove(lives: Lives, field: string, value: Element): Lives {
+/** Removes the element from all incarnations, so that it cannot reappear. */
+function remove(incarnations: Incarnations, field: string, value: Element): Incarnations {
   const element = elementText(value)!;
-  let next = lives;
-  for (const life in lives) {
-    const s = lives[life]!.f?.[field]?.s;
+  let next = incarnations;
+  for (const incarnation in incarnations) {
+    const s = incarnations[incarnation]!.f?.[field]?.s;
     if (s !== undefined && Object.hasOwn(s, element))
-      next = withField(next, life, field, { s: removeElement(s, element) });
+      next = withField(next, incarnation, field, { s: removeElement(s, element) });
   }
   return next;
 }
 
-/** Returns lives in which these parts of one field are replaced. */
-function withField(lives: Lives, life: string, field: string, parts: Partial<FieldState>): Lives {
-  const { f = {}, ...rest } = lives[life] ?? emptyIncarnation;
+/** Returns incarnations in which these parts of one field are replaced. */
+function withField(
+  incarnations: Incarnations,
+  incarnation: string,
+  field: string,
+  parts: Partial<FieldState>,
+): Incarnations {
+  const { f = {}, ...rest } = incarnations[incarnation] ?? emptyIncarnation;
   const { [field]: old, ...others } = f;
   const state = fieldState({ g: old?.g, p: old?.p, r: old?.r, s: old?.s, ...parts });
   const next = unlessEmpty(state === undefined ? others : { ...others, [field]: state });
-  return { ...lives, [life]: next === undefined ? rest : { ...rest, f: next } };
+  return { ...incarnations, [incarnation]: next === undefined ? rest : { ...rest, f: next } };
 }

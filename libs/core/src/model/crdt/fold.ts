@@ -11,7 +11,7 @@ import { addToOwn } from './apply-operations.ts';
 import type { Dots } from './dots.ts';
 import type { CrdtFields } from './field.ts';
 import type { Amounts, Incarnation } from './incarnation.ts';
-import { livesOf, stateOf, type CrdtState, type Lives } from './state.ts';
+import { incarnationsOf, stateOf, type CrdtState, type Incarnations } from './state.ts';
 
 export interface Fold {
   readonly state: CrdtState;
@@ -30,18 +30,18 @@ export interface Fold {
 
 /** Returns the state itself if there is nothing to fold. */
 export function fold({ state, fields, me, stable }: Fold): CrdtState {
-  let lives = livesOf(state);
+  let incarnations = incarnationsOf(state);
   const folded = new Map<string, Set<string>>();
-  for (const { request, life, at, d } of foldable(lives)) {
+  for (const { request, incarnation, at, d } of foldable(incarnations)) {
     if (lowestOrigin(at) !== me || !stable(request, at)) continue;
-    const counted = count(lives, { life, d, fields, me });
+    const counted = count(incarnations, { incarnation, d, fields, me });
     if (counted === null) continue;
-    lives = counted;
-    let ofLife = folded.get(life);
-    if (ofLife === undefined) folded.set(life, (ofLife = new Set()));
-    ofLife.add(request);
+    incarnations = counted;
+    let ofIncarnation = folded.get(incarnation);
+    if (ofIncarnation === undefined) folded.set(incarnation, (ofIncarnation = new Set()));
+    ofIncarnation.add(request);
   }
-  return folded.size === 0 ? state : stateOf(without(lives, folded));
+  return folded.size === 0 ? state : stateOf(without(incarnations, folded));
 }
 
 /** The number of the node that must fold a request. */
@@ -49,40 +49,41 @@ export const lowestOrigin = (at: Dots): NodeNumber => Math.min(...Object.keys(at
 
 export interface PendingRequest {
   readonly request: string;
-  readonly life: string;
+  readonly incarnation: string;
   readonly at: Dots;
   readonly d: Amounts;
 }
 
 /**
- * Requests that are still stored by id. A request that nodes executed in different lives is left out. It is not known
- * yet which of these lives will survive. If the request were folded into one of them, it could be lost with that life.
+ * Requests that are still stored by id. A request that nodes executed in different incarnations is left out. It is not
+ * known yet which of these incarnations will survive. If the request were folded into one of them, it could be lost
+ * with that incarnation.
  */
-export function foldable(lives: Lives): PendingRequest[] {
+export function foldable(incarnations: Incarnations): PendingRequest[] {
   const pending = new Map<string, PendingRequest | null>();
-  for (const life in lives) {
-    const { k } = lives[life]!;
+  for (const incarnation in incarnations) {
+    const { k } = incarnations[incarnation]!;
     for (const request in k)
-      pending.set(request, pending.has(request) ? null : { request, life, ...k[request]! });
+      pending.set(request, pending.has(request) ? null : { request, incarnation, ...k[request]! });
   }
   return [...pending.values()].filter((one) => one !== null);
 }
 
 interface Counted {
-  readonly life: string;
+  readonly incarnation: string;
   readonly d: Amounts;
   readonly fields: CrdtFields;
   readonly me: NodeNumber;
 }
 
 /** Returns null if not all amounts can be added: a field is not a counter now, or a cell would exceed 2^53 - 1. */
-function count(lives: Lives, { life, d, fields, me }: Counted): Lives | null {
-  let next: Lives | null = lives;
+function count(incarnations: Incarnations, { incarnation, d, fields, me }: Counted): Incarnations | null {
+  let next: Incarnations | null = incarnations;
   for (const [field, amount] of Object.entries(d)) {
     const type = fields[field];
     if (type !== 'g-counter' && type !== 'pn-counter') return null;
     if (type === 'g-counter' && amount < 0) return null;
-    next = addToOwn(next, { life, field, type, node: me, amount });
+    next = addToOwn(next, { incarnation, field, type, node: me, amount });
     if (next === null) return null;
   }
   return next;
@@ -92,12 +93,12 @@ function count(lives: Lives, { life, d, fields, me }: Counted): Lives | null {
  * Removes all requests at once. Removing a thousand requests one by one would copy the map a thousand times while the
  * key is locked.
  */
-function without(lives: Lives, folded: ReadonlyMap<string, ReadonlySet<string>>): Lives {
-  const next: Record<string, Incarnation> = { ...lives };
-  for (const [life, requests] of folded) {
-    const { k, ...rest } = next[life]!;
+function without(incarnations: Incarnations, folded: ReadonlyMap<string, ReadonlySet<string>>): Incarnations {
+  const next: Record<string, Incarnation> = { ...incarnations };
+  for (const [incarnation, requests] of folded) {
+    const { k, ...rest } = next[incarnation]!;
     const left = Object.entries(k!).filter(([request]) => !requests.has(request));
-    next[life] = left.length === 0 ? rest : { ...rest, k: Object.fromEntries(left) };
+    next[incarnation] = left.length === 0 ? rest : { ...rest, k: Object.fromEntries(left) };
   }
   return next;
 }

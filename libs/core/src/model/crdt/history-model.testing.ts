@@ -11,7 +11,7 @@ type Operated = Event & { readonly what: { readonly kind: 'operate' } };
 
 export function modelValues(history: CrdtHistory, known: ReadonlySet<number>): Record<string, unknown> {
   const events = history.events.filter(({ id }) => known.has(id));
-  const alive = inLives(events);
+  const alive = inIncarnations(events);
   return {
     likes: total(alive, 'likes'),
     stock: total(alive, 'stock'),
@@ -22,19 +22,21 @@ export function modelValues(history: CrdtHistory, known: ReadonlySet<number>): R
   };
 }
 
-/** Operations on lives that no insert has taken the place of: an insert does that to all that its node had seen. */
-function inLives(events: readonly Event[]): Operated[] {
+/**
+ * Operations on incarnations that no insert has taken the place of: an insert does that to all that its node had seen.
+ */
+function inIncarnations(events: readonly Event[]): Operated[] {
   const inserts = events.filter(({ what }) => what.kind === 'insert');
-  const lives = new Set(
+  const incarnations = new Set(
     inserts.filter(({ id }) => !inserts.some((later) => later.seen.has(id))).map(({ dot }) => dotText(dot)),
   );
-  if (inserts.length === 0) lives.add('0.0');
+  if (inserts.length === 0) incarnations.add('0.0');
   return events.filter(
-    (event): event is Operated => event.what.kind === 'operate' && lives.has(event.what.life),
+    (event): event is Operated => event.what.kind === 'operate' && incarnations.has(event.what.incarnation),
   );
 }
 
-/** Each request once, wherever and however often it was carried out. */
+/** Each request once, wherever and however often it was executed. */
 function total(events: readonly Operated[], field: string): number {
   const counted = new Set<string>();
   return events.reduce((sum, { what: { request, operations } }) => {
@@ -79,7 +81,7 @@ function titleTimes(history: CrdtHistory): Map<number, bigint> {
   const times = new Map<number, bigint>();
   for (const { id, seen, what } of history.events) {
     if (what.kind !== 'operate' || !('title' in what.operations)) continue;
-    const shown = inLives(history.events.filter((earlier) => seen.has(earlier.id)));
+    const shown = inIncarnations(history.events.filter((earlier) => seen.has(earlier.id)));
     const earlier = shown.flatMap((one) => times.get(one.id) ?? []);
     times.set(
       id,

@@ -9,7 +9,14 @@ import { applyOperations } from './apply-operations.ts';
 import type { CrdtFields } from './field.ts';
 import { fold } from './fold.ts';
 import type { Operations } from './operation.ts';
-import { currentLife, livesOf, mergeCrdt, newLife, type CrdtState, type SeenCrdt } from './state.ts';
+import {
+  currentIncarnation,
+  incarnationsOf,
+  mergeCrdt,
+  newIncarnation,
+  type CrdtState,
+  type SeenCrdt,
+} from './state.ts';
 
 export const historyFields: CrdtFields = {
   likes: 'g-counter',
@@ -47,7 +54,7 @@ export interface Event {
     | { readonly kind: 'insert' }
     | {
         readonly kind: 'operate';
-        readonly life: string;
+        readonly incarnation: string;
         readonly operations: Operations;
         readonly request: string | null;
         readonly hlc: bigint;
@@ -83,7 +90,7 @@ export class CrdtHistory {
         return this.#become(step.to, mergeNodes(this.current[step.to]!, this.current[step.from]!));
       case 'insert': {
         const dot = this.#draw(step.node);
-        return this.#happen(step.node, newLife(dot), dot, { kind: 'insert' });
+        return this.#happen(step.node, newIncarnation(dot), dot, { kind: 'insert' });
       }
       case 'operate':
         return this.#operate(step);
@@ -107,9 +114,15 @@ export class CrdtHistory {
       request,
     });
     if (!applied.ok) throw new Error(applied.problem.detail);
-    const life = currentLife(livesOf(crdt));
+    const incarnation = currentIncarnation(incarnationsOf(crdt));
     if (applied.changed)
-      this.#happen(node, applied.state, dot, { kind: 'operate', life, operations: asked, request, hlc });
+      this.#happen(node, applied.state, dot, {
+        kind: 'operate',
+        incarnation,
+        operations: asked,
+        request,
+        hlc,
+      });
   }
 
   #fold(node: number): void {

@@ -1,8 +1,8 @@
 /**
- * One life of a row: the operations on its CRDT fields since the row was inserted. Pure.
+ * One incarnation of a row: the operations on its CRDT fields since the row was inserted. Pure.
  *
- * A life is removed as a whole. If somebody inserts a deleted row again, the row starts with an empty life, which
- * replaces the lives that the inserting node has seen.
+ * An incarnation is removed as a whole. If somebody inserts a deleted row again, the row starts with an empty
+ * incarnation, which replaces the incarnations that the inserting node has seen.
  */
 import { join, type Clock } from '../clocks/clock.ts';
 import { mergeDots, type Dots, type SeenBy } from './dots.ts';
@@ -10,7 +10,7 @@ import { mergeEntries } from './entries.ts';
 import { mergeFields, type FieldStates } from './field.ts';
 
 export interface Incarnation {
-  /** Origin -> counter of its last operation in this life. */
+  /** Origin -> counter of its last operation in this incarnation. */
   readonly ops?: Clock;
   readonly f?: FieldStates;
   readonly k?: KeyedRequests;

@@ -10,7 +10,7 @@ import { modelValues } from './history-model.testing.ts';
 import { CrdtHistory, historyFields, mergeNodes, type CrdtStep, type NodeState } from './history.testing.ts';
 import type { Operation } from './operation.ts';
 import { fold, foldable } from './fold.ts';
-import { dotOf, livesOf, sameCrdt, uncovered } from './state.ts';
+import { dotOf, incarnationsOf, sameCrdt, uncovered } from './state.ts';
 import { valuesOf } from './values.ts';
 import { histories } from '#testing/histories.ts';
 
@@ -121,7 +121,7 @@ describe('on states that nodes reach', () => {
         for (const state of [a, merge(a, b), merge(merge(a, b), c), played.current.reduce(merge)])
           expect(valuesOf(state.crdt, historyFields)).toEqual(modelValues(played, state.events));
         folds += played.folded.size;
-        shared += Object.keys(livesOf(played.current.reduce(merge).crdt)).length > 1 ? 1 : 0;
+        shared += Object.keys(incarnationsOf(played.current.reduce(merge).crdt)).length > 1 ? 1 : 0;
       }),
       { numRuns: histories(1000) },
     );
@@ -138,7 +138,7 @@ describe('on states that nodes reach', () => {
         for (const one of spread) played.play(one);
         for (let at = 0; at < nodes; at += 1) played.play({ kind: 'fold', node: at });
         const after = played.current.reduce(merge);
-        expect(foldable(livesOf(after.crdt))).toEqual([]);
+        expect(foldable(incarnationsOf(after.crdt))).toEqual([]);
         expect(valuesOf(after.crdt, historyFields)).toEqual(before);
       }),
       runs,
@@ -149,9 +149,11 @@ describe('on states that nodes reach', () => {
     fc.assert(
       fc.property(triple, ({ a, b }) => {
         const { crdt, seen } = merge(a, b);
-        const lives = livesOf(crdt);
-        expect(JSON.stringify(Object.values(lives).map((life) => Object.values(life)))).not.toMatch(/\{\}/);
-        for (const [dot, { ops = {}, f = {}, k = {} }] of Object.entries(lives)) {
+        const incarnations = incarnationsOf(crdt);
+        expect(
+          JSON.stringify(Object.values(incarnations).map((incarnation) => Object.values(incarnation))),
+        ).not.toMatch(/\{\}/);
+        for (const [dot, { ops = {}, f = {}, k = {} }] of Object.entries(incarnations)) {
           expect(dot === '0.0' || covers(seen, dotOf(dot))).toBe(true);
           expect(includes(seen, ops)).toBe(true);
           for (const dots of [...Object.values(f['tags']?.s ?? {}), ...Object.values(k).map((one) => one.at)])
@@ -166,14 +168,14 @@ describe('on states that nodes reach', () => {
   test('the operations that a clock does not cover are found, the last of each origin', () => {
     fc.assert(
       fc.property(triple, ({ played, a, b }) => {
-        const lives = livesOf(a.crdt);
+        const incarnations = incarnationsOf(a.crdt);
         const expected: Record<string, number> = {};
         for (const { id, dot, what } of played.events) {
           if (
             what.kind === 'operate' &&
             a.events.has(id) &&
             !b.events.has(id) &&
-            lives[what.life] !== undefined
+            incarnations[what.incarnation] !== undefined
           )
             expected[dot.origin] = Math.max(expected[dot.origin] ?? 0, dot.counter);
         }
@@ -187,7 +189,7 @@ describe('on states that nodes reach', () => {
   });
 });
 
-test('folding leaves alone what is not stable, not its own, or in two lives', () => {
+test('folding leaves alone what is not stable, not its own, or in two incarnations', () => {
   const request = '0190b2a4-0000-7000-8000-000000000001';
   const k = { [request]: { at: { 1: 4, 2: 9 }, d: { likes: 2 } } };
   const all = { fields: historyFields, me: 1 as NodeNumber, stable: () => true };

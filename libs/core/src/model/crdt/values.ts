@@ -8,49 +8,54 @@ import { mergeAmounts, type Amounts } from './incarnation.ts';
 import { mergeRegisters, type Json, type Register } from './lww-register.ts';
 import { sortElements } from './or-set.ts';
 import { pairParts, sumOf } from './counters.ts';
-import { livesOf, type CrdtState, type Lives } from './state.ts';
+import { incarnationsOf, type CrdtState, type Incarnations } from './state.ts';
 
 export type CrdtValues = { readonly [field: string]: Json };
 
 /** Contains every declared field: 0, null or [] if no operation was executed on it. */
 export function valuesOf(state: CrdtState, fields: CrdtFields): CrdtValues {
-  const lives = livesOf(state);
-  const keyed = keyedAmounts(lives);
+  const incarnations = incarnationsOf(state);
+  const keyed = keyedAmounts(incarnations);
   return Object.fromEntries(
-    Object.entries(fields).map(([field, type]) => [field, valueIn(lives, keyed, field, type)]),
+    Object.entries(fields).map(([field, type]) => [field, valueIn(incarnations, keyed, field, type)]),
   );
 }
 
 export function valueOf(state: CrdtState, field: string, type: CrdtType): Json {
-  const lives = livesOf(state);
-  return valueIn(lives, keyedAmounts(lives), field, type);
+  const incarnations = incarnationsOf(state);
+  return valueIn(incarnations, keyedAmounts(incarnations), field, type);
 }
 
-function valueIn(lives: Lives, keyed: readonly Amounts[], field: string, type: CrdtType): Json {
+function valueIn(incarnations: Incarnations, keyed: readonly Amounts[], field: string, type: CrdtType): Json {
   switch (type) {
     case 'g-counter':
     case 'pn-counter':
-      return sumOf(counterParts(lives, keyed, field, type));
+      return sumOf(counterParts(incarnations, keyed, field, type));
     case 'lww-register':
-      return greatestRegister(lives, field)?.[0] ?? null;
+      return greatestRegister(incarnations, field)?.[0] ?? null;
     case 'or-set':
       return sortElements(
-        new Set(Object.values(lives).flatMap((life) => Object.keys(life.f?.[field]?.s ?? {}))),
+        new Set(
+          Object.values(incarnations).flatMap((incarnation) => Object.keys(incarnation.f?.[field]?.s ?? {})),
+        ),
       );
     default:
       return unreachable(type);
   }
 }
 
-/** The cells of all lives, and each request once, because nodes may have executed a request in different lives. */
+/**
+ * The cells of all incarnations, and each request once, because nodes may have executed a request in different
+ * incarnations.
+ */
 export function counterParts(
-  lives: Lives,
+  incarnations: Incarnations,
   keyed: readonly Amounts[],
   field: string,
   type: 'g-counter' | 'pn-counter',
 ): number[] {
-  const cells = Object.values(lives).flatMap((life) => {
-    const state = life.f?.[field];
+  const cells = Object.values(incarnations).flatMap((incarnation) => {
+    const state = incarnation.f?.[field];
     return type === 'g-counter' ? Object.values(state?.g ?? {}) : pairParts(state?.p ?? {});
   });
   const amounts = keyed.map((d) => d[field] ?? 0).filter((amount) => type === 'pn-counter' || amount > 0);
@@ -58,21 +63,21 @@ export function counterParts(
 }
 
 /** The amounts of each distinct request. */
-export function keyedAmounts(lives: Lives): Amounts[] {
+export function keyedAmounts(incarnations: Incarnations): Amounts[] {
   const amounts = new Map<string, Amounts>();
-  for (const life of Object.values(lives)) {
-    for (const request in life.k) {
+  for (const incarnation of Object.values(incarnations)) {
+    for (const request in incarnation.k) {
       const other = amounts.get(request);
-      const { d } = life.k[request]!;
+      const { d } = incarnation.k[request]!;
       amounts.set(request, other === undefined ? d : mergeAmounts(other, d));
     }
   }
   return [...amounts.values()];
 }
 
-export function greatestRegister(lives: Lives, field: string): Register | null {
-  const registers = Object.values(lives).flatMap((life) =>
-    life.f?.[field]?.r === undefined ? [] : [life.f[field].r],
+export function greatestRegister(incarnations: Incarnations, field: string): Register | null {
+  const registers = Object.values(incarnations).flatMap((incarnation) =>
+    incarnation.f?.[field]?.r === undefined ? [] : [incarnation.f[field].r],
   );
   return registers.length === 0 ? null : registers.reduce(mergeRegisters);
 }

@@ -54,7 +54,7 @@ export interface History {
   readonly states: readonly KeyState<Row>[];
   /** Every write, in the order of commit. */
   readonly writes: readonly Stamped<Row>[];
-  /** Every operation on CRDT fields, with what the row was when it was carried out. */
+  /** Every operation on CRDT fields, with what the row was when it was executed. */
   readonly operations: readonly {
     readonly dot: Dot;
     readonly operations: Operations;
@@ -183,7 +183,7 @@ class Player {
       deleted: step.deleted,
       row: `${number}.${this.#drawn}`,
       request,
-      lives: 'new',
+      incarnations: 'new',
       purgeHorizon: noHorizon,
     });
     remember(node.requests, state.winner.version);

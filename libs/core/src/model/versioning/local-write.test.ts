@@ -68,16 +68,19 @@ describe('the hlc', () => {
   });
 });
 
-test('an insert of an absent key with lives has seen all that was purged, and takes the place of its lives', () => {
+test('an insert of an absent key with incarnations has seen all that was purged, and replaces them', () => {
   const purgeHorizon = { clock: { 1: 3, 2: 5 }, hlc: hlcFromMs(10) };
-  const insert = write({ lives: 'new', purgeHorizon });
+  const insert = write({ incarnations: 'new', purgeHorizon });
   expect(writeLocally(absent, insert).state).toMatchObject({
     seen: { 1: 7, 2: 5 },
     winner: { version: { clock: { 1: 7, 2: 5 }, crdt: { '1.7': {} } } },
   });
   // Its tombstone tells what was seen, where it still stands; nothing is to tell where none was ever purged, or where
-  // rows have no lives.
-  const gone = writeLocally(absent, write({ node: 3 as NodeNumber, lives: 'new', deleted: true })).state;
+  // rows have no incarnations.
+  const gone = writeLocally(
+    absent,
+    write({ node: 3 as NodeNumber, incarnations: 'new', deleted: true }),
+  ).state;
   expect(writeLocally(gone, insert).state.seen).toEqual({ 1: 7, 3: 7 });
   const raised = { ...purgeHorizon, hlc: noHorizon.hlc };
   expect(writeLocally(absent, { ...insert, purgeHorizon: raised }).state.seen).toEqual({ 1: 7 });

@@ -12,7 +12,7 @@ import { covers, join, type Clock } from '../clocks/clock.ts';
 import { applyOperations } from '../crdt/apply-operations.ts';
 import type { CrdtFields } from '../crdt/field.ts';
 import type { Operations } from '../crdt/operation.ts';
-import { newLife, type CrdtState } from '../crdt/state.ts';
+import { newIncarnation, type CrdtState } from '../crdt/state.ts';
 import { nextHlc } from '../clocks/hlc.ts';
 import type { KeyState } from './merge.ts';
 import type { PurgeHorizon } from './purge.ts';
@@ -31,10 +31,10 @@ export interface LocalWrite<R> {
   /** The rank of the embedding model that the write names. If null, the key keeps its rank. */
   readonly rank?: number | null;
   /**
-   * Set if the collection has CRDT fields. `new`: an insert over a tombstone begins a new life. `kept`: it restores the
-   * deleted row with its lives.
+   * Set if the collection has CRDT fields. `new`: an insert over a tombstone begins a new incarnation. `kept`: it
+   * restores the deleted row with its incarnations.
    */
-  readonly lives?: 'new' | 'kept';
+  readonly incarnations?: 'new' | 'kept';
   /**
    * The purge horizon of the key's shard on this node. An absent key may have been purged under it, so a write to it
    * must be greater.
@@ -81,23 +81,23 @@ export function writeLocally<R>(state: KeyState<R>, write: LocalWrite<R>): Local
 
 /**
  * What the new version has seen. For an insert of an absent key with CRDT fields, this includes the purge horizon. The
- * node may have merged lives of this key and purged them. The insert must replace those lives too, because a node that
- * had not purged them yet may send one of them later.
+ * node may have merged incarnations of this key and purged them. The insert must replace those incarnations too,
+ * because a node that had not purged them yet may send one of them later.
  *
  * Rows without CRDT fields do not need this. Only collections that every node holds in full have CRDT fields: where a
  * shard was moved away, an absent key would say nothing about what the node has seen.
  */
 function seenBefore<R>({ winner, seen }: KeyState<R>, write: LocalWrite<R>): Clock {
-  const { lives, deleted, purgeHorizon } = write;
-  return winner === null && !deleted && lives !== undefined && purgeHorizon.hlc > 0n
+  const { incarnations, deleted, purgeHorizon } = write;
+  return winner === null && !deleted && incarnations !== undefined && purgeHorizon.hlc > 0n
     ? join(seen, purgeHorizon.clock)
     : seen;
 }
 
-function crdtAfter<R>(old: Version | null, { deleted, lives }: LocalWrite<R>, dot: Dot): CrdtState {
-  if (lives === undefined || (old === null && deleted)) return old?.crdt ?? null;
-  if (old === null) return newLife(dot);
-  return old.deleted && !deleted && lives === 'new' ? newLife(dot) : old.crdt;
+function crdtAfter<R>(old: Version | null, { deleted, incarnations }: LocalWrite<R>, dot: Dot): CrdtState {
+  if (incarnations === undefined || (old === null && deleted)) return old?.crdt ?? null;
+  if (old === null) return newIncarnation(dot);
+  return old.deleted && !deleted && incarnations === 'new' ? newIncarnation(dot) : old.crdt;
 }
 
 /** A derived write (derived.ts). Returns null if there is no row, or if this node must leave it to another one. */

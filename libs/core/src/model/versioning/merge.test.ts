@@ -169,9 +169,12 @@ test('the kind of a conflict names the winner first', () => {
   expect(conflictKind(write([1, 1], 2).version, write([2, 1], 1).version)).toBe('insert-insert');
 });
 
-test('rows with lives were both inserted when neither insert had seen the other, whatever else both had seen', () => {
+test('rows with incarnations were both inserted if neither insert had seen the other, whatever else it saw', () => {
   const purged = { 1: 4, 2: 4, 3: 4 };
-  const alive = (one: Stamped<string>, life: string): Version => ({ ...one.version, crdt: { [life]: {} } });
+  const alive = (one: Stamped<string>, incarnation: string): Version => ({
+    ...one.version,
+    crdt: { [incarnation]: {} },
+  });
   const [ours, theirs] = [write([1, 9], 2, purged), write([2, 9], 1, purged)];
   expect(conflictKind({ ...ours.version, crdt: { '1.9': {}, '2.9': {} } }, alive(theirs, '2.9'))).toBe(
     'insert-insert',

@@ -23,7 +23,7 @@
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { covers, emptyClock, join, type Clock } from '../clocks/clock.ts';
-import { dotOf, livesOf, mergeCrdt, type CrdtState } from '../crdt/state.ts';
+import { dotOf, incarnationsOf, mergeCrdt, type CrdtState } from '../crdt/state.ts';
 import { compareVersions, type Version } from './version.ts';
 import { dotText, sameDot, type Dot, type HlcValue } from '../clocks/dot.ts';
 import { ownColumns, storedColumns, withColumns, hasFields, withoutColumns } from '../columns/state.ts';
@@ -154,11 +154,12 @@ const isWrite = <R>({ version }: Stamped<R>): boolean => !isOperation(version);
  * Whether a loser stands for an operation on CRDT fields, not for a write of the row. Such a loser has the CRDT state
  * that the operation left, in which its own dot is the last operation of its origin.
  */
-export const isOperation = (version: Version): boolean => lifeOf(version) !== undefined;
+export const isOperation = (version: Version): boolean => incarnationOf(version) !== undefined;
 
-/** The life in which the operation was executed. */
-function lifeOf({ crdt, dot }: Version): string | undefined {
-  for (const life in crdt) if (crdt[life]!.ops?.[dot.origin as number] === dot.counter) return life;
+/** The incarnation in which the operation was executed. */
+function incarnationOf({ crdt, dot }: Version): string | undefined {
+  for (const incarnation in crdt)
+    if (crdt[incarnation]!.ops?.[dot.origin as number] === dot.counter) return incarnation;
   return undefined;
 }
 
@@ -175,7 +176,7 @@ function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>):
   const found = new Map<string, Stamped<R>>();
   const add = (one: Stamped<R>): void => {
     if (needsNoRecord(one.version, merged)) return;
-    const name = `${one.version.dot.origin} ${lifeOf(one.version)}`;
+    const name = `${one.version.dot.origin} ${incarnationOf(one.version)}`;
     const before = found.get(name);
     if (before === undefined || before.version.dot.counter < one.version.dot.counter) found.set(name, one);
   };
@@ -183,9 +184,9 @@ function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>):
   for (const { winner } of [a, b]) {
     if (winner === null || winner.version.deleted || winner.version.crdt === null) continue;
     const { clock, crdt } = winner.version;
-    for (const life in crdt) {
-      for (const origin in crdt[life]!.ops) {
-        const dot: Dot = { origin: Number(origin), counter: crdt[life]!.ops[origin]! };
+    for (const incarnation in crdt) {
+      for (const origin in crdt[incarnation]!.ops) {
+        const dot: Dot = { origin: Number(origin), counter: crdt[incarnation]!.ops[origin]! };
         const version = {
           ...winner.version,
           dot,
@@ -211,9 +212,10 @@ function needsNoRecord<R>(operation: Version, merged: Merged<R>): boolean {
       tries.some(({ dot, clock }) => clock !== undefined && hasSeen({ request, dot, clock }, operation.dot))
     )
       return true;
-  const life = livesOf(merged.crdt)[lifeOf(operation)!];
+  const incarnation = incarnationsOf(merged.crdt)[incarnationOf(operation)!];
   return (
-    !merged.winner.deleted && (life?.ops?.[operation.dot.origin as number] ?? 0) >= operation.dot.counter
+    !merged.winner.deleted &&
+    (incarnation?.ops?.[operation.dot.origin as number] ?? 0) >= operation.dot.counter
   );
 }
 
@@ -274,8 +276,8 @@ export function conflictKind(winner: Version, loser: Version): ConflictKind {
 function haveCommonPast(a: Version, b: Version): boolean {
   if (!hasFields(a.crdt) || !hasFields(b.crdt)) return Object.keys(a.clock).some((node) => node in b.clock);
   return [a, b].some(({ crdt }) =>
-    Object.keys(livesOf(withoutColumns(crdt))).some(
-      (life) => covers(a.clock, dotOf(life)) && covers(b.clock, dotOf(life)),
+    Object.keys(incarnationsOf(withoutColumns(crdt))).some(
+      (incarnation) => covers(a.clock, dotOf(incarnation)) && covers(b.clock, dotOf(incarnation)),
     ),
   );
 }

@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { EdgePace, Paces } from './pace.ts';
+import { EdgeLimiter, Limiters } from './limiter.ts';
 import { TokenBucket } from './token-bucket.ts';
 
 /** Reads messages as fast as it may; how many bytes in how many ms. */
@@ -52,9 +52,9 @@ test('a limit that is changed holds for what is owed, and none lets go at once',
 
 test('an edge waits for its own limit and for that of its node, and says how long it was held', () => {
   let now = 0;
-  const paces = new Paces({ bytesPerSecond: 1000, totalBytesPerSecond: 1500 }, () => now);
-  const [one, two, elsewhere] = [paces.of(1, 9), paces.of(2, 9), paces.of(1, 8)];
-  expect(paces.of(1, 9)).toBe(one);
+  const limiters = new Limiters({ bytesPerSecond: 1000, totalBytesPerSecond: 1500 }, () => now);
+  const [one, two, elsewhere] = [limiters.of(1, 9), limiters.of(2, 9), limiters.of(1, 8)];
+  expect(limiters.of(1, 9)).toBe(one);
   one.spend(1000);
   expect(one.waitMs()).toBe(1000);
   two.spend(1100);
@@ -63,9 +63,9 @@ test('an edge waits for its own limit and for that of its node, and says how lon
   now = 500;
   expect(one.heldMs).toBe(500);
   expect(one.spent).toBe(1000);
-  paces.limit({ bytesPerSecond: null, totalBytesPerSecond: null });
+  limiters.limit({ bytesPerSecond: null, totalBytesPerSecond: null });
   expect([one.waitMs(), two.waitMs()]).toEqual([0, 0]);
   now = 5000;
   expect([one.heldMs, two.heldMs, elsewhere.heldMs]).toEqual([500, 500, 0]);
-  expect(one).toBeInstanceOf(EdgePace);
+  expect(one).toBeInstanceOf(EdgeLimiter);
 });

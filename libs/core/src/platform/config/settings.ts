@@ -501,8 +501,8 @@ export const replicationSettings = {
     'PGQUORUM_VERIFY_ROWS_PER_S',
     integer(0, 10_000_000),
     2000,
-    'Average number of versions per second that the replicator of each node compares in continuous ' +
-      'verification; 0 = no continuous verification, and tombstones are never purged.',
+    'Average number of versions per second that the replicator of each node compares for ' +
+      'anti-entropy; 0 = no anti-entropy, and tombstones are never purged.',
     { unit: 'versions/s' },
   ),
   verifyIntervalMs: setting(
@@ -617,11 +617,11 @@ export const settingsTable = {
       '(`postgres+dns://user:password@name:port/database`).',
     { secret: true },
   ),
-  discoveryFounders: setting(
-    'PGQUORUM_DISCOVERY_FOUNDERS',
+  discoveryInitialNodes: setting(
+    'PGQUORUM_DISCOVERY_INITIAL_NODES',
     integer(1, 1000),
     undefined,
-    'A new cluster is founded only if DNS names exactly this many databases. If unset, none is founded from DNS.',
+    'A new cluster is initialized only if DNS names exactly this many databases. If unset, none is.',
   ),
   dnsServers: setting(
     'PGQUORUM_DNS_SERVERS',
@@ -910,7 +910,7 @@ export type Settings = {
 type UnsetKey =
   | 'nodes'
   | 'discovery'
-  | 'discoveryFounders'
+  | 'discoveryInitialNodes'
   | 'dnsServers'
   | 'zone'
   | 'metricsPort'

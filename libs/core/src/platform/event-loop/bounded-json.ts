@@ -7,7 +7,7 @@
 import { PgquorumError } from '../errors/error.ts';
 import { invalid } from '../requests/fields.ts';
 import { parseLossless, repetitionIn, twice } from '../requests/lossless-json.ts';
-import { Turn } from './turns.ts';
+import { TimeSlice } from './time-slices.ts';
 
 const valuesPerItem = 50;
 const valuesMaxDefault = 5000 * valuesPerItem;
@@ -54,15 +54,15 @@ export interface JsonOptions {
   readonly isData?: boolean;
   /** Refuses an object that has a name twice. */
   readonly hasUniqueNames?: boolean | undefined;
-  readonly turn?: Turn;
+  readonly slice?: TimeSlice;
 }
 
 /** Throws `malformed_json`, `body_too_large`, or `invalid_request` for a repeated name. */
 export async function readJsonBytes(bytes: Buffer, options: JsonOptions): Promise<unknown> {
-  const { name, turn = new Turn() } = options;
+  const { name, slice = new TimeSlice() } = options;
   try {
     const scan = new Scan(bytes, options);
-    while (scan.step()) if (turn.isOver) await turn.next();
+    while (scan.step()) if (slice.isOver) await slice.next();
     return scan.result();
   } catch (cause) {
     if (cause instanceof PgquorumError) throw cause;

@@ -11,7 +11,7 @@ const delayMs = { least: 1, most: 100 } as const;
  * Connections without delays: those with which tests set up their clusters, and those of gateways, whose answers have
  * deadlines.
  */
-const setUp = /^pgquorum (founding|opening|create|change|drop|attach|dump|migrate|gateway)\b/;
+const setUp = /^pgquorum (initialize|opening|create|change|drop|attach|dump|migrate|gateway)\b/;
 
 let random: (() => number) | null = null;
 

@@ -34,7 +34,7 @@ export const failpoints = [
   'removal-forgotten', // … on all nodes, and one node has deleted everything about it
   'removal-left', // it has plain tables, the other nodes still have its address
   'uninstall-closed', // a node is closed to writes, the last changes are not drained
-  'uninstall-marked', // all are closed and drained, and one more has its mark
+  'uninstall-flagged', // all are closed and drained, and one more has its flag
   'uninstall-dropped', // a database has lost its schema, and still has its slots
   'shard-planned', // the map says that a shard moves, the job does not
   'shard-chunk-copied', // some keys of a shard are copied, the job's checkpoint is older
@@ -72,7 +72,7 @@ export const failpoints = [
 export type Failpoint = (typeof failpoints)[number];
 
 /** Gives servers time to receive and execute what was sent before. */
-const settleMs = 50;
+const drainMs = 50;
 
 let armed: Failpoint | null = null;
 let passesLeft = 0;
@@ -105,6 +105,6 @@ function reach(name: Failpoint): void {
   if (passesLeft > 0) return;
   writeSync(2, `reached failpoint ${name}\n`);
   // Blocks the thread, so that nothing else in this process runs meanwhile.
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, settleMs);
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, drainMs);
   process.kill(process.pid, 'SIGKILL');
 }

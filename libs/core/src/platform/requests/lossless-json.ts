@@ -114,13 +114,13 @@ export function repetitionIn(text: string): string | null {
   const open: Set<string>[] = [];
   let last = '';
   // The search skips the numbers of embeddings much faster than a loop would.
-  for (const marks = /[{}":]/g; marks.test(text);) {
-    const at = marks.lastIndex - 1;
+  for (const punctuation = /[{}":]/g; punctuation.test(text);) {
+    const at = punctuation.lastIndex - 1;
     if (text[at] === '{') open.push(new Set());
     else if (text[at] === '}') open.pop();
     else if (text[at] === '"') {
-      marks.lastIndex = endOfString(text, at);
-      last = text.slice(at, marks.lastIndex);
+      punctuation.lastIndex = endOfString(text, at);
+      last = text.slice(at, punctuation.lastIndex);
     } else {
       const name = JSON.parse(last) as string;
       if (open.at(-1)!.has(name)) return twice(name);

@@ -14,7 +14,7 @@ import {
   type Membership,
 } from './membership.ts';
 import type { Entry, Message, Proposal } from './message.ts';
-import { Progress, type FlightLimits, followMembers, type Followers } from './progress.ts';
+import { Progress, type InFlightLimits, followMembers, type Followers } from './progress.ts';
 import { committedIndex, voteResult, type NodeId, type VoterSets } from './quorum.ts';
 import type { NodeState } from './state.ts';
 
@@ -244,7 +244,7 @@ export class Leader {
     if (this.#successor !== undefined && !isVoter(membership, this.#successor)) this.#successor = undefined;
   }
 
-  #limits(): FlightLimits {
+  #limits(): InFlightLimits {
     const { inFlightMessagesMax: messagesMax, inFlightBytesMax: bytesMax } = this.#state.settings;
     return { messagesMax, bytesMax };
   }

@@ -11,7 +11,7 @@
 import { membersOf, type Membership } from './membership.ts';
 import type { NodeId } from './quorum.ts';
 
-export interface FlightLimits {
+export interface InFlightLimits {
   readonly messagesMax: number;
   /** One message may go beyond it. */
   readonly bytesMax: number;
@@ -28,13 +28,17 @@ export class Progress {
   /** Until the next answer or heartbeat. */
   #isWaiting = false;
   /** Messages without an answer, each with its last index. */
-  #flights: { readonly index: number; readonly bytes: number }[] = [];
-  #flightBytes = 0;
-  readonly #limits: FlightLimits;
+  #inFlight: { readonly index: number; readonly bytes: number }[] = [];
+  #inFlightBytes = 0;
+  readonly #limits: InFlightLimits;
   /** The follower has answered since the leader last checked its quorum. */
   isActive: boolean;
 
-  constructor(options: { readonly next: number; readonly isActive: boolean; readonly limits: FlightLimits }) {
+  constructor(options: {
+    readonly next: number;
+    readonly isActive: boolean;
+    readonly limits: InFlightLimits;
+  }) {
     this.#next = options.next;
     this.isActive = options.isActive;
     this.#limits = options.limits;
@@ -57,11 +61,11 @@ export class Progress {
   }
 
   get inFlight(): number {
-    return this.#flights.length;
+    return this.#inFlight.length;
   }
 
   get isFull(): boolean {
-    return this.#flights.length >= this.#limits.messagesMax || this.#flightBytes >= this.#limits.bytesMax;
+    return this.#inFlight.length >= this.#limits.messagesMax || this.#inFlightBytes >= this.#limits.bytesMax;
   }
 
   get isPaused(): boolean {
@@ -98,8 +102,8 @@ export class Progress {
     }
     if (entries > 0) {
       this.#next += entries;
-      this.#flights.push({ index: this.#next - 1, bytes });
-      this.#flightBytes += bytes;
+      this.#inFlight.push({ index: this.#next - 1, bytes });
+      this.#inFlightBytes += bytes;
     }
     this.#isWaiting = this.isFull;
   }
@@ -124,9 +128,9 @@ export class Progress {
 
   /** Everything up to `index` has arrived. */
   landed(index: number): void {
-    const first = this.#flights.findIndex((flight) => flight.index > index);
-    const landed = this.#flights.splice(0, first === -1 ? Infinity : first);
-    for (const { bytes } of landed) this.#flightBytes -= bytes;
+    const first = this.#inFlight.findIndex((sent) => sent.index > index);
+    const landed = this.#inFlight.splice(0, first === -1 ? Infinity : first);
+    for (const { bytes } of landed) this.#inFlightBytes -= bytes;
   }
 
   /** The follower refused entries after `index`, and may agree at `hint`. False if the answer is old. */
@@ -154,8 +158,8 @@ export class Progress {
     this.#next = next;
     this.#snapshot = 0;
     this.#isWaiting = false;
-    this.#flights = [];
-    this.#flightBytes = 0;
+    this.#inFlight = [];
+    this.#inFlightBytes = 0;
   }
 }
 
@@ -166,7 +170,7 @@ export type Followers = Map<NodeId, Progress>;
 export function followMembers(
   followers: Followers,
   { membership, removed }: { readonly membership: Membership; readonly removed: ReadonlySet<NodeId> },
-  { lastIndex, limits }: { readonly lastIndex: number; readonly limits: FlightLimits },
+  { lastIndex, limits }: { readonly lastIndex: number; readonly limits: InFlightLimits },
 ): void {
   const members = membersOf(membership);
   for (const node of followers.keys())

@@ -41,14 +41,14 @@ import { NodeState, nothingStored, type Past, type ConfirmedRead } from './state
 
 export type Role = 'follower' | 'pre-candidate' | 'candidate' | 'leader';
 
-export interface Standing {
+export interface SoftState {
   readonly role: Role;
   readonly leader: NodeId | undefined;
 }
 
 export interface Ready {
   /** Only if it has changed. */
-  readonly standing: Standing | undefined;
+  readonly softState: SoftState | undefined;
   /** Only if it has changed. */
   readonly hardState: HardState | undefined;
   /** Whether this must be durable before the messages leave. A new commit index alone may be lost. */
@@ -94,7 +94,7 @@ export class Raft {
   #electionElapsed = 0;
   #heartbeatElapsed = 0;
   #electionTimeout = 0;
-  #lastStanding: Standing;
+  #lastSoftState: SoftState;
   #lastHardState: HardState;
   /** The work that `ready` has returned and `advance` has not confirmed. */
   #handedOut: { readonly toSelf: readonly Message[]; readonly committed: readonly Entry[] } | undefined;
@@ -115,7 +115,7 @@ export class Raft {
     this.#state.term = hardState?.term ?? 0;
     this.#state.vote = hardState?.vote;
     this.#follow(this.#state.term, undefined);
-    this.#lastStanding = this.standing;
+    this.#lastSoftState = this.softState;
     this.#lastHardState = this.hardState;
   }
 
@@ -123,7 +123,7 @@ export class Raft {
     return this.#state.id;
   }
 
-  get standing(): Standing {
+  get softState(): SoftState {
     return { role: this.#role, leader: this.#state.leader };
   }
 
@@ -261,7 +261,7 @@ export class Raft {
   hasReady(): boolean {
     const { log, messages, promises, reads } = this.#state;
     return (
-      !this.#isStandingUnchanged() ||
+      !this.#isSoftStateUnchanged() ||
       !sameHardState(this.hardState, this.#lastHardState) ||
       messages.length + promises.length + reads.length > 0 ||
       log.received !== undefined ||
@@ -274,12 +274,12 @@ export class Raft {
     if (this.#handedOut !== undefined)
       throw new PgquorumError('invariant_broken', 'ready was called again before advance');
     const state = this.#state;
-    const { hardState, standing } = this;
+    const { hardState, softState } = this;
     const last = this.#lastHardState;
     const entries = state.log.unwritten();
     const committed = state.log.unapplied(state.settings.applyBytesMax);
     const ready: Ready = {
-      standing: this.#isStandingUnchanged() ? undefined : standing,
+      softState: this.#isSoftStateUnchanged() ? undefined : softState,
       hardState: sameHardState(hardState, last) ? undefined : hardState,
       mustSync: entries.length > 0 || hardState.term !== last.term || hardState.vote !== last.vote,
       entries,
@@ -289,7 +289,7 @@ export class Raft {
       reads: state.reads,
     };
     this.#handedOut = { toSelf: state.promises.filter(({ to }) => to === this.id), committed };
-    this.#lastStanding = standing;
+    this.#lastSoftState = softState;
     this.#lastHardState = hardState;
     state.messages = [];
     state.promises = [];
@@ -314,9 +314,9 @@ export class Raft {
     this.#leader?.leaveJointIfDue();
   }
 
-  #isStandingUnchanged(): boolean {
-    const { role, leader } = this.standing;
-    return role === this.#lastStanding.role && leader === this.#lastStanding.leader;
+  #isSoftStateUnchanged(): boolean {
+    const { role, leader } = this.softState;
+    return role === this.#lastSoftState.role && leader === this.#lastSoftState.leader;
   }
 
   #canLead(): boolean {

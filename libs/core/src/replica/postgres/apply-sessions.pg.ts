@@ -7,7 +7,7 @@ import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
+import { AdmissionQueue } from '../../platform/requests/admission-queue.ts';
 import { clearTimer, setTimer, type Timer } from '../../platform/runtime.ts';
 
 export interface ApplySessionsOptions {
@@ -28,7 +28,7 @@ const waiting = { waitingMax: 1000, waitMs: 5000 };
 
 export class ApplySessions {
   readonly #options: ApplySessionsOptions;
-  readonly #room: WaitingRoom;
+  readonly #queue: AdmissionQueue;
   readonly #idle: ApplySession[] = [];
   /** All sessions, idle or not. */
   readonly #all = new Set<ApplySession>();
@@ -37,7 +37,7 @@ export class ApplySessions {
 
   constructor(options: ApplySessionsOptions) {
     this.#options = options;
-    this.#room = new WaitingRoom({ runningMax: options.sessionsMax, ...waiting });
+    this.#queue = new AdmissionQueue({ runningMax: options.sessionsMax, ...waiting });
   }
 
   get closed(): boolean {
@@ -46,7 +46,7 @@ export class ApplySessions {
 
   /** Runs `work` on a session. `work` must be safe to repeat: a session that was idle may have been lost long ago. */
   async use<T>(work: (session: ApplySession) => Promise<T>): Promise<T> {
-    const leave = await this.#room.enter();
+    const leave = await this.#queue.enter();
     try {
       return await this.#attempt(work);
     } finally {

@@ -26,15 +26,15 @@ import { deadlineIn } from '../../postgres/deadline.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared, type Prepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { expectHolders, type ExpectedTopology } from '../expected-topology.ts';
-import type { LogPace } from '../log-pace.ts';
+import type { LogLatency } from '../log-latency.ts';
 import type { AwaitedKey, AwaitedWrites, Arrived, Patient, Winner } from '../port.ts';
 import { topologyCheck } from './topology-check.pg.ts';
 
 interface Waiting extends AwaitedWrites {
-  readonly pace: LogPace;
+  readonly latency: LogLatency;
   readonly beganMs: number;
   /** The nodes from which the caller needs acknowledgements. If this set has changed, the result is invalid. */
   readonly among: readonly Node[];
@@ -46,7 +46,7 @@ interface Waiting extends AwaitedWrites {
 }
 
 /** The connection, for as long as there are questions. */
-interface Line {
+interface Poller {
   /** Null while the pool has not provided it. */
   client: pg.PoolClient | null;
   /** The times at which the questions without an answer were sent. */
@@ -69,7 +69,7 @@ const lateMs = 250;
 /** A connection on which a question has waited this long is closed. */
 const silentMs = 5000;
 /** The connection is replaced after this time, even if it is always busy. */
-const lineMsMax = 1_800_000;
+const pollerMsMax = 1_800_000;
 
 const nothing: Arrived = new Map();
 
@@ -79,7 +79,7 @@ export class ArrivalWatcher {
   readonly #logger: Logger;
   /** Requests whose question has not left yet. */
   readonly #next = new Set<Waiting>();
-  #line: Line | null = null;
+  #poller: Poller | null = null;
   #timer: Timer | undefined;
   #isStarting = false;
   #isClosed = false;
@@ -94,10 +94,10 @@ export class ArrivalWatcher {
    * Resolves with the keys whose writes the node has on its disk. The others have to be sent: the log is late, the node
    * cannot be asked, or it knows another topology.
    */
-  wait(writes: AwaitedWrites, pace: LogPace, patient?: Patient): Promise<Arrived> {
+  wait(writes: AwaitedWrites, latency: LogLatency, patient?: Patient): Promise<Arrived> {
     const beganMs = monotonicMs();
     const isPatient = patient !== undefined;
-    if (this.#isClosed || !(isPatient || pace.isFast(beganMs))) return Promise.resolve(nothing);
+    if (this.#isClosed || !(isPatient || latency.isFast(beganMs))) return Promise.resolve(nothing);
     return new Promise((resolve) => {
       const end = (arrived: Arrived): void => {
         waiting.isOver = true;
@@ -105,9 +105,18 @@ export class ArrivalWatcher {
         clearTimer(timer);
         resolve(arrived);
       };
-      const { patienceMs } = pace;
+      const { patienceMs } = latency;
       const among = this.#nodes.all;
-      const waiting: Waiting = { ...writes, pace, beganMs, among, isPatient, patienceMs, isOver: false, end };
+      const waiting: Waiting = {
+        ...writes,
+        latency,
+        beganMs,
+        among,
+        isPatient,
+        patienceMs,
+        isOver: false,
+        end,
+      };
       const timer = isPatient
         ? undefined
         : setTimer(() => this.#take(waiting, nothing), roundTripTo(this.#node) + patienceMs + lateMs);
@@ -132,17 +141,17 @@ export class ArrivalWatcher {
   /** Takes the connection, sends the next questions, or returns the connection. */
   #proceed(): void {
     clearTimer(this.#timer);
-    const line = this.#line;
-    if (line === null) return this.#next.size > 0 ? this.#open() : undefined;
-    if (line.client === null) return;
-    const { askedAtMs } = line;
+    const poller = this.#poller;
+    if (poller === null) return this.#next.size > 0 ? this.#open() : undefined;
+    if (poller.client === null) return;
+    const { askedAtMs } = poller;
     if (askedAtMs.length === 0 && this.#next.size === 0) {
-      this.#line = null;
-      return line.release.resolve();
+      this.#poller = null;
+      return poller.release.resolve();
     }
     const nowMs = monotonicMs();
     const leftMs = (askedAtMs[0] ?? nowMs) + answerTimeoutMs(this.#node.address, silentMs) - nowMs;
-    if (leftMs <= 0) return line.cut.abort();
+    if (leftMs <= 0) return poller.cut.abort();
     const mayAsk = this.#next.size > 0 && askedAtMs.length < questionsMax;
     const waitMs = mayAsk ? (askedAtMs.at(-1) ?? -Infinity) + apartMs - nowMs : leftMs;
     if (waitMs > 0) {
@@ -151,7 +160,7 @@ export class ArrivalWatcher {
     }
     // An error may concern only one collection, so each has its own question.
     for (const some of Map.groupBy(this.#takeNext(), ({ collection }) => collection).values())
-      void this.#ask(line, some);
+      void this.#ask(poller, some);
     this.#proceed();
   }
 
@@ -168,30 +177,30 @@ export class ArrivalWatcher {
   }
 
   #open(): void {
-    const line: Line = {
+    const poller: Poller = {
       client: null,
       askedAtMs: [],
       release: Promise.withResolvers(),
       cut: new AbortController(),
     };
-    this.#line = line;
-    const held = this.#node.run(deadlineIn(lineMsMax, line.cut.signal), (client) => {
-      line.client = client;
+    this.#poller = poller;
+    const held = this.#node.run(deadlineIn(pollerMsMax, poller.cut.signal), (client) => {
+      poller.client = client;
       this.#proceed();
-      return line.release.promise;
+      return poller.release.promise;
     });
     held.catch((cause: unknown) => {
-      if (line.client !== null) return; // the questions have reported it
-      this.#line = null;
+      if (poller.client !== null) return; // the questions have reported it
+      this.#poller = null;
       this.#giveUp([...this.#next], cause);
     });
   }
 
-  async #ask(line: Line, asked: readonly Waiting[]): Promise<void> {
-    const client = line.client!;
+  async #ask(poller: Poller, asked: readonly Waiting[]): Promise<void> {
+    const client = poller.client!;
     const { collection } = asked[0]!;
     const keys = asked.flatMap((waiting) => waiting.keys);
-    line.askedAtMs.push(monotonicMs());
+    poller.askedAtMs.push(monotonicMs());
     try {
       const expected = expectHolders(collection, keys, this.#nodes);
       const arrived = await waitForWrites(client, collection.table, keys, {
@@ -204,14 +213,14 @@ export class ArrivalWatcher {
     } catch (cause) {
       this.#giveUp(asked, cause);
       if (
-        this.#line === line &&
-        (isConnectionError(cause) || isStalePlan(cause) || line.cut.signal.aborted)
+        this.#poller === poller &&
+        (isConnectionError(cause) || isStalePlan(cause) || poller.cut.signal.aborted)
       ) {
-        this.#line = null;
-        line.release.reject(cause);
+        this.#poller = null;
+        poller.release.reject(cause);
       }
     }
-    line.askedAtMs.shift();
+    poller.askedAtMs.shift();
     this.#proceed();
   }
 
@@ -226,17 +235,17 @@ export class ArrivalWatcher {
   /** Handles an answer, which may also have the keys of other requests. */
   #take(waiting: Waiting, all: Arrived): void {
     if (waiting.isOver) return;
-    const { keys, pace, beganMs, isPatient, patienceMs } = waiting;
+    const { keys, latency, beganMs, isPatient, patienceMs } = waiting;
     const arrived = new Map(keys.filter((key) => all.has(key)).map((key) => [key, all.get(key)!]));
     const atMs = monotonicMs();
     const times = { atMs, tookMs: atMs - beganMs };
     if (arrived.size === keys.length) {
-      if (patienceMs > 0) pace.arrived(times);
+      if (patienceMs > 0) latency.arrived(times);
     } else if (isPatient) {
       waiting.patienceMs = 0;
       setTimer(() => this.#enqueue(waiting), times.tookMs / 8);
       return;
-    } else pace.timedOut(times);
+    } else latency.timedOut(times);
     waiting.end(arrived);
   }
 
@@ -251,7 +260,7 @@ export class ArrivalWatcher {
     this.#isClosed = true;
     clearTimer(this.#timer);
     for (const waiting of this.#next) waiting.end(nothing);
-    this.#line?.cut.abort();
+    this.#poller?.cut.abort();
   }
 }
 
@@ -349,7 +358,7 @@ async function waitForWrites(
   const isNew = !prepared.has(found.name);
   const values = [...check.values, ...valuesOf(keys), Math.ceil(withinMs), untilMs && Math.ceil(untilMs)];
   const [, , { rows }] = await inOneAnswer(client, () =>
-    settled([
+    awaitAll([
       isNew ? runPrepared(client, { ...settingsStatement, values: [] }) : undefined,
       isNew ? runPrepared(client, { ...found, values: valuesOf([]) }) : undefined,
       runPrepared<Found>(client, { ...questionStatement(found, check), values }),

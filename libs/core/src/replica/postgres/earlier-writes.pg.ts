@@ -31,13 +31,13 @@ const fatesStatement = (table: CollectionTable): NamedStatement =>
          where w.collection = $1 and w.key = u.id collate "C" and w.origin = u.origin and w.last_counter >= u.counter
          order by w.last_counter limit 1), false) as "isLost",
        exists (${losersSql} and (c.loser_clock ->> u.origin::text)::bigint >= u.counter offset 0) as "mayBeLost",
-       array(select jsonb_build_object('origin', r.origin, 'counter', r.counter) ${triesSql} and not r.came_beaten
+       array(select jsonb_build_object('origin', r.origin, 'counter', r.counter) ${triesSql} and not r.came_superseded
          union select jsonb_build_object('origin', v.origin, 'counter', v.counter) where v.request = $6::uuid) as won,
        exists (select ${triesSql} and r.origin = u.origin and r.counter < u.counter offset 0) as "isSecond",
        exists (select from pgquorum.request_record r, jsonb_to_recordset(r.content::jsonb) k(id text, origin smallint)
          where r.request = $6::uuid and r.kind = 'unchanged' and k.id = u.id and k.origin is not null) as "isCarried",
-       (select (l.details -> 'line' ->> 'number')::int from pgquorum.lease l
-         where l.resource = u.lease collate "C") as line
+       (select (l.details -> 'generation' ->> 'number')::int from pgquorum.lease l
+         where l.resource = u.lease collate "C") as generation
      from unnest($2::text[], $3::smallint[], $4::bigint[], $5::text[])
        with ordinality u(id, origin, counter, lease, place)
      left join ${versionTable(table)} v on ${hasIdSql(inVersions(table), 'v', 'u.id')} order by u.place`,

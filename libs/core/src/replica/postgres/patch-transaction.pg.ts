@@ -28,7 +28,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { refuseCommitSql, throwIfRefused } from '../../postgres/refusal.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import {
   beginRefusable,
@@ -130,7 +130,7 @@ async function patchAtOnce(
   const { client, table, progress, patches } = options;
   const parts = partsOf(options);
   const sendProven = (patch: Patch) =>
-    settled([
+    awaitAll([
       sendPatch(options, patch),
       throwIfRefused(
         run(client, proofStatement(table), [patch.item.id, String(beginsBeforeMs), patchesRow(patch.item)]),
@@ -141,10 +141,10 @@ async function patchAtOnce(
       client,
       progress,
       () =>
-        settled([
+        awaitAll([
           beginWrite(options, requestSetting(parts), beginRefusable),
           proveNew({ ...options, parts }),
-          settled(patches.map(sendProven)),
+          awaitAll(patches.map(sendProven)),
         ]),
       commitUnlessRefused,
     );
@@ -164,12 +164,12 @@ function patchInSteps(options: PatchOptions): Promise<ReadonlyMap<string, PatchO
       ({ request }) => request.bodyHash !== null || request.mayBeCommitted === true,
     );
     if (repeated.length > 0) {
-      const [, recorded] = await settled([begun, recall(options, repeated)]);
+      const [, recorded] = await awaitAll([begun, recall(options, repeated)]);
       for (const [at, records] of recorded.entries())
         if (records.length > 0) outcomes.set(repeated[at]!.item.id, { kind: 'recorded', records });
     }
     const left = patches.filter(({ item }) => !outcomes.has(item.id));
-    const [, done] = await settled([begun, settled(left.map((patch) => patchChecked(options, patch)))]);
+    const [, done] = await awaitAll([begun, awaitAll(left.map((patch) => patchChecked(options, patch)))]);
     // The commit is not sent yet, so a refused patch is never in doubt.
     if (patches.length === 1 && done[0]?.kind === 'refused') throw done[0].error;
     for (const [at, { item }] of left.entries()) outcomes.set(item.id, done[at]!);
@@ -190,7 +190,7 @@ export async function patchOne(
 /** Reads what earlier attempts of these requests wrote. */
 async function recall({ client, table }: PatchOptions, repeated: readonly Patch[]): Promise<PatchRecord[][]> {
   const keyed = repeated.flatMap(({ request }) => (request.bodyHash === null ? [] : [request]));
-  const [, ...records] = await settled([
+  const [, ...records] = await awaitAll([
     keyed.length === 0 ? undefined : lockRequests(client, keyed),
     ...repeated.map(({ request, item }) =>
       patchRecords(client, table, { request: request.id, key: item.id }),
@@ -228,7 +228,7 @@ async function sendPatch(options: PatchOptions, { request, item }: Patch): Promi
   const { client, table, patches } = options;
   const { id, needs = {}, ifMatch, model, operations } = item;
   const namesModel = patches.some((patch) => patch.item.model !== null);
-  const [, before, , row, operated, versions] = await settled([
+  const [, before, , row, operated, versions] = await awaitAll([
     run(client, lockStatement(table), [id]),
     // A separate statement after the lock: its snapshot includes the writes that the lock waited for.
     run<Verdict>(client, verdictStatement(table), [

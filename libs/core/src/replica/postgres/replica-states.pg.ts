@@ -25,7 +25,7 @@ import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { expectHolders } from '../expected-topology.ts';
-import { LogPace } from '../log-pace.ts';
+import { LogLatency } from '../log-latency.ts';
 import type { StatesWanted, Arrived, AwaitedKey, AwaitedWrites, Patient } from '../port.ts';
 import { ApplySessions } from './apply-sessions.pg.ts';
 import { ArrivalWatcher, findWrites } from './arrivals.pg.ts';
@@ -56,7 +56,7 @@ interface Link {
   readonly delivery: StateDelivery;
   readonly arrivals: ArrivalWatcher;
   /** How fast the change log of each other node is. */
-  readonly paces: Map<Node, LogPace>;
+  readonly latencies: Map<Node, LogLatency>;
 }
 
 /** Closes the sessions first. That ends the work that waits for a server which does not answer. */
@@ -85,14 +85,14 @@ export class ReplicaStates {
    * confirmed (`confirmedNumber`): otherwise the node may know another write by the same name.
    */
   arrived(node: Node, source: Node, writes: AwaitedWrites, patient?: Patient): Promise<Arrived> {
-    return this.#linkTo(node).arrivals.wait(writes, this.paceOf(source, node), patient);
+    return this.#linkTo(node).arrivals.wait(writes, this.latencyOf(source, node), patient);
   }
 
-  paceOf(source: Node, node: Node): LogPace {
-    const { paces } = this.#linkTo(node);
-    let pace = paces.get(source);
-    if (pace === undefined) paces.set(source, (pace = new LogPace(() => roundTripTo(node))));
-    return pace;
+  latencyOf(source: Node, node: Node): LogLatency {
+    const { latencies } = this.#linkTo(node);
+    let latency = latencies.get(source);
+    if (latency === undefined) latencies.set(source, (latency = new LogLatency(() => roundTripTo(node))));
+    return latency;
   }
 
   /**
@@ -109,7 +109,7 @@ export class ReplicaStates {
     const use = { collection: collection.name, access: 'write' } as const;
     await node.locks.checkKnown(use, deadline);
     const expected = expectHolders(collection, states, this.#options.nodes);
-    const { delivery, paces } = this.#linkTo(node);
+    const { delivery, latencies } = this.#linkTo(node);
     const beganMs = monotonicMs();
     let arrived: Arrived = new Map();
     const readWinners = async (client: pg.ClientBase): Promise<void> => {
@@ -122,7 +122,7 @@ export class ReplicaStates {
       onLock: () => node.locks.check(use, deadline),
       read: asked.length > 0 ? readWinners : undefined,
     });
-    for (const pace of paces.values()) pace.sent(monotonicMs() - beganMs);
+    for (const latency of latencies.values()) latency.sent(monotonicMs() - beganMs);
     return arrived;
   }
 
@@ -147,7 +147,7 @@ export class ReplicaStates {
           onLost: () => node.noticeLoss(),
         }),
         arrivals: new ArrivalWatcher({ node, nodes, logger }),
-        paces: new Map(),
+        latencies: new Map(),
       };
       this.#links.set(node, link);
     }

@@ -16,11 +16,11 @@ import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { forUsers } from '../../postgres/session.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { edgesIndexSql } from '../../replication/apply/reached.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
-import type { LogPace } from '../log-pace.ts';
+import type { LogLatency } from '../log-latency.ts';
 import type {
   Replica,
   Replicas,
@@ -169,7 +169,7 @@ export class PostgresReplica implements Replica {
     const shards = items.map(({ shard }) => shard);
     return this.#read(keys, 'read', async (client) => {
       const [reached, found] = await inOneAnswer(client, () =>
-        settled([
+        awaitAll([
           token === null ? undefined : isReached(client, collection, token, writesOf(token, ids)),
           readRows(client, collection, ids, { siblings }),
           checkStillHeld(client, collection, shards),
@@ -183,7 +183,7 @@ export class PostgresReplica implements Replica {
     const [{ collection, expected }, ids] = [keys, idsOf(keys)];
     const writes = token === null ? [] : writesOf(token, ids);
     return this.#read(keys, 'read', async (client) => {
-      const [[reached, purged, rows]] = await settled([
+      const [[reached, purged, rows]] = await awaitAll([
         readExpecting(client, expected, () => [
           token === null || token.positions.length === 0
             ? Promise.resolve(true)
@@ -204,7 +204,7 @@ export class PostgresReplica implements Replica {
       const reading = readExpecting(client, expected, () => [
         readConfirmedDigests(client, this.node, collection, ids),
       ]);
-      const [[digests]] = await settled([
+      const [[digests]] = await awaitAll([
         reading,
         beforeFlush && reading.then(([read]) => beforeFlush(read)),
         beforeFlush && flushVersions(client, collection, ids),
@@ -242,8 +242,8 @@ export class PostgresReplica implements Replica {
     return this.#states.arrived(this.node, source, writes, patient);
   }
 
-  paceFrom(source: Node): LogPace {
-    return this.#states.paceOf(source, this.node);
+  latencyFrom(source: Node): LogLatency {
+    return this.#states.latencyOf(source, this.node);
   }
 
   recallWrites(
@@ -272,7 +272,7 @@ export class PostgresReplica implements Replica {
 
   createRecord(record: Omit<RequestRecord, 'atMs'>, deadline: Deadline): Promise<RequestRecord> {
     return this.node.run(deadline, async (client) => {
-      const [, [stored]] = await settled([
+      const [, [stored]] = await awaitAll([
         insertRecords(client, [{ ...record, atMs: null }], { isOrigin: true }),
         readRecords(client, [record]),
       ]);
@@ -282,7 +282,7 @@ export class PostgresReplica implements Replica {
 
   copyRecord(record: RequestRecord, deadline: Deadline): Promise<boolean> {
     return this.node.run(deadline, async (client) => {
-      const [, kept] = await settled([
+      const [, kept] = await awaitAll([
         insertRecords(client, [record]),
         record.kind === 'plan' ? readRecords(client, [record]) : [],
       ]);

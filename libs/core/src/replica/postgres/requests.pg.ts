@@ -10,7 +10,7 @@ import { hasCode, type PgquorumError } from '../../platform/errors/error.ts';
 import { uuidArray } from '../../postgres/binary-array.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { GroupQueue, lastDeadline, classifyGroupFailure, type Grouped } from '../group-queue.ts';
 import type { Recalled, RequestQuestion } from '../port.ts';
 import { keyIdOf } from '../writes.ts';
@@ -89,7 +89,7 @@ async function answer(
 ): Promise<Answers> {
   const requests = group.map(({ request }) => request);
   const [begun, bodies, ...recorded] = await inOneAnswer(client, () =>
-    settled([
+    awaitAll([
       run<{ isComplete: boolean }>(client, beginStatement, [String(lockTimeoutMs)]),
       run<{ request: string; body_hash: string }>(client, bodiesStatement, [
         uuidArray(requests.map(keyIdOf)),

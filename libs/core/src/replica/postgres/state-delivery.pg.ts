@@ -20,7 +20,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
 import { jittered } from '../../platform/runtime.ts';
 import { isOver, timeOver, type Deadline } from '../../postgres/deadline.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import { assertTopology } from './topology-check.pg.ts';
 import type { ExpectedTopology } from '../expected-topology.ts';
@@ -165,10 +165,10 @@ function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyC
     refusesDropped: true,
     lockTimeoutMs,
     also: ({ client }) =>
-      settled([
+      awaitAll([
         ...[...topologies.values()].map((one) => assertTopology(client, one)),
         ...batch.map(({ read }) => read?.(client)),
       ]),
   };
-  return session.whileMarked(() => applyTransaction(session, request));
+  return session.withReplicationOrigin(() => applyTransaction(session, request));
 }

@@ -7,7 +7,7 @@ import type pg from 'pg';
 import { statement } from '../../collections/write-statements.ts';
 import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { runPrepared, type Prepared, type Querying } from '../../postgres/driver/statements.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import type { ExpectedTopology } from '../expected-topology.ts';
 
 const checks = {
@@ -41,8 +41,8 @@ export async function readExpecting<T extends readonly Promise<unknown>[]>(
 ): Promise<{ [K in keyof T]: Awaited<T[K]> }> {
   const { agreed, read } = inOneAnswer(client, () => ({
     agreed: expected === null ? undefined : assertTopology(client, expected),
-    read: settled(send()),
+    read: awaitAll(send()),
   }));
-  await settled([agreed, read]);
+  await awaitAll([agreed, read]);
   return read;
 }

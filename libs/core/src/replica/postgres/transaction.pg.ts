@@ -32,7 +32,7 @@ import { runBulk } from '../../postgres/bulk-statement.pg.ts';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { throwIfRefused } from '../../postgres/refusal.ts';
 import { SendBuffer } from '../../postgres/send-buffer.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import {
   committing,
@@ -111,7 +111,7 @@ export function beginWrite(
   begin = beginPipelined,
 ): Promise<unknown> {
   const statementMs = Math.max(1, Math.ceil(timeoutMs));
-  const begun = settled([
+  const begun = awaitAll([
     begin(client, {
       'pgquorum.request': request,
       statement_timeout: String(statementMs),
@@ -170,7 +170,7 @@ async function writeAtOnce<T extends KeyItem>(
       client,
       progress,
       () =>
-        settled([
+        awaitAll([
           beginWrite(options, requestSetting(parts), beginRefusable),
           proveNew(options),
           send(inKeyOrder(parts)),
@@ -196,7 +196,7 @@ export function proveNew<T extends KeyItem>({
   const keyed = keyedParts(parts);
   if (keyed.length === 0) return undefined;
   const pairs = keyed.flatMap(({ request, items }) => items.map(({ id }) => [request.id, id] as const));
-  return settled([
+  return awaitAll([
     lockRequests(
       client,
       keyed.map(({ request }) => request),
@@ -223,9 +223,9 @@ export function writeInSteps<T extends KeyItem>(
     const recorded =
       keyedParts(parts).length === 0
         ? new Map<string, RecordedKey>()
-        : (await settled([begun, recall(options)]))[1];
+        : (await awaitAll([begun, recall(options)]))[1];
     const left = inKeyOrder(parts).filter(({ id }) => !recorded.has(id));
-    const [, written] = await settled([begun, left.length === 0 ? [] : write(left)]);
+    const [, written] = await awaitAll([begun, left.length === 0 ? [] : write(left)]);
     return outcomeOf(written, recorded);
   };
   return committing(client, progress, work, ({ written }) => readBack(options, written));
@@ -248,7 +248,7 @@ async function recall<T extends KeyItem>({
   parts,
 }: WriteOptions<T>): Promise<Map<string, RecordedKey>> {
   const keyed = keyedParts(parts);
-  const [, ...found] = await settled([
+  const [, ...found] = await awaitAll([
     lockRequests(
       client,
       keyed.map(({ request }) => request),
@@ -361,10 +361,10 @@ async function sendUpsert(
   versionsOf: NamedStatement,
   proof: readonly unknown[],
 ): Promise<WrittenKey[]> {
-  const upserted = settled(
+  const upserted = awaitAll(
     [...byModel(items)].flatMap(([model, group]) => upsertGroup(options, model, group)),
   );
-  const [, assigned, versions] = await settled([
+  const [, assigned, versions] = await awaitAll([
     upserted,
     assignFields(options, items),
     run<WrittenKey>(options.client, versionsOf, [textArray(items.map(({ id }) => id)), ...proof]),
@@ -464,7 +464,7 @@ async function sendDelete(
   proof: readonly unknown[],
 ) {
   const ids = textArray(items.map(({ id }) => id));
-  const [, deleted, found] = await settled([
+  const [, deleted, found] = await awaitAll([
     run(client, lockRowsStatement(table, 'update'), [ids]),
     run<{ id: string }>(client, deleteStatement(table), [ids]),
     run<WrittenKey>(client, versions, [ids, ...proof]),

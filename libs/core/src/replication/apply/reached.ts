@@ -41,7 +41,7 @@ export interface Reached {
 }
 
 /** Maps streams to what they have reached. */
-export type Marks = ReadonlyMap<number, Reached>;
+export type ReachedByStream = ReadonlyMap<number, Reached>;
 
 /**
  * Keeps the time of the last commit, not the latest time, because clocks may be set back. Changes that are delivered
@@ -53,7 +53,7 @@ export const advance = (before: Reached | undefined, next: Reached): Reached =>
     : { ...before, position: next.position };
 
 /** The position that the edge reaches in a stream when a run is committed. */
-export interface ProgressMark extends Reached {
+export interface Watermark extends Reached {
   readonly stream: number;
   readonly changes: number;
 }

@@ -13,8 +13,8 @@
  * deep verification finds them.
  */
 import type pg from 'pg';
-import { keepRate } from '../../platform/bandwidth/keep-pace.ts';
-import type { Pace, Paces } from '../../platform/bandwidth/pace.ts';
+import { keepRate } from '../../platform/bandwidth/backpressure.ts';
+import type { Limiter, Limiters } from '../../platform/bandwidth/limiter.ts';
 import type { KeyTexts, StatePlace } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
@@ -62,7 +62,7 @@ export async function* copyStates(
 export interface NodeCopyOptions extends Omit<NodeSinkOptions, 'application'>, CopyingOptions {
   readonly limit?: BatchLimit | undefined;
   /** Reading states counts towards the bandwidth limit of the edge. */
-  readonly paces?: Paces | undefined;
+  readonly limiters?: Limiters | undefined;
 }
 
 const answerWithinMs = 60_000;
@@ -131,7 +131,8 @@ export class NodeCopy implements AsyncDisposable {
       /** The size of a batch that the target has lacked. */
       let lacked = 0;
       // Under a bandwidth limit the link is what is slow, and batches keep its load even.
-      const stops = (): boolean => lacked > 0 && vainFills < vainFillsMax && this.#pace?.askBytesMax == null;
+      const stops = (): boolean =>
+        lacked > 0 && vainFills < vainFillsMax && this.#limiter?.askBytesMax == null;
       const batches = (await this.#open(collection, { lackedBy, stops })).from(place, lastShard);
       for await (const step of copyStates(batches, this.#sink, this.#options)) {
         if (step.read > 0) lacked = step.written >= lackingShare * (step.read + step.skipped) ? step.read : 0;
@@ -161,7 +162,7 @@ export class NodeCopy implements AsyncDisposable {
     const startedMs = monotonicMs();
     let [done, spentBytes] = [0, bytesReadBy(this.client)];
     for await (const { loaded, left, next } of fill(options, place)) {
-      this.#pace?.spend(bytesReadBy(this.client) - spentBytes);
+      this.#limiter?.spend(bytesReadBy(this.client) - spentBytes);
       countRowByRow(target.name, 'copy', loaded);
       let step: CopyStep = { ...noStep, read: loaded, written: loaded, next };
       if (left.length > 0)
@@ -170,22 +171,22 @@ export class NodeCopy implements AsyncDisposable {
       [done, spentBytes] = [done + loaded + left.length, bytesReadBy(this.client)];
       if (perSecond < Infinity) await keepRate({ done, startedMs, perSecond }, signal);
       signal.throwIfAborted();
-      if (this.#pace?.askBytesMax != null) return;
+      if (this.#limiter?.askBytesMax != null) return;
     }
   }
 
-  get #pace(): Pace | undefined {
-    const { paces, source, target } = this.#options;
-    return paces?.of(source.number, target.number);
+  get #limiter(): Limiter | undefined {
+    const { limiters, source, target } = this.#options;
+    return limiters?.of(source.number, target.number);
   }
 
   #open(collection: string, more: Pick<NodeSourceOptions, 'lackedBy' | 'stops'> = {}): Promise<NodeSource> {
-    const [{ signal, limit, keysPerSecond }, pace] = [this.#options, this.#pace];
+    const [{ signal, limit, keysPerSecond }, limiter] = [this.#options, this.#limiter];
     return NodeSource.open(this.client, collection, {
       limit,
       keysPerSecond,
       ...more,
-      pacing: pace === undefined ? undefined : { pace, signal },
+      backpressure: limiter === undefined ? undefined : { limiter, signal },
     });
   }
 

@@ -13,7 +13,7 @@ import { BatchSize } from '../../platform/batch-size.ts';
 import { isStatementError } from '../../postgres/classify.ts';
 import { flushLocallyIfBehindSql } from '../../postgres/flush.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
 import type { TargetTable } from '../apply/target/target-table.ts';
@@ -110,10 +110,10 @@ class Pages {
     let isOpen = true;
     const beforeCommit = (): Promise<unknown> => {
       isOpen = false;
-      return settled([from.query('commit'), from.query(flushLocallyIfBehindSql)]);
+      return awaitAll([from.query('commit'), from.query(flushLocallyIfBehindSql)]);
     };
     try {
-      const [, next] = await settled([begin(from, reading), this.#endOf(place, keys)]);
+      const [, next] = await awaitAll([begin(from, reading), this.#endOf(place, keys)]);
       const range = this.#rangeSql(place, next);
       const leftMax = Math.floor(keys * leftShareMax);
       const taken = await this.#takenIn(range, leftMax + 1);

@@ -9,7 +9,7 @@ import type { Readable } from 'node:stream';
 import { finished } from 'node:stream/promises';
 import type pg from 'pg';
 import { binarySql, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
-import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { columnsFingerprintSql } from '../../collections/columns-fingerprint.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { epochSql } from '../../collections/epoch.ts';
 import { inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
@@ -19,7 +19,7 @@ import { isStatementError } from '../../postgres/classify.ts';
 import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
 import { copyOut } from '../../postgres/driver/copy-out.pg.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
 import type { TargetTable } from '../apply/target/target-table.ts';
@@ -78,7 +78,7 @@ export async function loadStates(session: ApplySession, table: TargetTable, load
   const { client } = session;
   let isLoaded = false;
   try {
-    const [, , roles] = await settled([
+    const [, , roles] = await awaitAll([
       begin(client, { settings }),
       session.setCommitTime(),
       client.query<{ role: string }>(checkShardsSql, [table.collection, load.shards]),
@@ -133,7 +133,7 @@ async function copyTables(
       ],
       [
         to,
-        `copy pgquorum.request (collection, key, request, origin, counter, hlc, clock, came_beaten)
+        `copy pgquorum.request (collection, key, request, origin, counter, hlc, clock, came_superseded)
         from stdin (format binary)`,
       ],
     );
@@ -178,23 +178,30 @@ async function isAsExpected(
   { from, source, shards, copied }: Load,
 ): Promise<boolean> {
   const relation = quoteText(quoteTable({ schema: source.schema, name: source.table }));
-  const [here, there] = await settled([
+  const [here, there] = await awaitAll([
     client.query<
-      [mark: string, hasTriggers: boolean, acts: boolean, losers: null, horizons: unknown, epoch: string]
+      [
+        fingerprint: string,
+        hasTriggers: boolean,
+        acts: boolean,
+        losers: null,
+        horizons: unknown,
+        epoch: string,
+      ]
     >({
       text: (replicaRole ? tableStateAsReplicaSql : tableStateAsOriginSql)(table),
       values: [table.collection, [], shards],
       rowMode: 'array',
     }),
-    from.query<{ mark: string; epoch: string }>(
-      `select ${columnsMarkSql(`${relation}::regclass`)} as mark, ${epochSql('$1')}::text as epoch`,
+    from.query<{ fingerprint: string; epoch: string }>(
+      `select ${columnsFingerprintSql(`${relation}::regclass`)} as fingerprint, ${epochSql('$1')}::text as epoch`,
       [table.collection],
     ),
   ]);
-  const [mark, hasTriggers, , , horizons, epoch] = here.rows[0]!;
+  const [fingerprint, hasTriggers, , , horizons, epoch] = here.rows[0]!;
   const isSame =
-    mark === table.columnsMark &&
-    there.rows[0]!.mark === source.columnsMark &&
+    fingerprint === table.columnsFingerprint &&
+    there.rows[0]!.fingerprint === source.columnsFingerprint &&
     epoch === there.rows[0]!.epoch;
   // A version under the purge horizon may be that of a purged key, and a trigger may change what is written.
   return isSame && !hasTriggers && (copied || horizons === null);

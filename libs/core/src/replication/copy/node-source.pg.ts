@@ -7,8 +7,8 @@
  * arrived. On a connection with `pipeline`, the link then stays full.
  */
 import type pg from 'pg';
-import { keepPace } from '../../platform/bandwidth/keep-pace.ts';
-import type { Pace } from '../../platform/bandwidth/pace.ts';
+import { applyBackpressure } from '../../platform/bandwidth/backpressure.ts';
+import type { Limiter } from '../../platform/bandwidth/limiter.ts';
 import { OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
 import { copyOutStates, isRowless } from '../../changelog/wal/reread.pg.ts';
 import { partsBySize } from '../../changelog/wal/state-size.pg.ts';
@@ -24,7 +24,7 @@ import {
   type ConflictJson,
 } from '../../model/changes/conflict-record.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { findNeedless, listKeys, type ListedKey } from './key-list.pg.ts';
 import type { StateBatch, StateSource } from './port.ts';
 
@@ -45,7 +45,7 @@ const versionBytes = 150;
 export interface NodeSourceOptions {
   readonly limit?: BatchLimit | undefined;
   /** Each batch waits for the bandwidth limit, and all bytes received for it count. */
-  readonly pacing?: { readonly pace: Pace; readonly signal: AbortSignal } | undefined;
+  readonly backpressure?: { readonly limiter: Limiter; readonly signal: AbortSignal } | undefined;
   /** No more keys than the consumer takes in a second are read ahead, so that states do not grow old. */
   readonly keysPerSecond?: number | undefined;
   /** A connection to the target. If set, `from` leaves out the states that this node does not need. */
@@ -58,7 +58,7 @@ export interface NodeSourceOptions {
  * A bandwidth limit makes batches smaller, so that the load is even. Below this size the overhead per batch is too
  * high.
  */
-const pacedBytesMin = 64 * 1024;
+const limitedBytesMin = 64 * 1024;
 
 /** A batch that is not read yet. */
 interface Planned extends Pick<StateBatch, 'skipped' | 'next'> {
@@ -121,7 +121,7 @@ export class NodeSource implements StateSource {
     for await (const planned of this.#plan(place, lastShard)) {
       while (ahead.length > 0 && !hasRoom(planned)) yield await ahead.shift()!.batch;
       if (this.#options.stops?.() === true) break;
-      await this.#keepPace();
+      await this.#applyBackpressure();
       ahead.push({ planned, batch: awaitedLater(this.#readPlanned(planned)) });
     }
     while (ahead.length > 0) yield await ahead.shift()!.batch;
@@ -130,9 +130,9 @@ export class NodeSource implements StateSource {
   async *of(keys: readonly KeyTexts[]): AsyncGenerator<StateBatch> {
     for (let at = 0; at < keys.length; at += this.#limit.rows) {
       const page = keys.slice(at, at + this.#limit.rows).map((key) => ({ key }));
-      await this.#keepPace();
+      await this.#applyBackpressure();
       for (const part of await this.#counted(partsBySize(this.#client, this.#source, page, this.#bytesMax))) {
-        await this.#keepPace();
+        await this.#applyBackpressure();
         yield { ...(await this.#counted(this.#read(part.map(({ key }) => key)))), skipped: 0, next: null };
       }
     }
@@ -141,11 +141,11 @@ export class NodeSource implements StateSource {
   /** Cuts the lists of keys into batches. Several small shards may share a batch. */
   async *#plan(place: StatePlace, lastShard: number | undefined): AsyncGenerator<Planned> {
     const { lackedBy } = this.#options;
-    await this.#keepPace();
+    await this.#applyBackpressure();
     for (let listing = this.#list(place, lastShard); ;) {
       const { keys, isLast } = await listing;
       if (!isLast) {
-        await this.#keepPace();
+        await this.#applyBackpressure();
         listing = awaitedLater(this.#list(placeOf(keys.at(-1)!), lastShard));
       }
       const needless = lackedBy === undefined ? new Set() : await findNeedless(lackedBy, this.#source, keys);
@@ -190,29 +190,29 @@ export class NodeSource implements StateSource {
     });
   }
 
-  async #keepPace(): Promise<void> {
-    const { pacing } = this.#options;
-    if (pacing !== undefined) await keepPace(pacing.pace, pacing.signal);
+  async #applyBackpressure(): Promise<void> {
+    const { backpressure } = this.#options;
+    if (backpressure !== undefined) await applyBackpressure(backpressure.limiter, backpressure.signal);
   }
 
   /** Counts the bytes that have arrived towards the bandwidth limit. */
   #counted<T>(read: Promise<T>): Promise<T> {
     return read.finally(() => {
       const bytes = bytesReadBy(this.#client);
-      this.#options.pacing?.pace.spend(bytes - this.#spentBytes);
+      this.#options.backpressure?.limiter.spend(bytes - this.#spentBytes);
       this.#spentBytes = bytes;
     });
   }
 
   /** The most bytes that are asked for at a time. */
   get #bytesMax(): number {
-    const paced = this.#options.pacing?.pace.askBytesMax ?? Infinity;
-    return Math.min(this.#limit.bytes, Math.max(pacedBytesMin, paced));
+    const limited = this.#options.backpressure?.limiter.askBytesMax ?? Infinity;
+    return Math.min(this.#limit.bytes, Math.max(limitedBytesMin, limited));
   }
 
   /** Several batches must be under way together. */
   get #batchBytesMax(): number {
-    return Math.min(this.#bytesMax, Math.max(pacedBytesMin, this.#limit.bytes / 4));
+    return Math.min(this.#bytesMax, Math.max(limitedBytesMin, this.#limit.bytes / 4));
   }
 
   async #readPlanned({ keys, skipped, next }: Planned): Promise<StateBatch> {
@@ -236,7 +236,7 @@ export class NodeSource implements StateSource {
   async #read(keys: readonly KeyTexts[]): Promise<Read> {
     if (keys.length === 0) return this.#empty;
     const [states, usual] = await this.#reading((source) =>
-      settled([copyOutStates(this.#client, source, keys), this.#otherRecords(keys, [])]),
+      awaitAll([copyOutStates(this.#client, source, keys), this.#otherRecords(keys, [])]),
     );
     const stateless = keys.filter((key) => !states.has(keyText(key)));
     const records = stateless.length === 0 ? usual : await this.#otherRecords(keys, stateless);

@@ -7,7 +7,7 @@
  */
 import { backoffMs } from '../../platform/backoff.ts';
 import { until } from '../../platform/loops.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 
 /** A position in the WAL of a node. Everything that was committed before the barrier was taken lies before it. */
 export interface Barrier {
@@ -69,7 +69,7 @@ const expediteEvery = 8;
 export const drainsOfMerges = 4;
 
 export const barriersOf = (origins: readonly LogReplica[]): Promise<Barrier[]> =>
-  settled(origins.map((origin) => origin.barrier()));
+  awaitAll(origins.map((origin) => origin.barrier()));
 
 /** Returns an empty list when the targets have applied all that the origins have committed until now. */
 export const drain = async (
@@ -95,8 +95,8 @@ export async function awaitBarriers(
   const unappliedOn = async (target: LogReplica): Promise<Lag[]> =>
     (await target.hasUnapplied({ collections, ...unapplied })) ? [{ origin: null, target: target.name }] : [];
   const isDrained = async (pauses: number): Promise<boolean> => {
-    lags = (await settled(targets.map((one) => lagsOf(one, pauses % expediteEvery === 0)))).flat();
-    if (lags.length === 0 && collections.length > 0) lags = (await settled(targets.map(unappliedOn))).flat();
+    lags = (await awaitAll(targets.map((one) => lagsOf(one, pauses % expediteEvery === 0)))).flat();
+    if (lags.length === 0 && collections.length > 0) lags = (await awaitAll(targets.map(unappliedOn))).flat();
     return lags.length === 0;
   };
   signal?.throwIfAborted();
@@ -104,7 +104,7 @@ export async function awaitBarriers(
   if (await until(isDrained, { everyMs, withinMs, stop: signal }))
     // An edge does not wait for the disk when it commits (apply/lanes/early-commits.ts). Callers rely on the result to
     // delete data elsewhere.
-    await settled(targets.map((target) => target.flush()));
+    await awaitAll(targets.map((target) => target.flush()));
   else signal?.throwIfAborted();
   return lags;
 }

@@ -5,7 +5,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { cannotWrite } from '../../postgres/unwritable.pg.ts';
 import { expediteChannel } from '../apply/lanes/edge.pg.ts';
@@ -81,7 +81,7 @@ export const logsOf = (nodes: readonly Reached[]): PostgresLog[] => nodes.map((o
 export const reachedOn = (
   sessions: readonly Session<NodeAddress>[],
 ): Promise<(Session<ClusterNode> & { readonly cluster: string })[]> =>
-  settled(
+  awaitAll(
     sessions.map(async ({ name, client, node: address }) => {
       const { rows } = await client.query<FoundNode & { cluster: string }>(
         'select n.cluster, n.name, n.number, n.spare from pgquorum.node n',

@@ -16,7 +16,7 @@ import type { Clock } from '../../model/clocks/clock.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { CrdtFields } from '../../model/crdt/field.ts';
 import { fold, foldable, lowestOrigin } from '../../model/crdt/fold.ts';
-import { livesOf, type CrdtState } from '../../model/crdt/state.ts';
+import { incarnationsOf, type CrdtState } from '../../model/crdt/state.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
@@ -25,7 +25,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
@@ -301,7 +301,7 @@ function stableRequests(
 ): Remembered[] {
   const isCounter = (field: string): boolean =>
     fields[field] === 'g-counter' || fields[field] === 'pn-counter';
-  return foldable(livesOf(crdt)).flatMap(({ request, at, d }) =>
+  return foldable(incarnationsOf(crdt)).flatMap(({ request, at, d }) =>
     lowestOrigin(at) === me && isSeenByAll(at, snapshots) && Object.keys(d).every(isCounter)
       ? [{ key, request, counter: at[me]! }]
       : [],
@@ -576,7 +576,7 @@ class FoldPeers {
   /** Waits for all members, so that no statement is running when this is closed. */
   async #all(work: (client: pg.Client, number: NodeNumber) => Promise<void>): Promise<void> {
     try {
-      await settled(this.#open.map(({ client, node }) => work(client, node.number)));
+      await awaitAll(this.#open.map(({ client, node }) => work(client, node.number)));
     } catch (cause) {
       if (!isConnectionError(cause)) throw cause;
       throw new PgquorumError(

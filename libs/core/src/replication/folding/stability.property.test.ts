@@ -9,7 +9,7 @@ import fc from 'fast-check';
 import { join, type Clock } from '../../model/clocks/clock.ts';
 import { applyOperations } from '../../model/crdt/apply-operations.ts';
 import { fold, foldable, lowestOrigin } from '../../model/crdt/fold.ts';
-import { livesOf, mergeCrdt, type SeenCrdt } from '../../model/crdt/state.ts';
+import { incarnationsOf, mergeCrdt, type SeenCrdt } from '../../model/crdt/state.ts';
 import { valueOf } from '../../model/crdt/values.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { hasUnfolded, isCaughtUpWith, isSeenByAll, type Snapshots } from './stability.ts';
@@ -118,7 +118,7 @@ class Play {
     const me = this.#number(at);
     const used: Snapshots = new Map(snapshots);
     if (used.size < nodes - 1 || !this.#rule.isHeard(seen, used)) return;
-    for (const { request, at: dots } of foldable(livesOf(crdt)))
+    for (const { request, at: dots } of foldable(incarnationsOf(crdt)))
       if (this.#rule.remembers && lowestOrigin(dots) === me && this.#rule.isSeenByAll(dots, used))
         for (const node of this.nodes) node.remembered.add(request);
     const folded = fold({ state: crdt, fields, me, stable: (_, dots) => this.#rule.isSeenByAll(dots, used) });
@@ -251,7 +251,7 @@ describe('snapshots', () => {
     expect(isSeenByAll({ 1: 1 }, snapshots([]))).toBe(true);
   });
 
-  test('what a node has to fold is what it is the lowest to have carried out, in any life', () => {
+  test('what a node has to fold is what it is the lowest to have executed, in any incarnation', () => {
     const crdt = {
       '1.1': { k: { [requestOf(1)]: { at: { 2: 4, 3: 1 }, d: { n: 1 } } } },
       '2.2': { k: { [requestOf(1)]: { at: { 3: 4 }, d: { n: 1 } } } },

@@ -24,7 +24,7 @@
 import { covers, type Clock } from '../../model/clocks/clock.ts';
 import type { Dots } from '../../model/crdt/dots.ts';
 import { lowestOrigin } from '../../model/crdt/fold.ts';
-import { livesOf, type CrdtState } from '../../model/crdt/state.ts';
+import { incarnationsOf, type CrdtState } from '../../model/crdt/state.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 
 /** Member -> what it had seen of the key when the snapshot was taken. */
@@ -55,10 +55,10 @@ export function isSeenByAll(at: Dots, snapshots: Snapshots): boolean {
 
 /**
  * Whether a key holds anything that `me` may have to fold, now or after other nodes have reported more. A request that
- * is in two lives of the key waits until one of them is gone.
+ * is in two incarnations of the key waits until one of them is gone.
  */
 export function hasUnfolded(state: CrdtState, me: NodeNumber): boolean {
-  return Object.values(livesOf(state)).some(({ k }) =>
+  return Object.values(incarnationsOf(state)).some(({ k }) =>
     Object.values(k ?? {}).some(({ at }) => lowestOrigin(at) === me),
   );
 }

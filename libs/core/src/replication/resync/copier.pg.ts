@@ -33,7 +33,7 @@ import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql
 import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { StatePlace } from '../../model/changes/change.ts';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether, until } from '../../platform/loops.ts';
@@ -56,7 +56,7 @@ export interface CopierOptions {
   /** The maximum number of keys per second. */
   readonly keysPerSecond: number;
   /** The bandwidth limits. The copier shares the limit of its edge with the change log. */
-  readonly paces: Paces;
+  readonly limiters: Limiters;
   readonly logger: Logger;
   /** With Kafka: resolves once the origin has applied everything that the target's own topic holds now. */
   readonly ownTopicApplied?: (signal: AbortSignal) => Promise<void>;

@@ -3,7 +3,7 @@
  * and compares the versions of all nodes, which also repairs differences.
  */
 import type pg from 'pg';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { beforeAll, offsetOf } from '../../changelog/kafka/offset-position.ts';
 import { copyRecords } from '../../changelog/request-records.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
@@ -13,7 +13,7 @@ import { until } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { drain, lagText } from '../drain/drain.ts';
 import { logsOf } from '../drain/log-replica.pg.ts';
 import { CollectionPass } from '../verify/collection-pass.pg.ts';
@@ -21,7 +21,7 @@ import { emptyReport, kindsText } from '../verify/report.ts';
 
 export interface HandOverOptions {
   readonly cluster: string;
-  readonly paces: Paces;
+  readonly limiters: Limiters;
   readonly logger: Logger;
   readonly nodes: readonly ClusterNode[];
   readonly signal: AbortSignal;
@@ -64,7 +64,7 @@ export async function waitForNoParkedChanges(
 ): Promise<void> {
   await using sessions = new Sessions(others, connection);
   const polling = { everyMs, withinMs, signal };
-  await settled(
+  await awaitAll(
     (await sessions.onAll()).map(async ({ name, client }) => {
       let left: string | undefined;
       const isDone = async (): Promise<boolean> => {
@@ -108,7 +108,7 @@ export async function hasAppliedTopic(
   { positions, hasTransactionAfter, signal, withinMs: limitMs = withinMs, onBehind }: TopicApplied,
 ): Promise<void> {
   await using sessions = new Sessions(others, connection);
-  await settled(
+  await awaitAll(
     (await sessions.onAll()).map(async ({ name, client }) => {
       const isReadSql = `select from pgquorum.source s where s.origin = $1 and s.state <> 'creating'`;
       if ((await client.query(isReadSql, [node.number])).rowCount === 0) return;

@@ -26,7 +26,7 @@ export interface EdgeEnds<Position> {
   /** Null if the edge was closed. */
   source(): Promise<EdgeSource | null>;
   /** Everything that is not visible on the origin when this resolves comes after the position. */
-  markPosition(): Promise<Position>;
+  pinPosition(): Promise<Position>;
   /** Stores the position. The resync then copies all that the nodes share. */
   resumeAfterLoss(position: Position): Promise<void>;
   /** Returns what the origin has of these shards. It leaves out the collections that an edge of this kind brings. */
@@ -46,10 +46,8 @@ export async function prepareEdge<Position>(ends: EdgeEnds<Position>): Promise<v
   if (source === null) return;
   const { kind, readKind } = source;
   if (source.position === 'new')
-    return ends.begin({ position: await ends.markPosition(), kind }, (held) =>
-      ends.foundOnOrigin(held, null),
-    );
-  if (source.position === 'lost') await ends.resumeAfterLoss(await ends.markPosition());
+    return ends.begin({ position: await ends.pinPosition(), kind }, (held) => ends.foundOnOrigin(held, null));
+  if (source.position === 'lost') await ends.resumeAfterLoss(await ends.pinPosition());
   if (kind === readKind) return;
   await ends.begin({ position: null, kind }, (held) =>
     kind === 'full' ? ends.foundOnOrigin(held, 'thin') : Promise.resolve([]),

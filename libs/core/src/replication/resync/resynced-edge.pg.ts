@@ -1,5 +1,5 @@
 /**
- * An edge that resyncs automatically. If its position is lost, it marks a new one and continues from there, while the
+ * An edge that resyncs automatically. If its position is lost, it pins a new one and continues from there, while the
  * copier (copier.pg.ts) copies what was missed. Both merge, so their order does not matter.
  */
 import { copyRecords } from '../../changelog/request-records.pg.ts';
@@ -14,13 +14,13 @@ import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import { recordMissed } from '../apply/parking/parking.pg.ts';
-import type { MarkOptions } from './mark-position.pg.ts';
+import type { PinOptions } from './pin-position.pg.ts';
 import {
   beginResync,
   readSourceState,
-  saveMarkedPosition,
+  savePinnedPosition,
   storePosition,
-  type MarkedPosition,
+  type PinnedPosition,
   type SourceId,
   type SourceState,
 } from '../../changelog/resync-state.pg.ts';
@@ -28,7 +28,7 @@ import { prepareEdge, type EdgeEnds, type EdgeSource, type HeldShards } from './
 
 export interface ResyncedEdgeOptions extends EdgeOptions {
   /** Finds a position to continue from. Everything that the origin commits later arrives by the log. */
-  readonly markPosition: (source: SourceState, wait: MarkOptions) => Promise<MarkedPosition>;
+  readonly pinPosition: (source: SourceState, wait: PinOptions) => Promise<PinnedPosition>;
   /** Called at every check. Says whether the target still misses changes. */
   readonly onResync?: (resyncing: boolean) => void;
 }
@@ -68,7 +68,7 @@ async function begin(
   });
 }
 
-class PostgresEdgeEnds implements EdgeEnds<MarkedPosition> {
+class PostgresEdgeEnds implements EdgeEnds<PinnedPosition> {
   readonly #options: ResyncedEdgeOptions;
   readonly #id: SourceId;
   readonly #control: EdgeSession;
@@ -89,12 +89,12 @@ class PostgresEdgeEnds implements EdgeEnds<MarkedPosition> {
     return found && { ...found, position };
   }
 
-  async markPosition(): Promise<MarkedPosition> {
+  async pinPosition(): Promise<PinnedPosition> {
     const onWaiting = async (problem: string): Promise<void> => {
       this.#options.logger.warn(problem);
       await setProblem(this.#control, { ...this.#id, problem }).catch(() => undefined); // at least it was logged
     };
-    const position = await this.#options.markPosition(this.#source!, { signal: this.#signal, onWaiting });
+    const position = await this.#options.pinPosition(this.#source!, { signal: this.#signal, onWaiting });
     // The new peer may get shards, and must then know the requests that were answered for them.
     if (this.#source!.state === 'creating')
       await withConnection(this.#options.origin.address, connection(this.#options), (origin) =>
@@ -103,9 +103,9 @@ class PostgresEdgeEnds implements EdgeEnds<MarkedPosition> {
     return position;
   }
 
-  async resumeAfterLoss(position: MarkedPosition): Promise<void> {
+  async resumeAfterLoss(position: PinnedPosition): Promise<void> {
     failpoint('resync-slot-noted');
-    await this.#control.use((client) => saveMarkedPosition(client, this.#id, position));
+    await this.#control.use((client) => savePinnedPosition(client, this.#id, position));
     failpoint('resync-position-kept');
     this.#options.logger.info(
       { generation: position.generation },
@@ -129,7 +129,7 @@ class PostgresEdgeEnds implements EdgeEnds<MarkedPosition> {
   }
 
   begin(
-    { position, kind }: { readonly position: MarkedPosition | null; readonly kind: EdgeKind },
+    { position, kind }: { readonly position: PinnedPosition | null; readonly kind: EdgeKind },
     findMissed: (held: readonly HeldShards[]) => Promise<string[]>,
   ): Promise<void> {
     const { origin, log } = this.#id;

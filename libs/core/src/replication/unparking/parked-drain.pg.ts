@@ -97,7 +97,7 @@ class ParkedDrain {
   /** Origin -> the drain of its transactions. */
   private readonly transactions = new Map<number, TransactionDrain>();
   /** The time of the last event that could have brought a missing row. Infinity while an edge lags. */
-  private quietSinceMs = Infinity;
+  private idleSinceMs = Infinity;
   /** Whether one round since then has tried each waiting change on its own. */
   private triedAll = false;
   private triesEach = true;
@@ -171,7 +171,7 @@ class ParkedDrain {
           applier: this.applier,
           roundMs: this.roundMs,
           wholeMs: wholePart * this.otherWithinMs,
-          onPending: () => this.restartQuietTime(),
+          onPending: () => this.restartIdleTime(),
         });
       this.transactions.set(origin, drain);
       if (await drain.round({ session: this.session!, flows: ofOrigin, signal })) hasMore = true;
@@ -181,9 +181,9 @@ class ParkedDrain {
 
   private async checkLag(session: ApplySession): Promise<void> {
     const { rows } = await session.run<{ late: boolean }>('late', laggingSql, [this.options.log]);
-    if (rows[0]!.late) this.quietSinceMs = Infinity;
-    else if (this.quietSinceMs === Infinity) {
-      this.quietSinceMs = monotonicMs();
+    if (rows[0]!.late) this.idleSinceMs = Infinity;
+    else if (this.idleSinceMs === Infinity) {
+      this.idleSinceMs = monotonicMs();
       // What has arrived during the lag may have changed the outcome, and the pauses have grown meanwhile.
       this.triedAll = false;
     }
@@ -193,10 +193,10 @@ class ParkedDrain {
    * Restarts the waiting time: a change that was applied, or that waits for a lock, may be the row that others wait
    * for, or may make room for it.
    */
-  private restartQuietTime(): void {
+  private restartIdleTime(): void {
     this.stirs += 1;
     this.triedAll = false;
-    if (this.quietSinceMs !== Infinity) this.quietSinceMs = monotonicMs();
+    if (this.idleSinceMs !== Infinity) this.idleSinceMs = monotonicMs();
   }
 
   /**
@@ -204,7 +204,7 @@ class ParkedDrain {
    * Everything that the origin wrote earlier has then been applied, or is parked here.
    */
   private async isOverdue(flow: Flow, one: ParkedChange, part = 1): Promise<boolean> {
-    if (!this.triedAll || !this.isQuietFor(part)) return false;
+    if (!this.triedAll || !this.isIdleFor(part)) return false;
     if (wallClockMs() - one.parkedAt.getTime() < part * this.otherWithinMs) return false;
     return this.hasEarlierChanges(flow, one);
   }
@@ -215,8 +215,8 @@ class ParkedDrain {
     return (await this.session!.run('behind', behindSql, values)).rows.length === 0;
   }
 
-  private isQuietFor(part: number): boolean {
-    return monotonicMs() - this.quietSinceMs >= part * this.otherWithinMs;
+  private isIdleFor(part: number): boolean {
+    return monotonicMs() - this.idleSinceMs >= part * this.otherWithinMs;
   }
 
   private get roundMs(): number {
@@ -230,7 +230,7 @@ class ParkedDrain {
   /** Tries one page of each flow, round-robin, because rows of one collection may wait for rows of another. */
   private async tryFlows(flows: readonly Flow[], signal: AbortSignal): Promise<void> {
     // Before a change becomes a dead letter, also try the flows that are backing off. They may hold the missing rows.
-    if (this.isQuietFor(actingPart) && !this.triedAll)
+    if (this.isIdleFor(actingPart) && !this.triedAll)
       for (const [name, { pauseMs }] of this.backoffs) this.backoffs.set(name, { untilMs: 0, pauseMs });
     const before = this.stirs;
     this.triesEach = true;
@@ -256,7 +256,7 @@ class ParkedDrain {
     const name = nameOf(flow);
     if (this.moved) this.backoffs.delete(name);
     else if (this.waits) {
-      const isActingNear = this.willAct && this.quietSinceMs !== Infinity;
+      const isActingNear = this.willAct && this.idleSinceMs !== Infinity;
       const maxMs = isActingNear ? beforeActingPart * this.otherWithinMs : backoffMaxMs;
       const pauseMs = Math.min(maxMs, 2 * (this.backoffs.get(name)?.pauseMs ?? this.roundMs / 2));
       this.backoffs.set(name, { untilMs: monotonicMs() + pauseMs, pauseMs });
@@ -322,7 +322,7 @@ class ParkedDrain {
       apply: () => this.applier.apply(this.session!, parked, { lockTimeoutMs, actions }),
     });
     this.moved ||= obstacle === null;
-    if (obstacle === null) this.restartQuietTime();
+    if (obstacle === null) this.restartIdleTime();
     return obstacle;
   }
 
@@ -337,7 +337,7 @@ class ParkedDrain {
     switch (obstacle.kind) {
       case 'retry':
       case 'too-slow':
-        this.restartQuietTime();
+        this.restartIdleTime();
         return true;
       case 'needs-row':
         // No node can get the change any more if its origin was removed, and the removal waits for it.
@@ -371,7 +371,7 @@ class ParkedDrain {
    * obstacle, with the keys of both rows if it is one.
    */
   private async noteIfClash(flow: Flow, one: ParkedChange, { sqlstate, message }: Obstacle): Promise<string> {
-    if (!isCondition(sqlstate, 'unique_violation') || this.quietSinceMs === Infinity) return message;
+    if (!isCondition(sqlstate, 'unique_violation') || this.idleSinceMs === Infinity) return message;
     if (!(await this.hasEarlierChanges(flow, one))) return message;
     const other = await findBlockingRow(this.session!, one.change);
     if (other === null) return message;

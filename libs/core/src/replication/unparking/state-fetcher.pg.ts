@@ -17,7 +17,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 
 export interface Fetched {
   /** Maps a change to the state that must be applied in its place. */
@@ -141,7 +141,7 @@ async function readAt(
   while (left.length > 0) {
     if (search.bytesLeft <= 0) return false;
     const read = await catalog.reading(collection, async (source) => {
-      const [found] = await settled([
+      const [found] = await awaitAll([
         readFitting(client, source, left, search.bytesLeft),
         client.query(flushIfBehindSql),
       ]);

@@ -5,7 +5,7 @@
  * 3. Waits until everything committed so far is applied everywhere, and reads the differing keys again.
  * 4. Repairs them, if asked to. Nothing else writes rows.
  */
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import type { KeyTexts } from '../../model/changes/change.ts';
 import { keyText } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -37,7 +37,7 @@ export interface PassOptions {
   readonly repair: Repair;
   readonly nodes: readonly ClusterNode[];
   /** The bandwidth limits for copying differing states. */
-  readonly paces?: Paces | undefined;
+  readonly limiters?: Limiters | undefined;
   readonly logger: Logger;
   readonly signal: AbortSignal;
   /** How long to wait for changes on their way. After that, a key counts as `inFlight`. */
@@ -187,7 +187,7 @@ export class CollectionPass implements AsyncDisposable {
     for (const source of this.nodes.filter((node) => node !== target)) {
       const found: KeyTexts[] = [];
       const merge = (): Promise<void> =>
-        mergeKeys({ paces: undefined, ...this.#options, even }, { source, target }, found.splice(0));
+        mergeKeys({ limiters: undefined, ...this.#options, even }, { source, target }, found.splice(0));
       for (const shard of shards) {
         const buckets = this.#differing.get(shard);
         if (buckets === undefined || !source.holds(shard)) continue;
@@ -330,7 +330,7 @@ export class CollectionPass implements AsyncDisposable {
     keys: readonly KeyTexts[],
     guests: readonly VerifyNode[] = [],
   ): Promise<void> {
-    const { cluster, collection, repair, joining, paces, logger, signal } = this.#options;
+    const { cluster, collection, repair, joining, limiters, logger, signal } = this.#options;
     const holders = this.#holders(shard);
     if (holders.length === 0) return;
     const horizon = this.#horizons.get(shard) ?? emptyClock;
@@ -346,7 +346,7 @@ export class CollectionPass implements AsyncDisposable {
     }
     if (open.length > 0 && this.#lagging) this.#undecided.add(shard);
     const even = !this.#uneven.has(shard);
-    const options = { cluster, collection, repair, holders, guests, horizon, even, paces, logger, signal };
+    const options = { cluster, collection, repair, holders, guests, horizon, even, limiters, logger, signal };
     const repaired = await repairKeys(options, found);
     const left = this.#left.get(shard) ?? { inVersions: 0, inRows: 0 };
     this.#left.set(shard, left);

@@ -4,7 +4,7 @@
  * switch them off.
  *
  * A check reads both tables. So it runs only if the statistics of Postgres show writes that could leave such rows, and
- * the loop then rests a hundred times as long as it has worked.
+ * the loop then pauses a hundred times as long as it has worked.
  */
 import { addAbortListener } from 'node:events';
 import type pg from 'pg';
@@ -24,7 +24,7 @@ import { quoteName } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 
-const restFactor = 100;
+const pauseFactor = 100;
 const scanMsMax = 600_000;
 const sampleMax = 100;
 const connection = { application: 'pgquorum references', answerWithinMs: scanMsMax + 10_000 };
@@ -81,7 +81,7 @@ export async function runReferenceChecks(
       if (schedule.signal.aborted) return 0;
       throw cause;
     });
-    return Math.max(schedule.everyMs, restFactor * workedMs);
+    return Math.max(schedule.everyMs, pauseFactor * workedMs);
   });
 }
 

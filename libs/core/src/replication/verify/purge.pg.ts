@@ -12,7 +12,7 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { timeoutSignal, wallClockMs } from '../../platform/runtime.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { drain, type Lag } from '../drain/drain.ts';
 import { logsOf } from '../drain/log-replica.pg.ts';
 import { readCommittedCounter, deleteTombstones, raiseHorizon, readHorizon } from '../purging/horizon.pg.ts';
@@ -161,7 +161,7 @@ export class Purger {
     const { collection, home, nodes, onRaised } = this.#options;
     const horizons: [number, { clock: Clock; hlc: string }][] = [];
     for (const { shard, clock } of raised) {
-      const stored = await settled(nodes.map(({ client, table }) => readHorizon(client, { table, shard })));
+      const stored = await awaitAll(nodes.map(({ client, table }) => readHorizon(client, { table, shard })));
       const hlc = stored.reduce((most, one) => (one !== null && one.hlc > most ? one.hlc : most), 0n);
       if (hlc > 0n) horizons.push([shard, { clock, hlc: String(hlc) }]);
     }

@@ -7,7 +7,7 @@
  */
 import { UnversionedRows } from '../apply/target/outcomes.ts';
 import { stampRows } from '../apply/target/stamp.pg.ts';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { keyText, type KeyTexts } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
@@ -54,7 +54,7 @@ export interface RepairOptions {
    * it has lost it.
    */
   readonly even: boolean;
-  readonly paces: Paces | undefined;
+  readonly limiters: Limiters | undefined;
   readonly logger: Logger;
   readonly signal: AbortSignal;
 }
@@ -128,7 +128,7 @@ async function mergeAll(
       );
 }
 
-type CopyOptions = Pick<RepairOptions, 'cluster' | 'collection' | 'paces' | 'logger' | 'signal'>;
+type CopyOptions = Pick<RepairOptions, 'cluster' | 'collection' | 'limiters' | 'logger' | 'signal'>;
 
 /** Merges the states of these keys into the target. Rows that its table refuses are left to the change log. */
 export async function mergeKeys(
@@ -151,7 +151,7 @@ export async function mergeKeys(
 }
 
 async function copy(
-  { cluster, collection, paces, logger, signal }: CopyOptions,
+  { cluster, collection, limiters, logger, signal }: CopyOptions,
   {
     source,
     target,
@@ -164,7 +164,7 @@ async function copy(
     cluster,
     source: source.node,
     target: target.node,
-    paces,
+    limiters,
     logger,
     signal,
     copied: lost,

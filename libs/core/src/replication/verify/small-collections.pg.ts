@@ -1,7 +1,7 @@
 /**
  * Compares many small collections with one statement on each node. It reads the versions that a pass reads
  * (collection-pass.pg.ts), but can only conclude that a collection is equal and has nothing to purge. Every other
- * collection is left to a pass. Continuous verification calls it first.
+ * collection is left to a pass. Anti-entropy calls it first.
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -9,7 +9,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { isDatabaseError, isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { summarySql } from './digest-sql.ts';
 
 export interface SmallOptions {
@@ -77,7 +77,7 @@ async function onAllNodes(
   const sql = `select set_config('lock_timeout', '${lockTimeoutMs}', false), set_config('jit', 'off', false),
     array(select c.name from pgquorum.collection c) as names`;
   try {
-    const found = await settled(clients.map((client) => client.query<{ names: string[] }>(sql)));
+    const found = await awaitAll(clients.map((client) => client.query<{ names: string[] }>(sql)));
     const names = found.map(({ rows }) => new Set(rows[0]!.names));
     return tables.filter(({ collection }) => names.every((ofNode) => ofNode.has(collection)));
   } catch (cause) {
@@ -89,7 +89,7 @@ async function onAllNodes(
 
 async function equalOf(clients: readonly pg.Client[], sql: string, logger: Logger): Promise<Summary[]> {
   try {
-    const found = await settled(
+    const found = await awaitAll(
       clients.map(async (client) => {
         return new Map((await client.query<Summary>(sql)).rows.map((row) => [row.collection, row]));
       }),

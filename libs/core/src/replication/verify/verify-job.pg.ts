@@ -3,14 +3,14 @@
  * holds the next shard and the report so far, so another runner can continue there. A shard that was half done is
  * compared again; keys that were already repaired are equal then.
  */
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { noteComparedSql } from '../../collections/unversioned-writes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { defineJob, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { CollectionPass } from './collection-pass.pg.ts';
 import { emptyReport, type Report } from './report.ts';
@@ -48,7 +48,7 @@ export interface VerifyWorkOptions {
   readonly logger: Logger;
   readonly catchUpMs?: number;
   readonly pageKeys?: number;
-  readonly paces?: Paces;
+  readonly limiters?: Limiters;
 }
 
 /** Shards without differences are compared quickly, so the checkpoint is saved only after this many of them. */
@@ -95,7 +95,7 @@ const timeOf = (node: ClusterNode): Promise<string> =>
   });
 
 const recordCompared = (nodes: readonly ClusterNode[], collection: string, began: string): Promise<unknown> =>
-  settled(
+  awaitAll(
     nodes.map(({ address }) =>
       withConnection(address, connection, (client) => client.query(noteComparedSql, [collection, began])),
     ),

@@ -6,7 +6,7 @@
  * Nodes on which the table was attached again get the rows of the other nodes instead (refill.pg.ts).
  */
 import type pg from 'pg';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { changeIndexes } from '../ddl/index-job.pg.ts';
 import { withNodes, type OpenNode } from '../ddl/nodes.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -18,7 +18,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { until } from '../../platform/loops.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { type AttachJob, AttachProgress } from './attach-progress.ts';
 import { backfill, type Filling } from './backfill.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
@@ -33,7 +33,7 @@ export interface AttachJobOptions {
   readonly cluster: string;
   readonly logger: Logger;
   /** How fast rows are copied into a table that was attached again. */
-  readonly paces?: Paces | undefined;
+  readonly limiters?: Limiters | undefined;
   /** The most rows of a batch. */
   readonly batchRows?: number;
   /** The job gives up if nothing arrives on any node for this time. */
@@ -217,7 +217,7 @@ class Attaching {
   async #index({ schema, table }: CollectionRow['table']): Promise<void> {
     const { nodes, clients, job } = this.#place;
     const name = { schema, name: table };
-    const deferred = await settled(clients.map((client) => deferredIndexes(client, name)));
+    const deferred = await awaitAll(clients.map((client) => deferredIndexes(client, name)));
     const lacking = nodes.filter((_, at) => deferred[at]!.length > 0);
     if (lacking.length === 0) return;
     const doneOn = new Map<string, number>();
@@ -232,7 +232,7 @@ class Attaching {
         await onProgress(deferred[nodes.indexOf(open.node)]!.length);
       });
     };
-    await withNodes(lacking, job.signal, ({ open }) => settled(open.map(build)));
+    await withNodes(lacking, job.signal, ({ open }) => awaitAll(open.map(build)));
     await this.#progress.note({});
   }
 }

@@ -21,7 +21,7 @@ import { sqlStateOf, hasCondition, isCondition } from '../../postgres/sqlstate.t
 import { attempt } from '../../postgres/transaction.pg.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
 import { markReconciledSql } from '../create/reconcile-collection.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { runAll } from '../tables/own-tables.pg.ts';
 import type { DecidedCollection } from '../../cluster/topology/topology.ts';
 import { checkAttachable, type Refusal } from './attach-refusals.ts';
@@ -193,9 +193,9 @@ async function planAll(
 ): Promise<Plan[]> {
   await change.dropEarlier(tables.map(({ name }) => name));
   const open = nodes.map(({ name }) => change.open.find((one) => one.name === name)!);
-  return settled(
+  return awaitAll(
     tables.map(async (table) => {
-      const found = await settled(open.map(({ client, node }) => inspect(client, node, table)));
+      const found = await awaitAll(open.map(({ client, node }) => inspect(client, node, table)));
       return check(table, found, change.decidedOf(table.name));
     }),
   );
@@ -206,7 +206,7 @@ async function inspect(
   node: NodeAddress,
   { name, request }: TableToAttach,
 ): Promise<Found> {
-  const [existing, { rows }, role, inspected] = await settled([
+  const [existing, { rows }, role, inspected] = await awaitAll([
     readCollection(client, name),
     client.query<ChangedTable>('select t.* from pgquorum.changed_table t where t.collection = $1', [name]),
     sessionRole(client),
@@ -379,7 +379,7 @@ async function install(
   // One table after the other, because this uses savepoints.
   for (const plan of plans) {
     const { todo, definition, missing: created, warnings } = plan;
-    const notes = await settled(
+    const notes = await awaitAll(
       todo.map(async (one) => {
         if (one.inspected.table === null) return createTable(one, plan);
         if (losesRows(one, plan.request.merge)) await empty(one.client, plan.like);
@@ -412,10 +412,10 @@ function statementsOn(
   epoch: number,
 ): string[] {
   // This finishes an attach that was decided before.
-  const mark =
+  const recording =
     mode === 'begin' && decided.live !== null && todo.length > 0 ? [markReconciledSql(decided)] : [];
   const one = todo.find((found) => found.node.name === node);
-  if (one === undefined) return mark;
+  if (one === undefined) return recording;
   const { existing, role } = one;
   return [
     ...(mode === 'reset' && existing !== null
@@ -428,7 +428,7 @@ function statementsOn(
       ? // if the table was gone, its node did not know the types of the key
         reinstallStatements({ ...existing.table, key: table.key }, definition, role, epoch)
       : installStatements(table, definition, role, epoch)),
-    ...mark,
+    ...recording,
   ];
 }
 

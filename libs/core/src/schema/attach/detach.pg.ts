@@ -21,7 +21,7 @@ import { isConnectionError, isKind } from '../../postgres/classify.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { type CollectionRequest, changing } from '../create/change.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { lockCollectionsSql } from '../../collections/catalog.pg.ts';
 import type { DecidedCollection } from '../../cluster/topology/topology.ts';
@@ -100,7 +100,7 @@ async function detachIf(
         change.open.filter((one) => one.name === (node ?? one.name)),
       );
     const commit = async (): Promise<void> => {
-      await settled([
+      await awaitAll([
         refuseOpen(change.open, options),
         change.onEach(({ client }) => buildDeferredIfEmpty(client, tableNameOf(table))),
       ]);
@@ -113,7 +113,7 @@ async function detachIf(
     throw cause;
   });
   if (decided === null) return false;
-  await settled(open.map(({ client }) => dropTriggers(client, decided)));
+  await awaitAll(open.map(({ client }) => dropTriggers(client, decided)));
   return true;
 }
 

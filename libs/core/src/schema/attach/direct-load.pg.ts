@@ -107,7 +107,7 @@ export async function openDirectLoad(
         copied: false,
         beforeCommit,
       };
-      if (!(await session.whileMarked(() => loadStates(session, table, load)))) return false;
+      if (!(await session.withReplicationOrigin(() => loadStates(session, table, load)))) return false;
       countRowByRow(name, 'copy', batch.stamped);
     }
     return true;

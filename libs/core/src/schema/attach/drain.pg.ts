@@ -12,7 +12,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { deadlineIn, within } from '../../postgres/deadline.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { drain, type Lag } from '../../replication/drain/drain.ts';
@@ -255,7 +255,7 @@ export class Drain {
   /** The node on which the table was written last. */
   async lastWriter(): Promise<string> {
     const holders = await this.#ask('select from pgquorum.collection c where c.name = $1');
-    const times = await settled(
+    const times = await awaitAll(
       this.#nodes.map(async ({ client }, at) => {
         if (holders[at]!.length === 0) return 0;
         const { rows } = await client.query<{ ms: number }>(
@@ -270,7 +270,7 @@ export class Drain {
 
   #ask(text: string): Promise<unknown[][]> {
     const values = [this.#table.collection];
-    return settled(
+    return awaitAll(
       this.#nodes.map(async ({ client }) => (await client.query(text, values)).rows as unknown[]),
     );
   }

@@ -5,7 +5,7 @@
  * all nodes are compared. Each step can be repeated from any checkpoint.
  */
 import type pg from 'pg';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
@@ -19,7 +19,7 @@ import { adoptSql, versionsToAdoptSql } from '../../collections/unversioned-rows
 export interface RefillOptions extends Filling {
   readonly cluster: string;
   readonly logger: Logger;
-  readonly paces?: Paces | undefined;
+  readonly limiters?: Limiters | undefined;
   /** For each node, whether its table was replaced. */
   readonly refilled: readonly boolean[];
   readonly definition: CollectionDefinition;
@@ -80,7 +80,7 @@ async function adopt(options: RefillOptions, source: number, target: number): Pr
 
 /** One source is enough, because it has all states. If the shards are spread over the nodes, all sources are needed. */
 async function copy(options: RefillOptions, sources: readonly number[], target: number): Promise<void> {
-  const { nodes, job, progress, table, definition, cluster, logger, paces } = options;
+  const { nodes, job, progress, table, definition, cluster, logger, limiters } = options;
   const from = definition.replicationFactor === undefined ? sources.slice(0, 1) : sources;
   for (let { shard } = progress.at; shard < table.shards; shard += 1) {
     for (const source of from) {
@@ -89,7 +89,7 @@ async function copy(options: RefillOptions, sources: readonly number[], target: 
         source: nodes[source]!,
         target: nodes[target]!,
         logger,
-        paces,
+        limiters,
         signal: job.signal,
         // The node has lost its versions with its table, also those below a purge horizon.
         copied: true,
@@ -107,13 +107,13 @@ async function copy(options: RefillOptions, sources: readonly number[], target: 
 }
 
 /** Finds what was written in the meantime, and what only one other node has, and merges it. */
-async function compare({ nodes, job, table, cluster, logger, paces }: RefillOptions): Promise<void> {
+async function compare({ nodes, job, table, cluster, logger, limiters }: RefillOptions): Promise<void> {
   const { collection } = table;
   const report = emptyReport();
   const repair = { kind: 'merge' } as const;
   const { signal } = job;
   await using pass = await CollectionPass.open(
-    { cluster, collection, deep: false, repair, nodes, paces, logger, signal },
+    { cluster, collection, deep: false, repair, nodes, limiters, logger, signal },
     report,
   );
   await pass.compare();

@@ -16,7 +16,7 @@ import type { CollectionTable } from '../../collections/definition.ts';
 import { hasJsonKeySql, inVersions, isVersionOfSql, keyColumnsSql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { keyTextsSql, rowHashSql } from '../../collections/unversioned-rows.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { keyValuesSql } from '../../replication/copy/load.pg.ts';
 
 const pollMs = 100;
@@ -78,7 +78,7 @@ const unlikeSql = (table: CollectionTable, columns: readonly string[]): string =
       and ${rowHashSql(columns, 't')} <> u.version ->> 'row')`;
 };
 
-interface VersionMark {
+interface VersionRef {
   readonly key: string[];
   readonly origin: number;
   readonly counter: string;
@@ -101,7 +101,7 @@ async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
   const verify = async (keys: number): Promise<{ keys: number; last: KeyRange['last'] }> => {
     const end = await clients[node]!.query<{ key: string[] }>(endSql(table, after, keys));
     const range = { after, last: end.rows[0]?.key ?? null };
-    const sums = await settled(
+    const sums = await awaitAll(
       clients.map((client) =>
         client.query<{ keys: number; sum: string | null }>(sumSql(table, columns, range, keys + 1)),
       ),
@@ -110,8 +110,8 @@ async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
     const differing = others.filter((other) => own.keys > keys || sums[other]!.rows[0]!.sum !== own.sum);
     if (differing.length > 0) {
       isAllSame = false;
-      const { rows } = await clients[node]!.query<VersionMark>(versionsSql(table, columns, range));
-      await settled(differing.map((other) => arrived(filling, { node, other }, rows)));
+      const { rows } = await clients[node]!.query<VersionRef>(versionsSql(table, columns, range));
+      await awaitAll(differing.map((other) => arrived(filling, { node, other }, rows)));
     }
     return { keys: own.keys, last: range.last };
   };
@@ -130,13 +130,13 @@ async function verifyFrom(filling: Filling, node: number): Promise<boolean> {
 async function arrived(
   { job, nodes, clients, table, columns, stallMs }: Filling,
   { node, other }: { readonly node: number; readonly other: number },
-  marks: readonly VersionMark[],
+  versions: readonly VersionRef[],
 ): Promise<void> {
   const [from, to] = [nodes[node]!.name, nodes[other]!.name];
-  let wanted = marks;
+  let wanted = versions;
   let deadline = monotonicMs() + stallMs;
   const haveArrived = async (): Promise<boolean> => {
-    const unlike = await clients[other]!.query<{ version: VersionMark; arrived: boolean }>(
+    const unlike = await clients[other]!.query<{ version: VersionRef; arrived: boolean }>(
       unlikeSql(table, columns),
       [JSON.stringify(wanted)],
     );

@@ -273,13 +273,13 @@ begin
       order by p.place limit 1) in (select s.name::name from pgquorum_ddl.replicated_schema s) then
     perform pgquorum_ddl.require_right();
     if part[1] is not null then
-      perform pgquorum_ddl.tell_pgquorum('select pgquorum.require_quiet(''it creates a unique index'')');
+      perform pgquorum_ddl.call_pgquorum('select pgquorum.require_quiesced(''it creates a unique index'')');
     end if;
   end if;
 end
 $$;`;
 
-const duringCommand = `create or replace function pgquorum_ddl.tell_pgquorum(statement text) returns void
+const duringCommand = `create or replace function pgquorum_ddl.call_pgquorum(statement text) returns void
   language plpgsql ${pinned} as $$
 declare
   temporary text := pgquorum_ddl.temporary_objects();
@@ -335,7 +335,7 @@ begin
   -- A statement that has run this one must not take the stamp for its own.
   perform set_config('pgquorum_ddl.stamp', '', true);
   get diagnostics context = pg_context;
-  if tg_tag = 'REFRESH MATERIALIZED VIEW' and context like '%pgquorum_ddl.tell_pgquorum(%'
+  if tg_tag = 'REFRESH MATERIALIZED VIEW' and context like '%pgquorum_ddl.call_pgquorum(%'
     or (select bool_and(c.in_extension) from pg_event_trigger_ddl_commands() c) and tg_tag not like '% EXTENSION'
   then return; end if;
   context := coalesce(substring(context from '\n(.*)'), '');
@@ -363,7 +363,7 @@ begin
         where r.oid = pg_partition_root((o ->> 'id')::oid) and n.nspname = any (schemas)))
   end;
   if inside is not true then return; end if;
-  perform pgquorum_ddl.tell_pgquorum(format('select pgquorum.record_schema_change(%L)', jsonb_build_object(
+  perform pgquorum_ddl.call_pgquorum(format('select pgquorum.record_schema_change(%L)', jsonb_build_object(
     'tag', tg_tag, 'query', current_query(), 'context', context, 'ordinal', ordinal, 'objects', objects,
     'before', pgquorum_ddl.noted('before'), 'rewritten', pgquorum_ddl.noted('rewritten'),
     'sequences', pgquorum_ddl.noted('sequences'),

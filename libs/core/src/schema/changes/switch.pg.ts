@@ -23,7 +23,7 @@ import { invalid } from '../../platform/requests/fields.ts';
 import { isLockConflict } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
 import { shareSigningKeys } from '../../replication/apply/schema/signature.pg.ts';
 import { hasScript, lacksScript, placeSchemaChanges, whyNoSchemaChanges } from './place.pg.ts';
@@ -88,7 +88,7 @@ export class SchemaCluster implements AsyncDisposable {
 
   /** The replicators do the same, but the caller wants it done when the call returns. */
   async place(sessions: readonly Session[]): Promise<void> {
-    await settled(
+    await awaitAll(
       sessions.map(({ name, client }) =>
         retry(() => placeSchemaChanges(client, this.topology, name), {
           on: isLockConflict,
@@ -104,12 +104,13 @@ export class SchemaCluster implements AsyncDisposable {
 
   async view(): Promise<SchemaChangesView> {
     const { schemas = [], node = null } = schemaChangesOf(this.topology) ?? {};
-    const nodes = await settled(
+    const nodes = await awaitAll(
       (await this.sessions.onLive()).map(async ({ name, client }) => ({
         name,
         migrationRole: (await rolesOn(client))?.migration ?? null,
         number: await readSchemaNumber(client),
-        isClosed: (await client.query(`select from pgquorum.quiet q where q.state = 'closed'`)).rowCount! > 0,
+        isClosed:
+          (await client.query(`select from pgquorum.quiesce q where q.state = 'closed'`)).rowCount! > 0,
       })),
     );
     return { schemas, node, nodes };
@@ -172,12 +173,12 @@ async function takeRole(
   const target = await cluster.sessions.on(node);
   const asked = await mayHaveLast(cluster, from);
   for (const { name, client } of asked)
-    if (name === from && (await client.query('select from pgquorum.quiet')).rowCount! > 0)
+    if (name === from && (await client.query('select from pgquorum.quiesce')).rowCount! > 0)
       throw refused(`a migration is running on node ${name}: move the role when it has ended`);
   if (before?.node != null)
     await cluster.decide({ schemas: before.schemas, node: null, from: before.node }, by);
   await cluster.place(asked);
-  const last = Math.max(...(await settled(asked.map(({ client }) => readSchemaNumber(client)))));
+  const last = Math.max(...(await awaitAll(asked.map(({ client }) => readSchemaNumber(client)))));
   if (
     !(await until(async () => (await readSchemaNumber(target)) >= last, { everyMs: 100, withinMs: waitMs }))
   )
@@ -212,7 +213,7 @@ async function requireFit({ sessions }: SchemaCluster, schemas: readonly string[
   const system = schemas.find((name) => /^(pg_|pgquorum(_ddl)?$|information_schema$)/.test(name));
   if (system !== undefined) throw invalid(`schemas: ${system} is a system schema`);
   const all = await sessions.onAll('their tables must be compared');
-  const [first, ...others] = await settled(all.map((session) => describeNode(session, schemas)));
+  const [first, ...others] = await awaitAll(all.map((session) => describeNode(session, schemas)));
   for (const other of others) {
     if (other.role !== first!.role)
       throw refused(

@@ -28,7 +28,7 @@ import { refuseLeasedPartitions } from '../../collections/partitions.pg.ts';
 import { closeClient } from '../../postgres/connect.pg.ts';
 import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { retry } from '../../platform/loops.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import {
   noTopology,
@@ -182,7 +182,7 @@ export async function changing<T>(
       const change = await OpenChange.begin({ ...options, opensEdges }, store, sessions);
       const result = await work(change);
       const closing = store.release();
-      const [committed] = await settled([change.commit(), closing]);
+      const [committed] = await awaitAll([change.commit(), closing]);
       for (const one of committed) sessions.giveBack(one);
       onCommitted?.({ revision: change.decided.revision, nodes: committed.map((one) => one.name) });
       isCommitted = change.open.length > 0;
@@ -259,7 +259,7 @@ export class OpenChange {
       return change.#lockAll();
     };
     // Work that needs all nodes locks out users. So the store opens its connections before that.
-    await settled([lock(), needsAll === undefined ? undefined : store.read()]);
+    await awaitAll([lock(), needsAll === undefined ? undefined : store.read()]);
     const locked = change.open.map((one) => ({ one, ...change.#locked.get(one)! }));
     const unready = locked.find(({ isReady }) => !isReady);
     if (unready !== undefined && needsAll !== undefined)
@@ -297,7 +297,7 @@ export class OpenChange {
       if (why !== null && why !== 'disk_full') throw cannotWrite(name, why);
     };
     const waitMs = collectionsLockWithinMs + changesAhead * spreadTimeoutMs(nodes, 'change', 0);
-    const [, , isHeld, , isReady, status, state] = await settled([
+    const [, , isHeld, , isReady, status, state] = await awaitAll([
       requireWritable(),
       begin(client, { settings: { lock_timeout: waitMs, enable_seqscan: 'on' } }),
       take(client),
@@ -393,7 +393,7 @@ export class OpenChange {
   dropEarlier(names = [this.#options.name]): Promise<void> {
     const isOwn = (name: string): boolean => name === this.#options.name;
     return this.onEach(async (one) => {
-      const states = await settled(
+      const states = await awaitAll(
         names.map((name) => (isOwn(name) ? this.#takeState(one) : readState(one.client, name))),
       );
       for (const [at, name] of names.entries()) {
@@ -444,8 +444,11 @@ export class OpenChange {
     statementsOn: (node: string) => readonly string[],
   ): Promise<void> {
     const commands = changes.map((one) => ({ ...one, revision: this.decidedOf(one.name).revision }));
-    const marks = commands.map((command) => markReconciledSql(changedCollection(this.#topology, command)));
-    const run = ({ client, name }: Open): Promise<void> => runAll(client, [...statementsOn(name), ...marks]);
+    const recording = commands.map((command) =>
+      markReconciledSql(changedCollection(this.#topology, command)),
+    );
+    const run = ({ client, name }: Open): Promise<void> =>
+      runAll(client, [...statementsOn(name), ...recording]);
     if (commands.length === 0) return this.onEach(run);
     return this.#proposeAfter(
       commands.length === 1 ? commands[0]! : { kind: 'change-collections', commands },
@@ -469,7 +472,7 @@ export class OpenChange {
       const needed = edgesFor(this.#topology, command);
       if (needed.edges.length > 0) throw new EdgesNeeded(needed);
     }
-    await settled([this.onEach(work), this.#store.prepare()]);
+    await awaitAll([this.onEach(work), this.#store.prepare()]);
     this.#before = this.#topology;
     this.#topology = await this.#store.propose(command, this.#options.by);
   }
@@ -502,7 +505,7 @@ export class OpenChange {
     const commit = { text: [...last, 'commit'].join(';'), query_timeout: answerTimeoutMs(node, withinMs) };
     try {
       // With the topology the node knows of the decision, even if its Raft member does not run.
-      await settled([client.query(commit), storeTopology(client, this.#topology, this.#before)]);
+      await awaitAll([client.query(commit), storeTopology(client, this.#topology, this.#before)]);
       return true;
     } catch (cause) {
       // A user has locked the table since the trial. The change is decided, so the node makes it later.

@@ -3,7 +3,7 @@
  * The decision names the restore, and the node then takes these tables instead of new ones
  * (reconcile-collection.pg.ts). So no crash between the decision and the commits loses the rows.
  *
- * The mark is the comment of the version table. Until the table has its triggers, a constraint refuses new rows, which
+ * The label is the comment of the version table. Until the table has its triggers, a constraint refuses new rows, which
  * would get no version.
  */
 import type pg from 'pg';
@@ -20,7 +20,7 @@ export interface Loaded {
   readonly table: TableName;
 }
 
-const markPrefix = 'Loaded by a restore: ';
+const labelPrefix = 'Loaded by a restore: ';
 const guard = quoteName('pgquorum is restoring this table');
 const versionsOf = (collection: string): string => `pgquorum.${quoteName(`version_${collection}`)}`;
 
@@ -28,25 +28,25 @@ const versionsOf = (collection: string): string => `pgquorum.${quoteName(`versio
 export async function markLoaded(
   client: pg.Client,
   table: CollectionTable,
-  mark: Omit<Loaded, 'table'>,
+  label: Omit<Loaded, 'table'>,
 ): Promise<void> {
-  const loaded: Loaded = { ...mark, table: tableNameOf(table) };
+  const loaded: Loaded = { ...label, table: tableNameOf(table) };
   await client.query(
-    `comment on table ${versionTable(table)} is ${quoteText(markPrefix + JSON.stringify(loaded))};
+    `comment on table ${versionTable(table)} is ${quoteText(labelPrefix + JSON.stringify(loaded))};
      alter table ${quoteTable(loaded.table)} add constraint ${guard} check (false) not valid`,
   );
 }
 
 export async function readLoaded(client: pg.Client, collection: string): Promise<Loaded | null> {
-  const { rows } = await client.query<{ mark: string | null }>(
-    `select obj_description(to_regclass($1), 'pg_class') as mark`,
+  const { rows } = await client.query<{ label: string | null }>(
+    `select obj_description(to_regclass($1), 'pg_class') as label`,
     [versionsOf(collection)],
   );
-  const { mark } = rows[0]!;
-  return mark?.startsWith(markPrefix) ? (JSON.parse(mark.slice(markPrefix.length)) as Loaded) : null;
+  const { label } = rows[0]!;
+  return label?.startsWith(labelPrefix) ? (JSON.parse(label.slice(labelPrefix.length)) as Loaded) : null;
 }
 
-/** Must run in the transaction that installs the triggers. That also replaces the mark. */
+/** Must run in the transaction that installs the triggers. That also replaces the label. */
 export async function openLoaded(client: pg.Client, { table }: Loaded): Promise<void> {
   await client.query(`alter table ${quoteTable(table)} drop constraint ${guard}`);
 }

@@ -38,7 +38,7 @@ import { sqlStateOf, isCondition, hasCondition, type Condition } from '../../pos
 import type { Logger } from '../../platform/observability/logger.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { DecidedCollection, LiveCollection } from '../../cluster/topology/topology.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { wantedIndexes } from '../indexes/wanted.ts';
 import { runAll, tableLike, additionsOf, createAddition } from '../tables/own-tables.pg.ts';
 import { dropLoaded, openLoaded, readLoaded, type Loaded } from './loaded.pg.ts';
@@ -85,7 +85,7 @@ export interface CollectionState {
 }
 
 export async function readState(client: pg.Client, name: string): Promise<CollectionState> {
-  const [done, here, hasTable, guard, loaded, role] = await settled([
+  const [done, here, hasTable, guard, loaded, role] = await awaitAll([
     readReconciled(client, name),
     readCollection(client, name),
     hasItsTable(client, name),
@@ -220,12 +220,12 @@ async function redefine(
       guardFunction(table, role),
     ]);
     // The node has held every shard, whatever has moved since.
-    await settled(
+    await awaitAll(
       map.map((entry) => putEntry(client, entry, roleAfter(node, { role: 'replica', epoch: 0 }, entry))),
     );
   }
   if (isOurs) await followEmbedder(client, { before: here.table, after: table, role });
-  await settled([
+  await awaitAll([
     checkTextSearch(client, here.table, definition),
     client.query('update pgquorum.collection set definition = $2 where name = $1', [
       here.name,
@@ -248,7 +248,7 @@ async function create(client: pg.Client, decided: Live, context: Creating): Prom
   const { node, when } = context;
   try {
     const { ran, statements } = await prepareCreate(client, decided, context);
-    await settled([
+    await awaitAll([
       runAll(client, statements),
       putMap(client, node, live.map),
       when === 'late' ? client.query(pauseSql, [name]) : undefined,
@@ -415,7 +415,7 @@ const refusedText = (cause: unknown, { textSearch }: CollectionDefinition): unkn
 
 /**
  * Whether the node may have collections. A joining node may not until the others have their slots on it. It gets all
- * collections at that moment (founding/join.pg.ts).
+ * collections at that moment (startup/join.pg.ts).
  */
 export async function takesCollections(client: pg.Client): Promise<boolean> {
   const { rows } = await client.query(

@@ -30,7 +30,7 @@ import { quoteText } from '../../postgres/identifier.ts';
 import { keepAwake } from '../../postgres/keep-awake.pg.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import { newestOf, collectionNamed, type DecidedCollection } from '../../cluster/topology/topology.ts';
 import { changedCollection } from '../../cluster/topology/collection-commands.ts';
@@ -121,7 +121,7 @@ async function alterOnce(place: Place, options: AlterOptions): Promise<boolean> 
       await begin(client, { settings: { lock_timeout: lockTimeoutMs } });
       await lockCollections(client);
     }
-    const topology = newestOf(await settled(open.map(({ client }) => readTopology(client))));
+    const topology = newestOf(await awaitAll(open.map(({ client }) => readTopology(client))));
     const decided = collectionNamed(topology, name);
     if (hasStatement(decided, job.id)) return false;
     const statement = { job: job.id, sql: options.statement };
@@ -130,7 +130,7 @@ async function alterOnce(place: Place, options: AlterOptions): Promise<boolean> 
     await onEach(open, ({ name: node, client }) =>
       reconcileCollection(client, decided, { node, when: 'late' }),
     );
-    const [trials] = await settled([onEach(open, (node) => readsRows(node, options)), store.prepare()]);
+    const [trials] = await awaitAll([onEach(open, (node) => readsRows(node, options)), store.prepare()]);
     const needsRows = trials.includes(true);
     if (needsRows) await runLocked(open, { ...options, next, store });
     job.signal.throwIfAborted();
@@ -205,7 +205,7 @@ async function runLocked(
   await onEach(open, (node) => send(node, options, [options.statement, markReconciledSql(options.next)]));
   if (monotonicMs() < quickUntilMs) return;
   // A node that was lost in the meantime has rolled back. Then no node commits.
-  await settled([onEach(open, ({ client }) => client.query('select')), options.store.release()]);
+  await awaitAll([onEach(open, ({ client }) => client.query('select')), options.store.release()]);
 }
 
 /**

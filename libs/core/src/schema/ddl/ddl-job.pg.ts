@@ -7,7 +7,7 @@ import { tableNameOf } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
 import { collectionNamed, type DecidedCollection } from '../../cluster/topology/topology.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
@@ -41,7 +41,7 @@ export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
     switch (statement.kind) {
       case 'alter': {
         // The table may have changed since the request, so check again.
-        await settled(open.map(({ client }) => checkDdl(client, { collection: name, statement: asked })));
+        await awaitAll(open.map(({ client }) => checkDdl(client, { collection: name, statement: asked })));
         const table = tableNameOf(collection.table);
         const { additive } = statement;
         return alterOnAll(place, {
@@ -90,7 +90,7 @@ async function indexOnAll(
       .slice(0, at)
       .map((other) => other.name)
       .join(', ');
-    const standing = at === 0 ? '' : `; ${isCreate ? 'the index exists' : 'it was dropped'} on ${before}`;
+    const note = at === 0 ? '' : `; ${isCreate ? 'the index exists' : 'it was dropped'} on ${before}`;
     const found = await findIndex(client, collection, wanted.name);
     if (
       isCreate &&
@@ -98,13 +98,13 @@ async function indexOnAll(
       !begun.has(name) &&
       !(statement.ifNotExists && found.ours && found.valid)
     )
-      throw new PgquorumError('ddl_failed', `${name} already has an index ${wanted.name}${standing}`);
+      throw new PgquorumError('ddl_failed', `${name} already has an index ${wanted.name}${note}`);
     if (!isCreate && found?.ours === false)
       throw new PgquorumError(
         'ddl_failed',
         `${name}: index ${wanted.name} does not belong to the table of the collection, or belongs to a constraint`,
       );
-    await changeIndexes(one, collection.name, standing, async () => {
+    await changeIndexes(one, collection.name, note, async () => {
       begun.add(name);
       await job.report(progress(at), { begun: [...begun] });
       await reconcileIndexes(client, tableNameOf(collection.table), [wanted], {

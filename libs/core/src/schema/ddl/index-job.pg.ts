@@ -105,12 +105,12 @@ async function awaitIndexer(
 
 /**
  * Runs `work` while no other job changes indexes of the collection on this node. After an error the lock is held until
- * the caller closes the connection. `standing` ends the message of the error, and says what other nodes have done.
+ * the caller closes the connection. `note` ends the message of the error, and says what other nodes have done.
  */
 export async function changeIndexes(
   { name: node, client }: OpenNode,
   collection: string,
-  standing: string,
+  note: string,
   work: () => Promise<unknown>,
 ): Promise<void> {
   try {
@@ -121,7 +121,7 @@ export async function changeIndexes(
     }
   } catch (cause) {
     const code = isStatementError(cause) && !isTemporary(cause) ? 'ddl_failed' : 'replicas_unavailable';
-    throw new PgquorumError(code, `${failedOn(node, cause)}${standing}`, { cause });
+    throw new PgquorumError(code, `${failedOn(node, cause)}${note}`, { cause });
   }
   throw jobWaits(`${node}: another job builds indexes of the collection`);
 }

@@ -11,11 +11,11 @@ import { jobWaits, type JobHandle, type JobNode } from '../../jobs/job.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { isStatementError, isTemporary } from '../../postgres/classify.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
-import { whileQuiet } from '../changes/quiet.pg.ts';
+import { whileQuiesced } from '../changes/quiesce.pg.ts';
 import { lockTimeoutMs, whenTableIsFree } from './alter.pg.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { failedOn, waitForOthers, withNodes, type OpenNode } from './nodes.pg.ts';
@@ -40,7 +40,7 @@ export function runAsMigration(options: LoggedOptions): Promise<void> {
     const number = await writeToLog(origin, options);
     let current: readonly OpenNode[] = [];
     const haveAll = async (): Promise<boolean> => {
-      const numbers = await settled(open.map(({ client }) => readSchemaNumber(client)));
+      const numbers = await awaitAll(open.map(({ client }) => readSchemaNumber(client)));
       current = open.filter((_, at) => numbers[at]! >= number);
       return current.length === open.length;
     };
@@ -56,14 +56,14 @@ async function writeToLog({ name, client }: OpenNode, options: LoggedOptions): P
   const { job, nodes, statement } = options;
   const run = () => whenTableIsFree(() => runOnce(client, options), job.signal);
   const addresses = nodes.map(({ address }) => address);
-  const runQuietly = async () => (await whileQuiet(addresses, { without: [], waitMs }, run)).result;
+  const runQuiesced = async () => (await whileQuiesced(addresses, { without: [], waitMs }, run)).result;
   // The event triggers ask for that only at the end of a statement, which may have read all rows by then.
   const mayReadRows = statement.kind === 'alter' && (!statement.additive || statement.onlyValidates);
   try {
-    if (mayReadRows && !(await isLogged(client, job))) return await runQuietly();
+    if (mayReadRows && !(await isLogged(client, job))) return await runQuiesced();
     return await run().catch((cause: unknown) => {
-      if (!hasCondition(cause, 'schema_change_needs_quiet')) throw cause;
-      return runQuietly();
+      if (!hasCondition(cause, 'schema_change_needs_quiesce')) throw cause;
+      return runQuiesced();
     });
   } catch (cause) {
     if (hasCode(cause, 'schema_change_refused'))

@@ -6,7 +6,7 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { sqlStateOf, isCondition } from '../../postgres/sqlstate.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import type { DecidedCollection } from '../../cluster/topology/topology.ts';
 import { readReconciled } from '../create/reconcile-collection.pg.ts';
 
@@ -58,7 +58,7 @@ export function withCurrentNodes<T>(
   const { name, live, revision } = decided;
   if (live === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
   const onCurrent = async (place: Place): Promise<T> => {
-    const done = await settled(place.open.map(({ client }) => readReconciled(client, name)));
+    const done = await awaitAll(place.open.map(({ client }) => readReconciled(client, name)));
     place.open = place.open.filter((_, at) => done[at]!.revision >= revision);
     if (place.open.length === 0) waitForOthers(nodes, []);
     return work(place);

@@ -182,7 +182,7 @@ class Indexer implements AsyncDisposable {
     const tended =
       serving === undefined
         ? { goesOn: false, rebuilds: false }
-        : await this.#guarded(indexed, [serving], () => this.#tend(indexed, serving, next));
+        : await this.#guarded(indexed, [serving], () => this.#maintain(indexed, serving, next));
     const hasMoved = await this.#guarded(indexed, [], async () => {
       if (next !== undefined)
         return next.state === 'filling' ? this.#fill(indexed, next) : this.#finishBuild(indexed, next);
@@ -326,7 +326,7 @@ class Indexer implements AsyncDisposable {
   }
 
   /** Links waiting entries, moves the watermark, and finds out whether a new generation is due. */
-  async #tend(
+  async #maintain(
     indexed: Indexed,
     given: State,
     next: State | undefined,

@@ -114,8 +114,8 @@ async function runStep(
       return client.query(step.statement.replace(/^create (unique )?index /i, `$&${concurrently}`));
     case 'reindex':
       return client.query(`reindex index ${concurrently}${quoted(step.name)}`);
-    case 'mark':
-      return client.query(`comment on index ${quoted(step.name)} is ${quoteText(step.mark)}`);
+    case 'label':
+      return client.query(`comment on index ${quoted(step.name)} is ${quoteText(step.label)}`);
     case 'swap':
       return transactionWith(client, { settings: { lock_timeout: swapWithinMs } }, () =>
         client.query(

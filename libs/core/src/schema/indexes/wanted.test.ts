@@ -32,16 +32,16 @@ test('an index with another name counts only if it is valid and has the same def
 });
 
 test('a replacement is built again unless the job finds its own', () => {
-  const wanted = { kind: 'replaced', name: 'a', nextName: 'next', statement, mark: 'mine' } as const;
+  const wanted = { kind: 'replaced', name: 'a', nextName: 'next', statement, label: 'mine' } as const;
   const kinds = (existing: ExistingIndex[]): string[] => planIndex(wanted, existing).map(({ kind }) => kind);
   expect(kinds([index('a'), index('next', { comment: 'mine' })])).toEqual(['swap']);
   expect(kinds([index('a'), index('next', { comment: 'theirs' })])).toEqual([
     'drop',
     'create',
-    'mark',
+    'label',
     'swap',
   ]);
-  expect(kinds([index('a')])).toEqual(['create', 'mark', 'swap']);
+  expect(kinds([index('a')])).toEqual(['create', 'label', 'swap']);
 });
 
 test('a rebuild drops only what earlier rebuilds of HNSW indexes have left', () => {

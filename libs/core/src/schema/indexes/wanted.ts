@@ -41,7 +41,7 @@ export interface ReplacedIndex {
   readonly statement: string;
   readonly nextName: string;
   /** The comment of the new index until it takes the name. A later attempt recognizes its own build by it. */
-  readonly mark: string;
+  readonly label: string;
 }
 
 export type WantedIndex =
@@ -100,7 +100,7 @@ export function changedIndex(
   const statement = statementOf(collection, { part, vectors, name: nextName });
   if (statement === null) return [nextName, name].map((one) => ({ kind: 'absent', name: one }));
   return [
-    { kind: 'replaced', name, statement, nextName, mark: `Job ${job} replaces ${name} with this index.` },
+    { kind: 'replaced', name, statement, nextName, label: `Job ${job} replaces ${name} with this index.` },
   ];
 }
 
@@ -150,7 +150,7 @@ export type IndexStep =
   | { readonly kind: 'drop'; readonly name: string }
   | { readonly kind: 'create'; readonly statement: string }
   | { readonly kind: 'reindex'; readonly name: string }
-  | { readonly kind: 'mark'; readonly name: string; readonly mark: string }
+  | { readonly kind: 'label'; readonly name: string; readonly label: string }
   | { readonly kind: 'swap'; readonly name: string; readonly nextName: string };
 
 const dropAll = (indexes: readonly ExistingIndex[]): IndexStep[] =>
@@ -176,11 +176,16 @@ export function planIndex(wanted: WantedIndex, existing: readonly ExistingIndex[
         : [...cleanup, { kind: 'create', statement }];
     }
     case 'replaced': {
-      const { statement, nextName, mark } = wanted;
+      const { statement, nextName, label } = wanted;
       const next = existing.filter((index) => index.name === nextName);
       const swap = { kind: 'swap', name, nextName } as const;
-      if (next.some(({ valid, comment }) => valid && comment === mark)) return [swap];
-      return [...dropAll(next), { kind: 'create', statement }, { kind: 'mark', name: nextName, mark }, swap];
+      if (next.some(({ valid, comment }) => valid && comment === label)) return [swap];
+      return [
+        ...dropAll(next),
+        { kind: 'create', statement },
+        { kind: 'label', name: nextName, label },
+        swap,
+      ];
     }
     case 'reindexed':
       return [...planCleanup(wanted, existing), { kind: 'reindex', name }];

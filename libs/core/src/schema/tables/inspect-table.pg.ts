@@ -128,12 +128,12 @@ export async function inspectTable(client: pg.Client, node: string, name: TableN
   // The planner overestimates the cost of this statement, and JIT compilation would take longer than running it.
   const results: unknown = await client.query(
     `set local search_path = pg_catalog; set local jit = off;
-     select current_user::text as role, to_regclass('pgquorum.collection') is not null as "isFounded"`,
+     select current_user::text as role, to_regclass('pgquorum.collection') is not null as "isInitialized"`,
   );
-  const { role, isFounded } = (results as pg.QueryResult<{ role: string; isFounded: boolean }>[])[2]!
+  const { role, isInitialized } = (results as pg.QueryResult<{ role: string; isInitialized: boolean }>[])[2]!
     .rows[0]!;
   const replica = await mayBeReplica(client);
-  const sql = isFounded ? tableSql : tableSql.replaceAll(collections, noCollections);
+  const sql = isInitialized ? tableSql : tableSql.replaceAll(collections, noCollections);
   const found = await client.query<{ found: Omit<ExistingTable, 'hasRows' | 'isOwned'> }>(sql, [
     name.schema,
     name.name,

@@ -12,7 +12,7 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { isLockConflict, isStatementError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { attachWork, type AttachJobOptions } from '../attach/attach-job.pg.ts';
 import type { AttachJob, Progress } from '../attach/attach-progress.ts';
@@ -24,7 +24,7 @@ import { runAsOwners, type OwnedStatement } from './as-owner.pg.ts';
 import { createMissing, type Place } from './objects.pg.ts';
 import { inLanes, planSchemas, sessionsOn, type Planned, type PlanOptions } from './plan.pg.ts';
 import type { AttachSchemaJob, Copying } from './request.ts';
-import { fixed, inWaves, isReplicated, type TableWork } from './tables.ts';
+import { fixed, inTiers, isReplicated, type TableWork } from './tables.ts';
 import { separateSequences } from './sequences.pg.ts';
 import { replicateSchema } from '../changes/switch.pg.ts';
 
@@ -52,7 +52,7 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
   const open = await sessions.onAll(needsAll);
   let planned = requireReady(await planSchemas(open, options));
   if (await prepare(planned.tables, options)) planned = requireReady(await planSchemas(open, options));
-  await settled(planned.creations.map(createMissing));
+  await awaitAll(planned.creations.map(createMissing));
   failpoint('attach-schema-created');
   await separateSequences(planned.sequences);
   const topology = await newestTopology(options.nodes);
@@ -76,10 +76,10 @@ async function attach(job: Job, options: PlanOptions): Promise<Copying> {
   await installTables(left, { ...install, onInstalled });
   await markSchemas(tables, topology, install);
   const filled = await withWork(open, tables);
-  const { waves, circle } = planned.switchesOff ? { waves: [], circle: filled } : inWaves(filled);
+  const { tiers, circle } = planned.switchesOff ? { tiers: [], circle: filled } : inTiers(filled);
   const local = planned.tables.filter((one) => !isReplicated(one)).map(({ table }) => table);
   return {
-    waves: [...waves, circle].map((wave) => wave.map(({ collection }) => collection!)),
+    tiers: [...tiers, circle].map((tier) => tier.map(({ collection }) => collection!)),
     places: {},
     schemaNode: planned.schemaNode,
     result: { collections: replicated.length, local, conflicts: 0 },
@@ -126,7 +126,7 @@ async function prepare(
     });
     return true;
   });
-  return (await settled(work)).includes(true);
+  return (await awaitAll(work)).includes(true);
 }
 
 function explained(node: string, cause: unknown): unknown {
@@ -160,7 +160,7 @@ async function withWork(open: readonly Place[], tables: readonly TableWork[]): P
   const hasWork = async ({ client }: Place, { schema, name }: TableWork): Promise<boolean> =>
     (await hasRows(client, { schema, table: name })) ||
     (await deferredIndexes(client, { schema, name })).length > 0;
-  const found = await settled(tables.map((one) => settled(open.map((place) => hasWork(place, one)))));
+  const found = await awaitAll(tables.map((one) => awaitAll(open.map((place) => hasWork(place, one)))));
   return tables.filter((_, at) => found[at]!.includes(true));
 }
 
@@ -176,7 +176,7 @@ async function copyRows(
   const placeOf = (collection: string) => (Object.hasOwn(places, collection) ? places[collection]! : null);
   const result = { ...copying.result };
   const shares = new Map<string, number>();
-  const all = copying.waves.flat();
+  const all = copying.tiers.flat();
   let storeAtMs = 0;
   const report = async (): Promise<void> => {
     job.signal.throwIfAborted();
@@ -200,7 +200,7 @@ async function copyRows(
     await report();
   };
   await report();
-  for (const wave of copying.waves) await inLanes(wave, copy);
+  for (const tier of copying.tiers) await inLanes(tier, copy);
   storeAtMs = 0;
   await report();
   return result;

@@ -13,7 +13,7 @@ import { readToc } from '../../postgres/dump-toc.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import { findProgram, runProgram, usersDumpOptions } from '../../postgres/programs.ts';
 import { mayRunEach } from '../../postgres/rights.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { reachesSuperuserSql } from '../../postgres/superuser.ts';
 import { dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
 import { recordsMigrations, type Refusal } from '../attach/attach-refusals.ts';
@@ -68,12 +68,12 @@ const tocOptions = ['--schema-only', '--compress=0', '--encoding=UTF8', '--no-se
 /** One version of pg_dump reads all databases, so that equal objects have equal texts. */
 export async function readDatabases(places: readonly Place[], options: DumpOptions): Promise<Database[]> {
   type Found = Omit<Database, 'node' | 'entries'> & { major: number; foreign: TableName[] };
-  const found = await settled(
+  const found = await awaitAll(
     places.map(async ({ client }) => (await client.query<Found>(databaseSql, [options.schemas])).rows[0]!),
   );
   const major = Math.max(...found.map((one) => one.major));
   const program = await findProgram('pg_dump', { pgBin: options.pgBin, major });
-  return settled(
+  return awaitAll(
     places.map(async ({ node }, at) => {
       const { hidden, foreign } = found[at]!;
       const args = [

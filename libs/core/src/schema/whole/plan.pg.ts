@@ -7,7 +7,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { describeChange, type ChangedTable } from '../../collections/changed-table.ts';
 import { tableNameOf } from '../../collections/definition.ts';
@@ -23,7 +23,7 @@ import { findLack, readDatabases, tryMissing, type Creation, type Place } from '
 import { isGrantable, notGrantable, scriptOf, tableOf, type Database, type Lack } from './objects.ts';
 import type { CollectionDefaults, PlannedNode, SchemaPlan, SchemaRequest } from './request.ts';
 import {
-  inWaves,
+  inTiers,
   isReplicated,
   meaningsOf,
   modelOf,
@@ -64,13 +64,13 @@ export const sessionsOn = (nodes: readonly NodeAddress[]): Sessions<NodeAddress>
 export async function previewSchemas(options: PlanOptions): Promise<SchemaPlan> {
   await using sessions = sessionsOn(options.nodes);
   const { plan, creations, source } = await planSchemas(await sessions.onAll(needsAll), options);
-  const failures = await settled(creations.map((creation) => tryMissing(creation, source)));
+  const failures = await awaitAll(creations.map((creation) => tryMissing(creation, source)));
   return { ...plan, refusals: [...plan.refusals, ...failures.flat()] };
 }
 
 export async function planSchemas(open: readonly Place[], options: PlanOptions): Promise<Planned> {
   const { request, defaults } = options;
-  const [{ places, surveyed, changed }, topology] = await settled([
+  const [{ places, surveyed, changed }, topology] = await awaitAll([
     survey(open, request),
     newestTopology(options.nodes),
   ]);
@@ -84,7 +84,7 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
   const { schemaNode, note } = await changesPlan(places, schemaChangesOf(topology), defaults);
   const tables = planTables(surveyed, { request, defaults, topology, replicatesDdl: schemaNode !== null });
   const replicated = tables.filter(isReplicated);
-  const creations = await settled(
+  const creations = await awaitAll(
     places.slice(1).map(async ({ node, client }, at) => {
       const lack = await findLack(source, { ...databases[at + 1]!, client }, request.schemas);
       return { node, lack, source: places[0]!.client, replicated, signal: options.signal };
@@ -118,7 +118,7 @@ export async function planSchemas(open: readonly Place[], options: PlanOptions):
 
 /** A node that lacks an object only because its schema change is still on the way must not get it from us. */
 async function betweenChanges<T>(places: readonly Place[], read: () => Promise<T>): Promise<T> {
-  const numbers = (): Promise<number[]> => settled(places.map(({ client }) => readSchemaNumber(client)));
+  const numbers = (): Promise<number[]> => awaitAll(places.map(({ client }) => readSchemaNumber(client)));
   const before = await numbers();
   const found = await read();
   if (new Set([...before, ...(await numbers())]).size === 1) return found;
@@ -130,7 +130,7 @@ async function changesPlan(
   present: SchemaChanges | null,
   defaults: CollectionDefaults,
 ) {
-  const scripts = await settled(places.map(({ client }) => hasScript(client)));
+  const scripts = await awaitAll(places.map(({ client }) => hasScript(client)));
   if (defaults.hasPartitions === true || scripts.includes(false))
     return {
       schemaNode: null,
@@ -189,18 +189,18 @@ const nodeSql = `select (select coalesce(json_agg(t order by t.schema, t.name), 
 /** Returns the places with the source first, and the tables that any node has. */
 async function survey(open: readonly Place[], request: SchemaRequest) {
   type Found = { tables: ListedTable[]; changed: ChangedTable[] };
-  const found = await settled(
+  const found = await awaitAll(
     open.map(async (one) => ({
       ...one,
       ...(await one.client.query<Found>(nodeSql, [request.schemas])).rows[0]!,
     })),
   );
   const listed = [...new Map(found.flatMap(({ tables }) => tables.map((one) => [one.table, one]))).values()];
-  const inspected = await settled(
+  const inspected = await awaitAll(
     found.map(async (one) => ({
       ...one,
       seen: await dryRun(one.client, () =>
-        settled(listed.map((name) => inspectTable(one.client, one.node.name, name))),
+        awaitAll(listed.map((name) => inspectTable(one.client, one.node.name, name))),
       ),
     })),
   );
@@ -280,7 +280,7 @@ function rightsOn(database: Database, at: number, tables: readonly TableWork[], 
         triggersAll > triggers.filter((name) => request.allowTriggers?.includes(name)).length,
     );
   // Rows that refer to each other cannot be copied table by table while their foreign keys are checked.
-  const isCircular = inWaves(fresh.filter((one) => modelOf(one).hasRows)).circle.length > 0;
+  const isCircular = inTiers(fresh.filter((one) => modelOf(one).hasRows)).circle.length > 0;
   const asksToSwitch = !tables[0]!.nodes[at]!.replicaRole && (runsAgain || isCircular);
   if (asksToSwitch) script.push(`grant set on parameter session_replication_role to ${role}`);
   return { script, refusals, asksToSwitch };
@@ -326,5 +326,5 @@ export async function inLanes<T>(tables: readonly T[], work: (table: T) => Promi
       left.length = 0;
     }
   };
-  await settled(Array.from({ length: tablesAtOnce }, lane));
+  await awaitAll(Array.from({ length: tablesAtOnce }, lane));
 }

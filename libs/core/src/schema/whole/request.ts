@@ -74,8 +74,8 @@ export const isReady = ({ refusals, nodes }: Pick<SchemaPlan, 'refusals' | 'node
 
 /** There is a checkpoint once all tables are collections. */
 export interface Copying {
-  /** The collections whose rows must be copied. Each wave begins when the one before it has ended. */
-  readonly waves: readonly (readonly string[])[];
+  /** The collections whose rows must be copied. Each tier begins when the one before it has ended. */
+  readonly tiers: readonly (readonly string[])[];
   readonly places: Readonly<Record<string, Progress | 'done'>>;
   readonly result: AttachSchemaJob['result'];
   /** Set if schema changes are to be replicated afterwards. */

@@ -2,7 +2,7 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteText, type TableName } from '../../postgres/identifier.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { Refusal } from '../attach/attach-refusals.ts';
 import type { Place } from './objects.pg.ts';
@@ -64,7 +64,7 @@ async function read({ places, schemas, replicated, nodesEver }: SequencesOptions
     replicated.map(({ name }) => name),
     mayReusePlace,
   ];
-  const found = await settled(places.map(({ client }) => client.query<Found>(sequencesSql, values)));
+  const found = await awaitAll(places.map(({ client }) => client.query<Found>(sequencesSql, values)));
   return found[0]!.rows.map((first) => {
     const copies = found.map(({ rows }) => rows.find(({ name }) => name === first.name));
     const nodes = copies.map(({ increment, start, min, max } = first) => ({
@@ -121,7 +121,7 @@ type Sequence = Awaited<ReturnType<typeof read>>[number];
 /** For each sequence, the highest number that a node has drawn. */
 async function highestOf(places: readonly Place[], sequences: readonly Sequence[]): Promise<bigint[]> {
   if (sequences.length === 0) return [];
-  const found = await settled(
+  const found = await awaitAll(
     places.map(async ({ client }, from) => {
       const parts = sequences.map(({ copies }) => copies[from]?.highest ?? 'null');
       return (
@@ -179,7 +179,7 @@ export async function separateSequences(options: SequencesOptions): Promise<void
       ...stepped.map((one, which) => stepSql(one, at, highest[which]!)),
       ...ranged.flatMap((one, which) => (one.changes[at] ? rangeSql(one, ranges[which]![at]!) : [])),
     ];
-    await settled(statements.map((statement) => client.query(statement))).catch((cause: unknown) => {
+    await awaitAll(statements.map((statement) => client.query(statement))).catch((cause: unknown) => {
       if (!hasCondition(cause, 'lock_not_available')) throw cause;
       throw new PgquorumError('table_busy', `a transaction on node ${node.name} uses a sequence`, { cause });
     });

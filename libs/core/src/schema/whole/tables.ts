@@ -185,18 +185,18 @@ export const modelOf = ({ nodes }: Surveyed): ExistingTable =>
   nodes.find(({ table }) => table !== null)!.table!;
 
 /** Puts parents before their children. `circle` has the tables that refer to each other, and those below them. */
-export function inWaves(tables: readonly TableWork[]): { waves: TableWork[][]; circle: TableWork[] } {
-  const waves: TableWork[][] = [];
+export function inTiers(tables: readonly TableWork[]): { tiers: TableWork[][]; circle: TableWork[] } {
+  const tiers: TableWork[][] = [];
   for (let left = [...tables]; ;) {
     const waiting = new Set(left.map(quoteTable));
     const isFree = (one: TableWork): boolean =>
       modelOf(one).foreignKeys.every(
         ({ to }) => quoteTable(to) === quoteTable(one) || !waiting.has(quoteTable(to)),
       );
-    const wave = left.filter(isFree);
-    if (wave.length === 0) return { waves, circle: left };
-    waves.push(wave);
-    left = left.filter((one) => !wave.includes(one));
+    const tier = left.filter(isFree);
+    if (tier.length === 0) return { tiers, circle: left };
+    tiers.push(tier);
+    left = left.filter((one) => !tier.includes(one));
   }
 }
 

@@ -11,7 +11,7 @@ import { cutover } from '../../cluster/edges/cutover.ts';
 import { type ShardEntry, holdersOf } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { entryOf } from '../../cluster/topology/collection-commands.ts';
 import type { ShardCluster, ShardReplica } from './port.ts';
 
@@ -75,7 +75,7 @@ async function tryChange<R extends ShardReplica>(
   if (isSwitch) await cluster.settleTransactions(live, collection, signal);
   // Plain writes go on, and arrive by the edges. So only the logs of nodes with transactions are waited for.
   const origins = async (): Promise<R[]> => {
-    const found = isSwitch ? await settled(before.map((one) => one.hasTransactions())) : [];
+    const found = isSwitch ? await awaitAll(before.map((one) => one.hasTransactions())) : [];
     return before.filter((_, at) => found[at] === true);
   };
   return await cutover({
@@ -105,7 +105,7 @@ async function isFree(
   live: readonly ShardReplica[],
   { from, newReplica }: ChangeEntryOptions,
 ): Promise<boolean> {
-  const found = await settled(live.map((one) => one.standingAlone(from)));
+  const found = await awaitAll(live.map((one) => one.stateUnlocked(from)));
   for (const [at, here] of found.entries()) {
     if (here === 'busy') return false;
     if (live[at]!.name === newReplica && (here?.role !== 'joining' || here.epoch !== from.epoch))
@@ -124,9 +124,9 @@ async function isFree(
 export async function requireAdopted(cluster: ShardCluster, entry: ShardEntry): Promise<void> {
   const holders = cluster.nodes.filter(({ name }) => holdersOf(entry).includes(name));
   await using reached = await cluster.reach(holdersOf(entry));
-  const having = await settled(
+  const having = await awaitAll(
     reached.live.map(async (one) =>
-      ((await one.standing(entry))?.epoch ?? 0) >= entry.epoch ? [one.name] : [],
+      ((await one.stateOf(entry))?.epoch ?? 0) >= entry.epoch ? [one.name] : [],
     ),
   );
   const lacking = holders.map(({ name }) => name).filter((name) => !having.flat().includes(name));

@@ -145,7 +145,7 @@ export async function awaitCleaning(
     if (old === undefined) throw new PgquorumError('node_unreachable', `node ${move.from}`);
     // A node that was down during the switch still has the role of a replica.
     const isCleaned = async (): Promise<boolean> => {
-      const now = await old.standing(entry);
+      const now = await old.stateOf(entry);
       // The collection was dropped, the data was deleted, or the node is a replica again.
       return now === null || (now.epoch >= entry.epoch && now.role !== 'leaving' && now.role !== 'joining');
     };

@@ -14,13 +14,13 @@ import type { LeaseStore, WriterLease } from '../../cluster/leases/store.ts';
 import type { PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import { shardMaps, type Topology } from '../../cluster/topology/topology.ts';
 import { jobWaits } from '../../jobs/job.ts';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { hasCode, hasRetryCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import {
   planRollback,
   planRound,
@@ -55,7 +55,7 @@ export interface MoverSettings {
   readonly cluster: string;
   readonly placement: PlacementSettings;
   readonly keysPerSecond: number;
-  readonly paces: Paces;
+  readonly limiters: Limiters;
   readonly logger: Logger;
 }
 
@@ -232,7 +232,7 @@ export class Mover implements AsyncDisposable {
         }
       }
     };
-    await settled(Array.from({ length: atOnceMax }, worker));
+    await awaitAll(Array.from({ length: atOnceMax }, worker));
     // Prefer a temporary error. Then the job runs again and does all that is left.
     if (failures.length > 0)
       throw failures.find((one) => isUnreachable(one) || hasRetryCode(one)) ?? failures[0];

@@ -13,16 +13,16 @@ export interface ShardPlace {
 }
 
 /** The role of a node for a shard, and the epoch of the entry by which it got that role. */
-export interface ShardStanding {
+export interface ShardState {
   readonly role: ShardRole;
   readonly epoch: number;
 }
 
 export interface ShardReplica extends EdgeReplica {
   /** Null if the node does not have the collection. */
-  standing(place: ShardPlace): Promise<ShardStanding | null>;
-  /** Like `standing`, at a moment when no writer has the shard. Returns `busy` if one holds it for long. */
-  standingAlone(place: ShardPlace): Promise<ShardStanding | null | 'busy'>;
+  stateOf(place: ShardPlace): Promise<ShardState | null>;
+  /** Like `stateOf`, at a moment when no writer has the shard. Returns `busy` if one holds it for long. */
+  stateUnlocked(place: ShardPlace): Promise<ShardState | null | 'busy'>;
   /** The shards that the node does not hold, but has not finished cleaning. */
   leftovers(): Promise<readonly (ShardPlace & { readonly epoch: number })[]>;
   /** The node copies the collection from that origin when it can. */

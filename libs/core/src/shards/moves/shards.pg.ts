@@ -9,7 +9,7 @@ import { listCollections } from '../../collections/catalog.pg.ts';
 import { lockEntry } from '../../collections/shard-map.pg.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { ShardEntry, ShardMap } from '../../model/shards/entry.ts';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { Limiters } from '../../platform/bandwidth/limiter.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
@@ -20,7 +20,7 @@ import { NodeCopy } from '../../replication/copy/copy.pg.ts';
 import { shardsToClean } from '../../replication/purging/cleaner.pg.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
 import { emptyReport } from '../../replication/verify/report.ts';
-import type { ShardCluster, ShardCopier, ShardPlace, ShardReplica, ShardStanding } from './port.ts';
+import type { ShardCluster, ShardCopier, ShardPlace, ShardReplica, ShardState } from './port.ts';
 import type { Logger } from 'pino';
 import { recordMissed } from '../../replication/apply/parking/parking.pg.ts';
 import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
@@ -36,15 +36,15 @@ export class PostgresShardReplica extends PostgresEdges implements ShardReplica 
     this.session = session;
   }
 
-  async standing({ collection, shard }: ShardPlace): Promise<ShardStanding | null> {
-    const { rows } = await this.client.query<ShardStanding>(
+  async stateOf({ collection, shard }: ShardPlace): Promise<ShardState | null> {
+    const { rows } = await this.client.query<ShardState>(
       'select r.role, r.epoch::float8 from pgquorum.shard_role r where r.collection = $1 and r.shard = $2',
       [collection, shard],
     );
     return rows[0] ?? null;
   }
 
-  async standingAlone(place: ShardPlace): Promise<ShardStanding | null | 'busy'> {
+  async stateUnlocked(place: ShardPlace): Promise<ShardState | null | 'busy'> {
     try {
       const here = await transactionWith(this.client, briefWait, () => lockEntry(this.client, place));
       return here && { role: here.role, epoch: here.entry.epoch };
@@ -124,7 +124,7 @@ export interface CopierSettings {
   readonly logger: Logger;
   readonly signal: AbortSignal;
   readonly keysPerSecond?: number;
-  readonly paces?: Paces | undefined;
+  readonly limiters?: Limiters | undefined;
 }
 
 /** After this time, keys that still change are merged in their current state. */

@@ -92,7 +92,7 @@ async function keepUp(
     await every(schedule, async () => {
       const index = await checks.ask<number | null>(dueSql);
       if (index === null || (index === done.index && monotonicMs() < done.untilMs)) {
-        await Promise.all([sessions.close(), cleaning.rest()]);
+        await Promise.all([sessions.close(), cleaning.finish()]);
         return idleMs;
       }
       await lock.check();
@@ -234,7 +234,7 @@ class Cleaning {
       for (const shard of await shardsToClean(client, collection.table)) {
         isClean = false;
         const entry = collection.map!.find((one) => one.shard === shard);
-        if (entry === undefined || this.#isResting(entry)) continue;
+        if (entry === undefined || this.#isPostponed(entry)) continue;
         // The shard has too few replicas, and may need the copy that is here. It gets another replica first.
         if (entry.replicas.length < wanted) continue;
         tasks.push({ entry, work: (signal) => this.#clean(collection, entry, signal) });
@@ -244,11 +244,11 @@ class Cleaning {
     return isClean;
   }
 
-  async rest(): Promise<void> {
+  async finish(): Promise<void> {
     if (!this.#work.isBusy) await this.#peers.close();
   }
 
-  #isResting(entry: ShardEntry): boolean {
+  #isPostponed(entry: ShardEntry): boolean {
     return monotonicMs() - (this.#keeping.get(shardText(entry)) ?? -Infinity) < keptAgainMs;
   }
 

@@ -204,7 +204,7 @@ class Balancer {
         pairs.delete(pair);
         continue;
       }
-      this.#add(shard, pair, 'balance', `${this.#standing(from)}; ${this.#standing(to)}`);
+      this.#add(shard, pair, 'balance', `${this.#describeLoad(from)}; ${this.#describeLoad(to)}`);
       if (kind === 'move') held.get(to)!.push(...held.get(from)!.splice(held.get(from)!.indexOf(shard), 1));
     }
   }
@@ -282,7 +282,7 @@ class Balancer {
     return replicas.filter((one) => this.#zoneOf(one) === this.#zoneOf(name)).length;
   }
 
-  #standing(name: string): string {
+  #describeLoad(name: string): string {
     const { by } = this.#input;
     const share = this.#shares.get(name)!;
     return `${name} has ${amountText(share + this.#over.get(name)!, by)}, and its share is ${amountText(share, by)}`;
@@ -317,7 +317,7 @@ class Balancer {
       const allowed = by === 'count' ? 1 - tiny : tolerance[by] * this.#shares.get(name)! + tiny;
       return repairsOnly === true || Math.abs(this.#over.get(name)!) <= allowed
         ? []
-        : [`afterwards ${this.#standing(name)}: no further shard fits`];
+        : [`afterwards ${this.#describeLoad(name)}: no further shard fits`];
     });
     return moving === 0 ? ofNodes : [...ofNodes, `other jobs are moving ${amountText(moving, 'count')}`];
   }

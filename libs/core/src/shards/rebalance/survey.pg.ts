@@ -12,7 +12,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { removeReplicaJob, resizeJob } from '../../cluster/topology/replica-request.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { nodeNamed, type LiveCollection, type Topology } from '../../cluster/topology/topology.ts';
 import { measureShards, type ShardMeasure } from '../moves/measure.pg.ts';
@@ -170,7 +170,7 @@ async function measure(
   const asked = Map.groupBy(map, ({ replicas }) =>
     replicas.find((name) => up.some((node) => node.name === name)),
   );
-  const parts = await settled(
+  const parts = await awaitAll(
     [...asked].map(async ([name, entries]) => {
       if (name === undefined) return [];
       const shards = entries.map(({ shard }) => shard);

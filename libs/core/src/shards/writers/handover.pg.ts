@@ -3,11 +3,11 @@
  *
  * Invariant: a node opens a shard only when it has every write that was acknowledged at QUORUM.
  * - After a hand-over it has them from the writer before it. That one has closed the shard first, and has waited until
- *   the change log had brought its last writes. The lease then stays in its line.
- * - Otherwise the lease begins a new line, and the node first merges what half of the replicas have. A majority of the
- *   nodes knows the new lease by then. So a write of the old line that arrives later is not acknowledged any more
- *   (data/writes/fencing.ts). The node also redoes the old writer's parts of committed transactions. It has all their
- *   decisions, because the log has them before the new lease.
+ *   the change log had brought its last writes. The lease then stays in its writer generation.
+ * - Otherwise the lease begins a new writer generation, and the node first merges what half of the replicas have. A
+ *   majority of the nodes knows the new lease by then. So a write of the old writer generation that arrives later is
+ *   not acknowledged any more (data/writes/fencing.ts). The node also redoes the old writer's parts of committed
+ *   transactions. It has all their decisions, because the log has them before the new lease.
  *
  * A transaction lease needs no merge of whole shards. Plain writes go to other replicas too, so a transaction always
  * compares its keys with a majority (data/writes/catch-up.ts).
@@ -22,7 +22,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
@@ -32,7 +32,7 @@ import type { Lease } from '../../cluster/topology/lease-state.ts';
 import type { WriterLease } from '../../cluster/leases/store.ts';
 import { whileClosed } from '../../cluster/transactions/gate.pg.ts';
 import { redoLacking } from '../../cluster/transactions/redo.pg.ts';
-import { replicasOf, type LeaseGroup } from './wishes.ts';
+import { replicasOf, type LeaseGroup } from './desired.ts';
 
 export interface HeldShard {
   readonly shard: number;
@@ -71,7 +71,7 @@ export async function openShards(
   sources: readonly ClusterNode[],
 ): Promise<void> {
   const { node, group } = context;
-  const taken = held.flatMap(({ shard, lease }) => (lease.line!.epoch === lease.epoch ? shard : []));
+  const taken = held.flatMap(({ shard, lease }) => (lease.generation!.epoch === lease.epoch ? shard : []));
   // This comes first: a part that is finished meanwhile is then on the other replicas. The earlier holder may also have
   // failed after a hand-over, or this node may have been away since.
   const shards = group.collection === null ? null : held.map(({ shard }) => shard);
@@ -136,15 +136,15 @@ async function putOpen(
     shard,
     resource: lease.resource,
     epoch: lease.epoch,
-    line: lease.line!.epoch,
-    version_epoch: String(versionEpoch(epoch, lease.line!.number)),
+    generation: lease.generation!.epoch,
+    version_epoch: String(versionEpoch(epoch, lease.generation!.number)),
   }));
   await client.query(
-    `insert into pgquorum.shard_writer (collection, shard, resource, epoch, line, version_epoch)
-     select $1, g.shard, g.resource, g.epoch, g.line, g.version_epoch from jsonb_to_recordset($2)
-       g(shard integer, resource text, epoch bigint, line bigint, version_epoch bigint)
+    `insert into pgquorum.shard_writer (collection, shard, resource, epoch, generation, version_epoch)
+     select $1, g.shard, g.resource, g.epoch, g.generation, g.version_epoch from jsonb_to_recordset($2)
+       g(shard integer, resource text, epoch bigint, generation bigint, version_epoch bigint)
      on conflict (collection, shard) do update set resource = excluded.resource, epoch = excluded.epoch,
-       line = excluded.line, version_epoch = excluded.version_epoch, started = excluded.started`,
+       generation = excluded.generation, version_epoch = excluded.version_epoch, started = excluded.started`,
     [name, JSON.stringify(rows)],
   );
 }
@@ -166,7 +166,7 @@ export async function handOver(
   await onNode(context, node, (own) =>
     onNode(context, target, (there) => {
       const from = { node, client: own };
-      // The turn of the writers is that of the whole collection, so transactions on all shards are in the way.
+      // The lock of the writers is that of the whole collection, so transactions on all shards are in the way.
       const gates = { nodes: [from], collections: [group.name], signal: context.yields };
       return cutover({
         origins: logsOf([from]),
@@ -184,7 +184,7 @@ export async function handOver(
 }
 
 async function transfer(held: readonly HeldShard[], target: ClusterNode): Promise<void> {
-  await settled(
+  await awaitAll(
     held.map(({ own }) =>
       own.transfer(target.name).catch((cause: unknown) => {
         // The transfer may still be decided. So this node must not write the shard again under this lease.
@@ -199,7 +199,7 @@ async function transfer(held: readonly HeldShard[], target: ClusterNode): Promis
 async function closeShards(client: pg.Client, collection: string, shards: readonly number[]): Promise<void> {
   await transaction(client, async () => {
     const { rows } = await client.query<{ alone: boolean }>(
-      `select pgquorum.take_turn(${locks.writers('$1')}, ${drainWithinMs}) as alone`,
+      `select pgquorum.take_lock(${locks.writers('$1')}, ${drainWithinMs}) as alone`,
       [collection],
     );
     if (!rows[0]!.alone) await lockWriterTable(client, collection);

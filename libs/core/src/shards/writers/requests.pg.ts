@@ -10,7 +10,14 @@ import { Sessions } from '../../postgres/sessions.pg.ts';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import { collectionNamed, nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
 import type { LeaseReader } from '../../cluster/leases/reader.ts';
-import { isLeased, replicasOf, wishesName, wishesOf, wishFor, type LeasedCollection } from './wishes.ts';
+import {
+  isLeased,
+  replicasOf,
+  desiredWritersName,
+  desiredWritersOf,
+  desiredWriterOf,
+  type LeasedCollection,
+} from './desired.ts';
 
 export interface WriterView {
   readonly shard: number;
@@ -20,8 +27,8 @@ export interface WriterView {
   readonly since: string | null;
   /** False while the writer catches up, hands over, or cannot be reached. */
   readonly open: boolean;
-  /** The node that an operator has wished for. */
-  readonly wished: string | null;
+  /** The node that an operator has chosen. */
+  readonly desired: string | null;
 }
 
 type Place = Pick<ClusterNode, 'name' | 'address'>;
@@ -49,32 +56,36 @@ export async function readWriters(request: WriterRequest): Promise<WritersView> 
   return await watch(request, await store.read(), ({ open }) => open);
 }
 
-export interface WriterWish extends WriterRequest {
-  /** The default is all shards that the node holds. Then earlier wishes for single shards are forgotten. */
+export interface WriterTransfer extends WriterRequest {
+  /** The default is all shards that the node holds. Then earlier choices for single shards are forgotten. */
   readonly shards?: readonly number[] | undefined;
   /** Null: the order of placement decides again. */
   readonly to: string | null;
   readonly by: string;
 }
 
-/** Records the wish, and waits until the node writes the shards. The wish stays if that takes longer. */
-export async function wishWriter(wish: WriterWish): Promise<WritersView> {
-  const { shards, to } = wish;
-  await using store = new TopologyStore(wish.nodes);
+/** Records the desired writer, and waits until it writes the shards. After a timeout it stays the desired writer. */
+export async function transferWriter(transfer: WriterTransfer): Promise<WritersView> {
+  const { shards, to } = transfer;
+  await using store = new TopologyStore(transfer.nodes);
   const valueFor = (before: Topology) => {
-    checkWish(before, wish);
-    const wishes = wishesOf(before, leasedIn(before, wish.collection));
-    if (shards === undefined) return { ...wishes, all: to, shards: {} };
+    checkTransfer(before, transfer);
+    const desiredWriters = desiredWritersOf(before, leasedIn(before, transfer.collection));
+    if (shards === undefined) return { ...desiredWriters, all: to, shards: {} };
     return {
-      ...wishes,
-      shards: { ...wishes.shards, ...Object.fromEntries(shards.map((shard) => [shard, to])) },
+      ...desiredWriters,
+      shards: { ...desiredWriters.shards, ...Object.fromEntries(shards.map((shard) => [shard, to])) },
     };
   };
-  const { topology } = await store.set(wishesName(wish.collection), valueFor, wish.by);
-  const collection = leasedIn(topology, wish.collection);
+  const { topology } = await store.set(desiredWritersName(transfer.collection), valueFor, transfer.by);
+  const collection = leasedIn(topology, transfer.collection);
   const isMeant = (shard: number): boolean =>
     to !== null && (shards?.includes(shard) ?? replicasOf(topology, collection, shard).includes(to));
-  return await watch(wish, topology, ({ shard, writer, open }) => !isMeant(shard) || (open && writer === to));
+  return await watch(
+    transfer,
+    topology,
+    ({ shard, writer, open }) => !isMeant(shard) || (open && writer === to),
+  );
 }
 
 function leasedIn(topology: Topology, name: string): LeasedCollection {
@@ -87,7 +98,7 @@ function leasedIn(topology: Topology, name: string): LeasedCollection {
   return collection;
 }
 
-function checkWish(topology: Topology, { collection: name, shards = [], to }: WriterWish): void {
+function checkTransfer(topology: Topology, { collection: name, shards = [], to }: WriterTransfer): void {
   const collection = leasedIn(topology, name);
   const count = collection.live.definition.shards;
   if (shards.some((shard) => !Number.isInteger(shard) || shard < 0 || shard >= count))
@@ -110,7 +121,7 @@ async function watch(
 ): Promise<WritersView> {
   const { nodes, reader, waitMs, signal } = request;
   const collection = leasedIn(topology, request.collection);
-  const wishes = wishesOf(topology, collection);
+  const desiredWriters = desiredWritersOf(topology, collection);
   const limit = collection.live.definition.shards;
   await using sessions = new Sessions(nodes, { ...peerConnection, answerWithinMs: 2000 });
   let writers: WriterView[] = [];
@@ -123,8 +134,8 @@ async function watch(
     const byResource = new Map(leases.map((lease) => [lease.resource, lease]));
     writers = Array.from({ length: limit }, (_, shard) => {
       const lease = byResource.get(shardLease(collection, shard));
-      const wished = wishFor(wishes, shard);
-      if (lease === undefined) return { shard, writer: null, epoch: null, since: null, open: false, wished };
+      const desired = desiredWriterOf(desiredWriters, shard);
+      if (lease === undefined) return { shard, writer: null, epoch: null, since: null, open: false, desired };
       const { holder, epoch, since } = lease;
       return {
         shard,
@@ -132,7 +143,7 @@ async function watch(
         epoch: String(epoch),
         since,
         open: open.has(`${shard} ${epoch}`),
-        wished,
+        desired,
       };
     });
     return writers.every(isRight);

@@ -1,6 +1,6 @@
 /**
  * The loop `writer` of a replicator. It holds the leases of the shards that its node writes, or whose transactions it
- * runs (wishes.ts says which). It opens and hands over these shards (handover.pg.ts).
+ * runs (desired.ts says which). It opens and hands over these shards (handover.pg.ts).
  *
  * The leases last as long as the connection to the node. If that fails, or the node cannot write, the loop ends with an
  * error, and other nodes take over at once.
@@ -32,14 +32,14 @@ import type { Lease } from '../../cluster/topology/lease-state.ts';
 import type { LeaseStore, WriterLease } from '../../cluster/leases/store.ts';
 import { leaseJsonSql } from '../../cluster/control/lease-tables.pg.ts';
 import { handOver, openShards, type WriterContext, type HeldShard } from './handover.pg.ts';
-import { holderOrder, leaseGroups, successorOf, wantOf, type LeaseGroup } from './wishes.ts';
+import { holderOrder, leaseGroups, successorOf, wantOf, type LeaseGroup } from './desired.ts';
 import {
   cannotWrite,
   requireWritable,
   unwritableSql,
   type Unwritable,
 } from '../../postgres/unwritable.pg.ts';
-import { settled } from '../../postgres/settled.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
 
 export interface WriterOptions {
   readonly cluster: string;
@@ -203,7 +203,7 @@ class NodeWriter implements AsyncDisposable {
    */
   async #resign(why: Unwritable): Promise<never> {
     for (const { stop } of this.#tasks.values()) stop.abort();
-    await settled([
+    await awaitAll([
       this.#store.close(),
       commitStatement(this.#client, { access: 'read write' }, 'delete from pgquorum.shard_writer'),
     ]);
@@ -242,8 +242,8 @@ class NodeWriter implements AsyncDisposable {
       const freeMs = nowMs - (this.#freeSinceMs.get(resource) ?? nowMs);
       const order = able.has(shard) ? orderOf(shard) : [];
       const isNew = isForTransactions && !this.#everHeld.has(resource) && isUp(order[0]);
-      const standing = { order, lease, freeMs, isUp: isUp(node.name), isNew, shards: group.shards };
-      const want = wantOf(node.name, standing);
+      const situation = { order, lease, freeMs, isUp: isUp(node.name), isNew, shards: group.shards };
+      const want = wantOf(node.name, situation);
       if (want !== null && claim === undefined) void this.#claim(resource, want === 'take' ? 0 : Infinity);
       else if (want === null && lease !== undefined && lease.holder !== node.name) claim?.giveUp.abort();
     }

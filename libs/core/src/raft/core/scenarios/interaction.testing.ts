@@ -15,7 +15,7 @@ import {
   shownFollowers,
   shownMessage,
   shownReady,
-  shownStanding,
+  shownSoftState,
   typeOf,
 } from './shown.testing.ts';
 
@@ -111,7 +111,7 @@ export class Interaction {
       case 'raft-log':
         return print(node().shownLog());
       case 'raft-state':
-        return print(this.#nodes.map(({ raft }) => shownStanding(raft)).join(''));
+        return print(this.#nodes.map(({ raft }) => shownSoftState(raft)).join(''));
       case 'report-unreachable':
         return nothing(node().raft.reportUnreachable(node(second).raft.id));
       case 'send-snapshot':

@@ -132,9 +132,9 @@ function shownHardState({ term, vote, commit }: HardState): string {
 }
 
 export function shownReady(ready: Ready): string {
-  const { standing, hardState, reads, entries, snapshot, committed, messages, mustSync } = ready;
+  const { softState, hardState, reads, entries, snapshot, committed, messages, mustSync } = ready;
   const parts = [
-    standing === undefined ? '' : `Lead:${standing.leader ?? 0} State:${roles[standing.role]}\n`,
+    softState === undefined ? '' : `Lead:${softState.leader ?? 0} State:${roles[softState.role]}\n`,
     hardState === undefined ? '' : `HardState ${shownHardState(hardState)}\n`,
     reads.length === 0 ? '' : `ReadStates ${JSON.stringify(reads)}\n`,
     entries.length === 0 ? '' : `Entries:\n${shownEntries(entries)}`,
@@ -145,8 +145,8 @@ export function shownReady(ready: Ready): string {
   return parts === '' ? '<empty Ready>' : `Ready MustSync=${mustSync}:\n${parts}`;
 }
 
-export function shownStanding(raft: Raft): string {
-  const { role, leader } = raft.standing;
+export function shownSoftState(raft: Raft): string {
+  const { role, leader } = raft.softState;
   const vote = isVoter(raft.membership, raft.id) ? '(Voter)' : '(Non-Voter)';
   return `${raft.id}: ${roles[role]} ${vote} Term:${raft.hardState.term} Lead:${leader ?? 0}\n`;
 }

@@ -124,7 +124,7 @@ export class World {
       }
       for (let sent = 0; sent < 2_000 && this.#envelopes.length > 0; sent += 1)
         this.#deliver(this.#envelopes.shift()!);
-      const leader = this.#nodes.find(({ running }) => running!.raft.standing.role === 'leader')?.running!
+      const leader = this.#nodes.find(({ running }) => running!.raft.softState.role === 'leader')?.running!
         .raft;
       if (leader === undefined) continue;
       // Whoever sends a snapshot must find out whether it has arrived.
@@ -290,14 +290,14 @@ export class World {
 
   #check(node: Node, ready: ReturnType<Raft['ready']>): void {
     const { id, disk, running } = node;
-    const { standing, hardState, reads } = ready;
+    const { softState, hardState, reads } = ready;
     this.#first.oneVotePerTerm(id, disk.written);
     this.#first.logsMatch(id, ready, disk.written);
     const commit = hardState?.commit ?? node.checked;
     const laws = this.#lawsOf(running!.raft.past.committed.term);
     laws.committedStays(id, disk.written, Math.min(node.checked, commit), commit);
     node.checked = commit;
-    if (standing?.role === 'leader') {
+    if (softState?.role === 'leader') {
       const { term } = running!.raft.hardState;
       this.#first.oneLeaderPerTerm(id, term);
       this.#lawsOf(term).leaderIsComplete(id, term, disk.written);
@@ -359,7 +359,7 @@ export class World {
 }
 
 function shown({ id, running }: Node): string {
-  const { standing, hardState, membership, applied } = running!.raft;
-  const place = `${standing.role} of ${standing.leader ?? 0} in ${hardState.term}`;
+  const { softState, hardState, membership, applied } = running!.raft;
+  const place = `${softState.role} of ${softState.leader ?? 0} in ${hardState.term}`;
   return `${id} ${place}, applied ${applied}, ${JSON.stringify(membership)}`;
 }

@@ -3,7 +3,7 @@
  * be written with each transaction: after a crash, changes that were applied since are skipped as known.
  */
 import { monotonicMs } from '../../../platform/runtime.ts';
-import { advance, type Marks, type ProgressMark, type Reached } from '../reached.ts';
+import { advance, type ReachedByStream, type Watermark, type Reached } from '../reached.ts';
 
 /** How often an edge that applies changes writes its progress. */
 const busyMsMax = 100;
@@ -18,7 +18,7 @@ export interface ProgressOptions {
   /** How often an idle edge writes its progress. */
   readonly idleProgressMs: number;
   /** Called when everything up to a position is committed. The commit may not be on disk yet. */
-  readonly onHeld: (mark: ProgressMark) => void;
+  readonly onHeld: (watermark: Watermark) => void;
 }
 
 export class EdgeProgress {
@@ -58,16 +58,18 @@ export class EdgeProgress {
     this.#expeditedUntilMs = monotonicMs() + expedited.forMs;
   }
 
-  /** The marks to write if the transaction that writes them also reaches `marks`, with `changes` more changes. */
-  toWrite(marks: Marks, changes: number): ProgressMark[] {
+  /**
+   * The watermarks to write if the transaction that writes them also reaches `watermarks`, with `changes` more changes.
+   */
+  toWrite(watermarks: ReachedByStream, changes: number): Watermark[] {
     const all = new Map(this.#pending);
-    for (const [stream, reached] of marks) all.set(stream, advance(all.get(stream), reached));
-    return progressMarks(all, this.#uncounted + changes);
+    for (const [stream, reached] of watermarks) all.set(stream, advance(all.get(stream), reached));
+    return watermarksOf(all, this.#uncounted + changes);
   }
 
-  /** Call this when everything before the marks is applied or parked. */
-  reach(marks: Marks): void {
-    for (const [stream, reached] of marks)
+  /** Call this when everything before the watermarks is applied or parked. */
+  reach(watermarks: ReachedByStream): void {
+    for (const [stream, reached] of watermarks)
       this.#pending.set(stream, advance(this.#pending.get(stream), reached));
   }
 
@@ -75,13 +77,13 @@ export class EdgeProgress {
     this.#uncounted += changes;
   }
 
-  /** Call this after `reach` and `count`, when the marks are committed. */
-  written(marks: readonly ProgressMark[]): void {
-    if (marks.length > 0) this.#writtenMs = monotonicMs();
-    for (const mark of marks) {
-      this.#uncounted -= mark.changes;
-      this.#pending.delete(mark.stream);
-      this.#options.onHeld(mark);
+  /** Call this after `reach` and `count`, when the watermarks are committed. */
+  written(watermarks: readonly Watermark[]): void {
+    if (watermarks.length > 0) this.#writtenMs = monotonicMs();
+    for (const watermark of watermarks) {
+      this.#uncounted -= watermark.changes;
+      this.#pending.delete(watermark.stream);
+      this.#options.onHeld(watermark);
     }
   }
 
@@ -95,5 +97,5 @@ export class EdgeProgress {
   }
 }
 
-export const progressMarks = (marks: Marks, changes: number): ProgressMark[] =>
-  [...marks].map(([stream, reached], at) => ({ ...reached, stream, changes: at === 0 ? changes : 0 }));
+export const watermarksOf = (watermarks: ReachedByStream, changes: number): Watermark[] =>
+  [...watermarks].map(([stream, reached], at) => ({ ...reached, stream, changes: at === 0 ? changes : 0 }));

@@ -136,7 +136,7 @@ class RunningEdge {
     this.hard = hard;
     const progress = new EdgeProgress({
       idleProgressMs: options.idleProgressMs,
-      onHeld: (mark) => options.flushed.record(mark),
+      onHeld: (watermark) => options.flushed.record(watermark),
     });
     const edge = { progress, lockedTables: new LockedTables(), mayHaveParked: true };
     this.queue = new TransactionQueue({

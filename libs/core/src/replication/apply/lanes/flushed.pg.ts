@@ -5,7 +5,7 @@
 import { pauseTogether } from '../../../platform/loops.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 import { flushSql, waitFlushed } from '../../../postgres/flush.pg.ts';
-import type { ProgressMark } from '../reached.ts';
+import type { Watermark } from '../reached.ts';
 
 /** Usually other commits, or the server's WAL writer, flush the WAL within this time. */
 const forceFlushAfterMs = 1000;
@@ -29,7 +29,7 @@ export class FlushedPositions {
   }
 
   /** Says that everything up to this position is committed. */
-  record({ stream, position, changes }: ProgressMark): void {
+  record({ stream, position, changes }: Watermark): void {
     this.#held.set(stream, position);
     if (changes > 0) this.#idle.abort();
     this.#wake?.();

@@ -27,12 +27,12 @@ import {
 } from '../parking/parked-transactions.pg.ts';
 import { storeDeadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
 import { changesOf, collectionsOf, Waits } from '../parking/waits.ts';
-import type { ProgressMark } from '../reached.ts';
+import type { Watermark } from '../reached.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { applyTransaction, tryProgress, writeProgressAlone } from '../transaction/transaction.pg.ts';
 import { mayBeFlushedLater } from './early-commits.ts';
-import { progressMarks, type EdgeProgress } from './edge-progress.ts';
+import { watermarksOf, type EdgeProgress } from './edge-progress.ts';
 import { LaneSession, type LaneSessionOptions } from './lane-session.pg.ts';
 import type { Run } from './run.ts';
 import type { SourceTransaction } from './transaction-queue.ts';
@@ -123,7 +123,7 @@ export class Lane {
 
   async #workAhead(run: Run): Promise<number | null> {
     const { edge, onApplied } = this.#options;
-    const { transactions, marks, changes } = run.taken;
+    const { transactions, watermarks, changes } = run.taken;
     const session = await this.#connection.open();
     run.pid = session.pid;
     if (edge.mayHaveParked) {
@@ -137,9 +137,9 @@ export class Lane {
       await waitForTurn(run, session);
       waitedMs += monotonicMs() - since;
     };
-    const written = progressMarks(marks, changes);
+    const written = watermarksOf(watermarks, changes);
     const counts = await this.#write(changesOf(transactions), written, turn);
-    edge.progress.reach(marks);
+    edge.progress.reach(watermarks);
     edge.progress.count(changes);
     edge.progress.written(written);
     const tookMs = monotonicMs() - began - waitedMs;
@@ -149,7 +149,7 @@ export class Lane {
 
   async #applyAsHead(run: Run, signal: AbortSignal): Promise<number | null> {
     const { origin, log, edge } = this.#options;
-    const { transactions, marks } = run.taken;
+    const { transactions, watermarks } = run.taken;
     const head: Head = {
       run,
       signal,
@@ -168,19 +168,19 @@ export class Lane {
       await this.#park(head);
     } else if (this.#connection.current === null && (await this.#tryProgress(run))) return null;
     await this.#connection.use(async (session) => {
-      edge.progress.reach(marks);
-      const written = edge.progress.toWrite(marks, 0);
-      if (written.length > 0) await writeProgressAlone(session, { origin, log, marks: written });
+      edge.progress.reach(watermarks);
+      const written = edge.progress.toWrite(watermarks, 0);
+      if (written.length > 0) await writeProgressAlone(session, { origin, log, watermarks: written });
       edge.progress.written(written);
     }, signal);
     return null;
   }
 
-  async #tryProgress({ taken: { marks } }: Run): Promise<boolean> {
+  async #tryProgress({ taken: { watermarks } }: Run): Promise<boolean> {
     const { origin, log, edge, lock } = this.#options;
-    edge.progress.reach(marks);
-    const written = edge.progress.toWrite(marks, 0);
-    if (written.length > 0 && !(await tryProgress(lock, { origin, log, marks: written }))) return false;
+    edge.progress.reach(watermarks);
+    const written = edge.progress.toWrite(watermarks, 0);
+    if (written.length > 0 && !(await tryProgress(lock, { origin, log, watermarks: written }))) return false;
     edge.progress.written(written);
     return true;
   }
@@ -276,12 +276,12 @@ export class Lane {
   async #attempt(head: Head, changes: readonly DataChange[], isAll: boolean): Promise<void> {
     const { edge, onApplied } = this.#options;
     const { progress } = edge;
-    const { marks } = head.run.taken;
+    const { watermarks } = head.run.taken;
     const began = monotonicMs();
     const isDue = isAll && (this.#connection.isDraining || progress.isDue);
-    const written = isDue ? progress.toWrite(marks, changes.length) : [];
+    const written = isDue ? progress.toWrite(watermarks, changes.length) : [];
     const counts = await this.#write(changes, written);
-    if (isAll) progress.reach(marks);
+    if (isAll) progress.reach(watermarks);
     progress.count(changes.length);
     progress.written(written);
     const tookMs = monotonicMs() - began;
@@ -291,14 +291,14 @@ export class Lane {
 
   async #write(
     changes: readonly DataChange[],
-    marks: readonly ProgressMark[],
+    watermarks: readonly Watermark[],
     turn?: () => Promise<void>,
   ): Promise<ApplyCounts> {
     const { origin, log, edge, logger } = this.#options;
     const session = this.#connection.current!;
     const counts = await applyTransaction(session, {
       changes,
-      progress: marks.length > 0 ? { origin, log, marks } : null,
+      progress: watermarks.length > 0 ? { origin, log, watermarks } : null,
       lockTimeoutMs,
       flushedLater: mayBeFlushedLater(changes, wallClockMs()),
       ...(turn === undefined ? {} : { turn }),

@@ -142,7 +142,7 @@ export class Lanes {
     const limit = this.#limit();
     let waitMs: number | null = 0;
     if (queue.changes === 0) {
-      progress.reach(queue.takeMarks());
+      progress.reach(queue.takeWatermarks());
       waitMs = progress.dueInMs;
     } else if (queue.changes < limit.changes) {
       // Those who wait for this edge write nothing meanwhile, so a pause would not make the next run larger.

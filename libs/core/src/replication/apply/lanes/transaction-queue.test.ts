@@ -25,8 +25,11 @@ function queueOf(...batches: LogBatch[]) {
   const queue = new TransactionQueue({ origin, wholeBytesMax: 1000, onRowByRow });
   for (const one of batches) queue.add(one);
   const take = (changes: number): [string[], bigint | undefined] => {
-    const { transactions, marks } = queue.take({ changes, bytes: Infinity });
-    return [transactions.map((one) => one.changes.map(({ key }) => key[0]).join('')), marks.get(0)?.position];
+    const { transactions, watermarks } = queue.take({ changes, bytes: Infinity });
+    return [
+      transactions.map((one) => one.changes.map(({ key }) => key[0]).join('')),
+      watermarks.get(0)?.position,
+    ];
   };
   return { queue, counted, take };
 }

@@ -1,7 +1,7 @@
 /**
- * The queue of an edge: the transactions of the origin in their order, and between them marks that say which position
- * of a stream was reached. A transaction enters only when all its batches have arrived. One that goes row by row enters
- * as it arrives, with each change as a transaction of its own. Pure.
+ * The queue of an edge: the transactions of the origin in their order, and between them watermarks that say which
+ * position of a stream was reached. A transaction enters only when all its batches have arrived. One that goes row by
+ * row enters as it arrives, with each change as a transaction of its own. Pure.
  */
 import type { Commit } from '../../../changelog/encoding/message.ts';
 import {
@@ -12,7 +12,7 @@ import {
   type RowByRow,
 } from '../../../model/changes/change.ts';
 import { keyName, type Ordered } from '../parking/waits.ts';
-import { advance, type Marks, type Reached } from '../reached.ts';
+import { advance, type ReachedByStream, type Reached } from '../reached.ts';
 
 export interface SourceTransaction extends Ordered {
   readonly kind: 'transaction';
@@ -22,8 +22,8 @@ export interface SourceTransaction extends Ordered {
   readonly isWhole: boolean;
 }
 
-interface Mark {
-  readonly kind: 'mark';
+interface QueuedWatermark {
+  readonly kind: 'watermark';
   readonly stream: number;
   readonly reached: Reached;
 }
@@ -32,7 +32,7 @@ interface Mark {
 export interface Taken {
   readonly transactions: readonly SourceTransaction[];
   readonly changes: number;
-  readonly marks: Marks;
+  readonly watermarks: ReachedByStream;
 }
 
 export interface Amount {
@@ -64,7 +64,7 @@ export const asWritten = (change: DataChange): DataChange =>
 export class TransactionQueue {
   readonly #options: QueueOptions;
   readonly #incomplete = new Map<number, Incomplete>();
-  #entries: (SourceTransaction | Mark | undefined)[] = [];
+  #entries: (SourceTransaction | QueuedWatermark | undefined)[] = [];
   #head = 0;
   #order = 0;
   #changes = 0;
@@ -103,7 +103,7 @@ export class TransactionQueue {
     this.#incomplete.delete(stream);
     // A Kafka topic continues when its node takes another number. LSNs of the earlier number may belong to another WAL
     // and cannot be compared.
-    this.#mark(stream, {
+    this.#watermark(stream, {
       position,
       commitTimeMs,
       commitLsn: origin === this.#options.origin ? commitLsn : 0n,
@@ -143,11 +143,11 @@ export class TransactionQueue {
     [open.changes, open.bytes] = [[], 0];
   }
 
-  #mark(stream: number, reached: Reached): void {
+  #watermark(stream: number, reached: Reached): void {
     const last = this.#entries.at(-1);
-    if (last?.kind === 'mark' && last.stream === stream)
+    if (last?.kind === 'watermark' && last.stream === stream)
       this.#entries[this.#entries.length - 1] = { ...last, reached: advance(last.reached, reached) };
-    else this.#entries.push({ kind: 'mark', stream, reached });
+    else this.#entries.push({ kind: 'watermark', stream, reached });
   }
 
   /** The next transactions that fit into the limit. The first one always fits. */
@@ -155,7 +155,7 @@ export class TransactionQueue {
     let [changes, bytes] = [0, 0];
     for (let at = this.#head; at < this.#entries.length; at += 1) {
       const entry = this.#entries[at]!;
-      if (entry.kind === 'mark') continue;
+      if (entry.kind === 'watermark') continue;
       const isFirst = changes === 0;
       changes += entry.changes.length;
       bytes += entry.bytes;
@@ -177,22 +177,23 @@ export class TransactionQueue {
     return null;
   }
 
-  /** Takes the next transactions, and all marks up to the transaction that follows them. */
+  /** Takes the next transactions, and all watermarks up to the transaction that follows them. */
   take(limit: Amount): Taken {
     return this.#take([...this.#next(limit)]);
   }
 
-  /** Takes the marks before the next transaction. */
-  takeMarks(): Marks {
-    return this.#take([]).marks;
+  /** Takes the watermarks before the next transaction. */
+  takeWatermarks(): ReachedByStream {
+    return this.#take([]).watermarks;
   }
 
   #take(transactions: readonly SourceTransaction[]): Taken {
-    const marks = new Map<number, Reached>();
+    const watermarks = new Map<number, Reached>();
     let changes = 0;
     for (let left = transactions.length; !this.isEmpty; this.#entries[this.#head++] = undefined) {
       const entry = this.#entries[this.#head]!;
-      if (entry.kind === 'mark') marks.set(entry.stream, advance(marks.get(entry.stream), entry.reached));
+      if (entry.kind === 'watermark')
+        watermarks.set(entry.stream, advance(watermarks.get(entry.stream), entry.reached));
       else if (left-- === 0) break;
       else {
         changes += entry.changes.length;
@@ -202,6 +203,6 @@ export class TransactionQueue {
     this.#changes -= changes;
     if (this.#head >= 1024 && this.#head * 2 >= this.#entries.length)
       [this.#entries, this.#head] = [this.#entries.slice(this.#head), 0];
-    return { transactions, changes, marks };
+    return { transactions, changes, watermarks };
   }
 }

@@ -220,8 +220,14 @@ export class SchemaReplay {
     if (this.#open === null) return;
     const { session, changes } = this.#open;
     const { number } = this.#options.origin;
-    const mark = { stream, position, commitLsn: origin === number ? commitLsn : 0n, commitTimeMs, changes };
-    await writeProgress(session, { origin: number, log: this.#options.log, marks: [mark] });
+    const watermark = {
+      stream,
+      position,
+      commitLsn: origin === number ? commitLsn : 0n,
+      commitTimeMs,
+      changes,
+    };
+    await writeProgress(session, { origin: number, log: this.#options.log, watermarks: [watermark] });
     await session.client.query('commit');
     failpoint('apply-committed');
     await this.#close();

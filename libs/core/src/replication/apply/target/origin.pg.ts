@@ -1,9 +1,9 @@
 /**
- * Marks the writes of a session with a replication origin, so that the slots of the node leave them out
- * (changelog/wal/marks.pg.ts). Without the mark they are sent to all peers, which discard them.
+ * Tags the writes of a session with a replication origin, so that the slots of the node leave them out
+ * (changelog/wal/origins.pg.ts). Without the tag they are sent to all peers, which discard them.
  *
  * An origin is active in one session only, and a server has room for few. So the origins of a node are numbered, and a
- * session takes the first that is free. There are never more of them than sessions that were marked at the same time.
+ * session takes the first that is free. There are never more of them than sessions that were tagged at the same time.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
@@ -18,7 +18,7 @@ const originsMax = 1000;
 const resetMs = 2000;
 
 /**
- * The WAL gives a marked commit the time that this function has set, and not its own. The archive of backups needs that
+ * The WAL gives a tagged commit the time that this function has set, and not its own. The archive of backups needs that
  * time to tell which transactions came before a moment.
  */
 const setTime = `pg_replication_origin_xact_setup('0/0', clock_timestamp())`;
@@ -41,18 +41,18 @@ function takeSql({ prefix, count }: Origins): string {
         when object_in_use or unique_violation then continue;
         when others then return;
       end;
-      perform ${setTime}, set_config('pgquorum.marked', 'on', true);
+      perform ${setTime}, set_config('pgquorum.tagged', 'on', true);
       return;
     end loop;
   end`;
-  return `do ${quoteText(block)}; select current_setting('pgquorum.marked', true) = 'on' as marked`;
+  return `do ${quoteText(block)}; select current_setting('pgquorum.tagged', true) = 'on' as tagged`;
 }
 
 /** The role of the connection must be permitted to use replication origins. */
-export class OriginMark {
+export class ReplicationOrigin {
   readonly #client: pg.Client;
   readonly #node: NodeAddress;
-  /** Null while the session is not meant to be marked. */
+  /** Null while the session is not meant to be tagged. */
   #origins: Origins | null = null;
   #isSet = false;
   #lifted: Promise<void> | null = null;
@@ -66,19 +66,19 @@ export class OriginMark {
     return this.#isSet;
   }
 
-  /** Call this between transactions. If the server has no room for another origin, the session stays unmarked. */
+  /** Call this between transactions. If the server has no room for another origin, the session stays untagged. */
   async take(prefix: string, count = originsMax): Promise<void> {
     this.#origins = { prefix, count };
     const results: unknown = await this.#client.query(takeSql(this.#origins));
-    this.#isSet = (results as pg.QueryResult<{ marked: boolean | null }>[])[1]!.rows[0]!.marked === true;
+    this.#isSet = (results as pg.QueryResult<{ tagged: boolean | null }>[])[1]!.rows[0]!.tagged === true;
   }
 
   /**
-   * Marks the transactions of `work`, and frees the origin afterwards. It adds no round trip, because nobody waits for
+   * Tags the transactions of `work`, and frees the origin afterwards. It adds no round trip, because nobody waits for
    * the answer to that. If it does not come in time, the connection is cut, so that no later work hangs on it.
    */
   async during<T>(prefix: string, work: () => Promise<T>): Promise<T> {
-    // After a failure nobody knows whether the session is marked, so it must not be used again.
+    // After a failure nobody knows whether the session is tagged, so it must not be used again.
     const giveUp = (): void => destroySocket(this.#client);
     const taken = this.take(`${prefix}brief/`, briefOriginsMax).catch(giveUp);
     try {
@@ -102,7 +102,7 @@ export class OriginMark {
     return runPrepared(this.#client, { name: 'origin time', text: `select ${setTime}`, values: [] });
   }
 
-  /** Leaves the rest of the transaction unmarked. */
+  /** Leaves the rest of the transaction untagged. */
   async lift(): Promise<void> {
     if (!this.#isSet) return;
     this.#lifted ??= runPrepared(this.#client, { name: 'publish', text: resetSql, values: [] }).then(() => {

@@ -12,10 +12,10 @@ export interface ApplyCounts {
   /** Rows that were deleted without firing the triggers. No data was lost. */
   vanished: number;
   /**
-   * `short`: in one flight. `long`: lock, read, plan, write. `refused`: the long way, after the server had refused the
-   * short one. Absent if no transaction was needed.
+   * `fast`: in one pipeline. `slow`: lock, read, plan, write. `refused`: the slow path, after the server had refused
+   * the short one. Absent if no transaction was needed.
    */
-  way?: 'short' | 'long' | 'refused';
+  path?: 'fast' | 'slow' | 'refused';
 }
 
 export const nothingWritten: ApplyCounts = { written: 0, skipped: 0, conflicts: 0, found: [], vanished: 0 };

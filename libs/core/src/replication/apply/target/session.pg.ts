@@ -1,5 +1,5 @@
 /**
- * A database connection that applies changes. It has the settings that apply needs, is marked with a replication origin
+ * A database connection that applies changes. It has the settings that apply needs, is tagged with a replication origin
  * if the role may do that, and caches the target's catalog. Its owner runs one transaction at a time on it.
  */
 import pg from 'pg';
@@ -16,14 +16,14 @@ import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
 import { mayRun, originTrials } from '../../../postgres/rights.pg.ts';
 import { becomeReplica } from '../../../postgres/replica-role.pg.ts';
 import { originPrefix } from '../../../model/names.ts';
-import { OriginMark } from './origin.pg.ts';
+import { ReplicationOrigin } from './origin.pg.ts';
 import { KnownRoles } from './shard-roles.ts';
 import { TargetCatalog } from './target.pg.ts';
 
 export interface SessionOptions {
   readonly node: NodeAddress;
   readonly application: string;
-  /** How the names of the replication origins begin, of which one marks this session. Null: no lasting mark. */
+  /** How the names of the replication origins begin, of which one tags this session. Null: no lasting tag. */
   readonly originName: string | null;
   /** Adds the session to those that share the lock of its work. Throws if that lock is lost. */
   readonly join?: ((client: pg.Client) => Promise<void>) | undefined;
@@ -71,13 +71,13 @@ export class ApplySession {
   readonly roles = new KnownRoles();
   private readonly sendBuffer = new SendBuffer();
   /** Null if the role may not use replication origins. */
-  private readonly mark: OriginMark | null;
+  private readonly replicationOrigin: ReplicationOrigin | null;
   private readonly originPrefix: string;
 
   private constructor(
     client: pg.Client,
     facts: Pick<ApplySession, 'replicaRole' | 'localNumber' | 'pid' | 'statementMsMax'> & {
-      readonly mark: OriginMark | null;
+      readonly replicationOrigin: ReplicationOrigin | null;
       readonly originPrefix: string;
     },
   ) {
@@ -87,7 +87,7 @@ export class ApplySession {
     this.localNumber = facts.localNumber;
     this.pid = facts.pid;
     this.statementMsMax = facts.statementMsMax;
-    this.mark = facts.mark;
+    this.replicationOrigin = facts.replicationOrigin;
     this.originPrefix = facts.originPrefix;
   }
 
@@ -99,9 +99,9 @@ export class ApplySession {
     return monotonicMs() - this.openedMs > sessionMsMax;
   }
 
-  /** Whether the WAL marks this session's changes as written by replication. */
-  get marked(): boolean {
-    return this.mark?.isSet === true;
+  /** Whether the WAL tags this session's changes as written by replication. */
+  get hasOrigin(): boolean {
+    return this.replicationOrigin?.isSet === true;
   }
 
   private readonly openedMs = monotonicMs();
@@ -136,15 +136,15 @@ export class ApplySession {
         );
       // Set once per session. Each change of this setting discards all cached plans, and planning again took a third of
       // the time of a small transaction.
-      const [replicaRole, mayMark] = await Promise.all([
+      const [replicaRole, mayUseOrigins] = await Promise.all([
         becomeReplica(client, 'session'),
         mayRun(client, ...Object.values(originTrials)),
       ]);
-      const mark = mayMark ? new OriginMark(client, options.node) : null;
-      if (options.originName !== null) await mark?.take(options.originName);
+      const replicationOrigin = mayUseOrigins ? new ReplicationOrigin(client, options.node) : null;
+      if (options.originName !== null) await replicationOrigin?.take(options.originName);
       return new ApplySession(client, {
         replicaRole,
-        mark,
+        replicationOrigin,
         originPrefix: originPrefix(facts.rows[0]!.cluster, facts.rows[0]!.name),
         localNumber: facts.rows[0]!.number,
         pid: facts.rows[0]!.pid,
@@ -176,30 +176,32 @@ export class ApplySession {
   }
 
   /**
-   * Publishes what the transaction writes from now on. Other nodes do not receive what is marked with a replication
-   * origin. The WAL stores the mark for each row and for the commit: without a mark on the commit the transaction is
+   * Publishes what the transaction writes from now on. Other nodes do not receive what is tagged with a replication
+   * origin. The WAL stores the tag for each row and for the commit: without a tag on the commit the transaction is
    * sent, but the rows written before this call are still left out.
    */
   async publish(): Promise<void> {
-    await this.mark?.lift();
+    await this.replicationOrigin?.lift();
   }
 
   /** Sets the replication origin again for the next transaction. */
-  async markAgain(): Promise<void> {
-    await this.mark?.restore();
+  async restoreOrigin(): Promise<void> {
+    await this.replicationOrigin?.restore();
   }
 
-  /** Each transaction that applies changes sends this, before `publish`. It gives a marked commit its time. */
+  /** Each transaction that applies changes sends this, before `publish`. It gives a tagged commit its time. */
   setCommitTime(): Promise<unknown> {
-    return this.mark?.setTime() ?? Promise.resolve();
+    return this.replicationOrigin?.setTime() ?? Promise.resolve();
   }
 
   /**
-   * Marks only the transactions of `work`. This is for sessions without a lasting mark, of which there may be more than
+   * Tags only the transactions of `work`. This is for sessions without a lasting tag, of which there may be more than
    * the server has origins.
    */
-  whileMarked<T>(work: () => Promise<T>): Promise<T> {
-    return this.mark === null || this.mark.isSet ? work() : this.mark.during(this.originPrefix, work);
+  withReplicationOrigin<T>(work: () => Promise<T>): Promise<T> {
+    return this.replicationOrigin === null || this.replicationOrigin.isSet
+      ? work()
+      : this.replicationOrigin.during(this.originPrefix, work);
   }
 
   async close(): Promise<void> {

@@ -2,7 +2,7 @@
  * Creates versions for rows that were written or deleted without firing the triggers: rows without a version, and rows
  * whose presence contradicts their version. The new versions get a dot of this node and the lowest possible hlc, so
  * that any real write wins over them. They must be published as writes of this node. So this uses a plain session, not
- * one that marks its changes as replicated.
+ * one that tags its changes as replicated.
  */
 import type { NodeAddress } from '../../../platform/config/settings.ts';
 import type pg from 'pg';

@@ -41,8 +41,8 @@ export interface TargetTable extends StampedTable {
   readonly columns: readonly TargetColumn[];
   /** The epoch of the collection that has these columns: see collections/epoch.ts. */
   readonly epoch: number;
-  /** See columnsMarkSql. */
-  readonly columnsMark: string;
+  /** See columnsFingerprintSql. */
+  readonly columnsFingerprint: string;
   /** Whether rows can be added by `copy`. */
   readonly copyable: boolean;
   /** Whether the table has unique columns that apply writes: others than its key, or a key that has spellings. */

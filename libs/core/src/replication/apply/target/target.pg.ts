@@ -8,7 +8,7 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 import { monotonicMs } from '../../../platform/runtime.ts';
 import type { RowImage, TableImage } from '../../../model/changes/change.ts';
 import type { RangePartitioning } from '../../../model/placement/partitioning.ts';
-import { columnsMarkSql } from '../../../collections/columns-mark.ts';
+import { columnsFingerprintSql } from '../../../collections/columns-fingerprint.ts';
 import { operatorSql } from '../../../collections/foreign-keys.ts';
 import { epochSql } from '../../../collections/epoch.ts';
 import { columnNameSql, describeTableSql, type Column } from '../../../postgres/columns.pg.ts';
@@ -34,7 +34,7 @@ interface TableRow {
   keeps_siblings: boolean;
   updated_at: string | null;
   epoch: number;
-  columns_mark: string;
+  columns_fingerprint: string;
   changed_key: string | null;
   follows_schema: boolean;
   is_rewritten: boolean;
@@ -61,7 +61,7 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
       and p.value -> 'value' -> 'schemas' ? c.table_schema) as follows_schema, r.relfilenode <> r.oid as is_rewritten,
     r.relkind in ('r', 'p') and not row_security_active(r.oid) as copyable,
      (select count(*) > 1 from pg_index i where i.indrelid = r.oid and i.indisunique and i.indpred is null
-     and i.indexprs is null) as other_unique, ${columnsMarkSql('r.oid')} as columns_mark,
+     and i.indexprs is null) as other_unique, ${columnsFingerprintSql('r.oid')} as columns_fingerprint,
      ${deferrableSql} as deferrable,
      (select t.key_column from pgquorum.changed_table t where t.collection = $1) as changed_key,
      c.definition -> 'attached' ->> 'updatedAt' as updated_at, ${keepsSiblingsSql('c.name')} as keeps_siblings,
@@ -165,7 +165,7 @@ export class TargetCatalog {
       key,
       columns,
       epoch: row.epoch,
-      columnsMark: row.columns_mark,
+      columnsFingerprint: row.columns_fingerprint,
       copyable: row.copyable,
       otherUnique: row.other_unique || key.some(({ hasSpellings }) => hasSpellings),
       deferrable: row.deferrable ?? [],

@@ -28,7 +28,7 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { int2Array, int8Array, jsonbArray, textArray, uuidArray } from '../../../postgres/binary-array.ts';
 import { quoteText } from '../../../postgres/identifier.ts';
-import { settled } from '../../../postgres/settled.ts';
+import { awaitAll } from '../../../postgres/await-all.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { CollectionStatements } from '../target/collection-statements.pg.ts';
 import { AttemptUnfit, RowsNeeded, type ApplyCounts, type NeededRow } from '../target/outcomes.ts';
@@ -131,7 +131,7 @@ export class CollectionWork {
   /** Locks and reads the local states. */
   async read(): Promise<void> {
     const ordered = this.copying && this.keys.size >= copyKeysMin;
-    const [epoch, order] = await settled([
+    const [epoch, order] = await awaitAll([
       this.local.read(
         this.keys,
         new Set([...this.skippedShards, ...this.conflictChanges.map(({ shard }) => shard)]),
@@ -502,7 +502,10 @@ export class CollectionWork {
       const current = written.get(work) ?? this.local.versions.get(text)?.version;
       return requestsOf(work.writes)
         .filter(({ write }) => isKeptApart(write, current?.dot))
-        .map((one) => ({ ...one, isBeaten: current !== undefined && !covers(current.clock, one.write.dot) }));
+        .map((one) => ({
+          ...one,
+          isSuperseded: current !== undefined && !covers(current.clock, one.write.dot),
+        }));
     });
     if (requests.length === 0) return;
     sent.push(
@@ -516,7 +519,7 @@ export class CollectionWork {
         jsonbArray(
           requests.map(({ write }) => (write.clock === undefined ? null : JSON.stringify(write.clock))),
         ),
-        requests.flatMap(({ isBeaten }, at) => (isBeaten ? [at + 1] : [])),
+        requests.flatMap(({ isSuperseded }, at) => (isSuperseded ? [at + 1] : [])),
       ]),
     );
   }

@@ -16,7 +16,7 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 import { textArray, uuidArray } from '../../../postgres/binary-array.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
 import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
-import { settled } from '../../../postgres/settled.ts';
+import { awaitAll } from '../../../postgres/await-all.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import { ConcurrentLocalWrite, UnversionedRows } from '../target/outcomes.ts';
 import { type ApplySession } from '../target/session.pg.ts';
@@ -37,7 +37,7 @@ interface RequestRow {
 
 /** The columns of tableStateSql. */
 type TableState = [
-  columnsMark: string,
+  columnsFingerprint: string,
   userTriggers: boolean,
   acting: boolean,
   losers: readonly ConflictJson[] | null,
@@ -76,7 +76,7 @@ export class LocalStates {
     if (keys.size === 0) return this.readNoKeys(others);
     const works = [...keys.values()];
     const places = [...new Set([...works.map((work) => work.shard), ...others])].sort((a, b) => a - b);
-    const [shards, rows, , versions, readTableState] = await settled([
+    const [shards, rows, , versions, readTableState] = await awaitAll([
       this.shards(places),
       ...this.lockedReads(works),
       // This must be the last statement. After the locks are taken the table cannot be dropped and created again, and
@@ -84,8 +84,8 @@ export class LocalStates {
       this.readTableState([...keys.keys()], places),
     ]);
     this.updateRoles(places, shards.rows);
-    const [columnsMark, userTriggers, acting, losers, horizonRows, epoch, merging] = readTableState;
-    if (columnsMark !== table.columnsMark) {
+    const [columnsFingerprint, userTriggers, acting, losers, horizonRows, epoch, merging] = readTableState;
+    if (columnsFingerprint !== table.columnsFingerprint) {
       session.catalog.forget(table.collection);
       throw new ConcurrentLocalWrite(`the columns of table ${table.schema}.${table.table} have changed`);
     }
@@ -104,7 +104,7 @@ export class LocalStates {
   private async readNoKeys(others: ReadonlySet<number>): Promise<bigint> {
     const { session, table } = this.statements;
     const places = [...others].sort((a, b) => a - b);
-    const [epoch, shards] = await settled([
+    const [epoch, shards] = await awaitAll([
       readEpoch(session, table.collection),
       places.length === 0 ? Promise.resolve({ rows: [] }) : this.shards(places),
     ]);

@@ -16,7 +16,7 @@ import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../../model/versioning/version.ts';
 import { dotText, sameDot, type Dot, type NodeNumber } from '../../../model/clocks/dot.ts';
 import { arrayOf, textArray } from '../../../postgres/binary-array.ts';
-import { settled } from '../../../postgres/settled.ts';
+import { awaitAll } from '../../../postgres/await-all.ts';
 import type { KeyPlan, NewLoser, RowSource } from './plan.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { incomingJsonSql, localJsonSql, rowJsonSql } from './statements.ts';
@@ -101,7 +101,7 @@ export class LoserRows {
       ),
     );
     const found = new Map<RowImage, string>();
-    await settled(
+    await awaitAll(
       [...Map.groupBy(images, (image) => image.table)].flatMap(([table, some]) => {
         const columns = matchColumns(this.table, table);
         // Values that cannot be sent in arrays are sent row by row.

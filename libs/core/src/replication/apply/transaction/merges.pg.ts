@@ -2,7 +2,7 @@
 import type { RowDelta } from '../../../model/changes/change.ts';
 import type { HlcValue, NodeNumber } from '../../../model/clocks/dot.ts';
 import { jsonbArray } from '../../../postgres/binary-array.ts';
-import { settled } from '../../../postgres/settled.ts';
+import { awaitAll } from '../../../postgres/await-all.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import { ConcurrentLocalWrite } from '../target/outcomes.ts';
 import { completeRows } from './kept-values.pg.ts';
@@ -17,7 +17,7 @@ export async function completeMerges(
 ): Promise<Planned[]> {
   const pending = planned.filter(({ merge }) => merge !== undefined);
   if (pending.length === 0) return [...planned];
-  const [drawn, rows] = await settled([
+  const [drawn, rows] = await awaitAll([
     statements.session.run<{ number: NodeNumber; floor: string; counter: number }>('draw', drawSql, [
       pending.length,
       jsonbArray(pending.map(({ merge }) => JSON.stringify(merge!.seen))),

@@ -97,7 +97,7 @@ const plan = (local: KeyState<Row>, incoming: readonly KeyState<Row>[], history:
   planKey(fromTables(local), incoming.map(fromLog), history.requests);
 
 /** Carries a plan out, taking each row from where the plan says. */
-function carryOut(local: KeyState<Row>, incoming: readonly KeyState<Row>[], planned: KeyPlan): KeyState<Row> {
+function execute(local: KeyState<Row>, incoming: readonly KeyState<Row>[], planned: KeyPlan): KeyState<Row> {
   const fetch = ({ version, row }: Stamped<RowSource>): Stamped<Row> => {
     const held =
       row.kind === 'incoming'
@@ -140,11 +140,11 @@ test.each([
   ['plain', plainSteps],
   ['with requests', requestSteps],
   ['with operations', operationSteps],
-])('a plan carried out is the fold of the merge (%s)', (_name, steps) => {
+])('an executed plan is the fold of the merge (%s)', (_name, steps) => {
   fc.assert(
     fc.property(caseOf(steps), ({ history, local, incoming }) => {
       const folded = incoming.reduce((state, next) => mergeStates(state, next, history.requests), local);
-      expect(shown(carryOut(local, incoming, plan(local, incoming, history)))).toEqual(shown(folded));
+      expect(shown(execute(local, incoming, plan(local, incoming, history)))).toEqual(shown(folded));
     }),
     runs,
   );
@@ -159,9 +159,9 @@ test('a batch leaves the same state and the same records as its changes one by o
       for (const next of incoming) {
         const planned = plan(state, [next], history);
         for (const dot of recordsOf(planned)) records.add(dot);
-        state = carryOut(state, [next], planned);
+        state = execute(state, [next], planned);
       }
-      expect(shown(carryOut(local, incoming, together))).toEqual(shown(state));
+      expect(shown(execute(local, incoming, together))).toEqual(shown(state));
       expect(new Set(recordsOf(together))).toEqual(records);
     }),
     runs,

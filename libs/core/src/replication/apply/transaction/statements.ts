@@ -11,7 +11,7 @@ import {
   keyEqualsSql,
 } from '../../../collections/key-sql.ts';
 import { keyPartTextSql } from '../../../collections/key-types.ts';
-import { columnsMarkSql } from '../../../collections/columns-mark.ts';
+import { columnsFingerprintSql } from '../../../collections/columns-fingerprint.ts';
 import { isUsersTriggerSql } from '../../../collections/guard-trigger.ts';
 import { keyPartTextsSql, versionTable } from '../../../collections/trigger.ts';
 import {
@@ -112,9 +112,8 @@ const acting = `g.tgisinternal and g.tgfoid in (${actingFunctions.join(', ')})`;
  */
 const tableStateSql = (replicaRole: boolean) =>
   perTable(
-    (
-      table,
-    ) => `select ${columnsMarkSql('r.oid')}, ${triggersSql(replicaRole, isUsersTriggerSql)} or ${rulesSql(replicaRole)},
+    (table) => `select ${columnsFingerprintSql('r.oid')},
+      ${triggersSql(replicaRole, isUsersTriggerSql)} or ${rulesSql(replicaRole)},
       ${triggersSql(replicaRole, acting)},
       (select json_agg(${conflictJsonSql('c')}) from pgquorum.conflict c where c.collection = $1
       and c.key = any($2::text[]) and c.state = 'open'),
@@ -535,7 +534,7 @@ export const drawSql = `with me as materialized (
 export const withdrawSql = `delete from pgquorum.conflict c where c.id = any($1::uuid[]) and c.state = 'open'`;
 
 export const rememberRequestsSql = `insert into pgquorum.request
-  (collection, key, request, origin, counter, hlc, clock, came_beaten)
+  (collection, key, request, origin, counter, hlc, clock, came_superseded)
   select $1, u.key, u.request, u.origin, u.counter, u.hlc, u.clock, u.place = any($8::int[])
   from unnest($2::text[], $3::uuid[], $4::smallint[], $5::bigint[], $6::bigint[], $7::jsonb[])
   with ordinality u(key, request, origin, counter, hlc, clock, place) order by 2, 3 on conflict do nothing`;

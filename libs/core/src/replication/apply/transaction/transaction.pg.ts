@@ -30,7 +30,7 @@ import {
 } from '../target/outcomes.ts';
 import type { RowWriting } from './row-writes.pg.ts';
 import type { ApplySession } from '../target/session.pg.ts';
-import type { ProgressMark } from '../reached.ts';
+import type { Watermark } from '../reached.ts';
 import { findNamed } from '../target/target.pg.ts';
 import { withAddedColumns, type TargetTable } from '../target/target-table.ts';
 import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
@@ -41,13 +41,13 @@ import { progressAloneSql, progressIfSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 import { CollectionWork, prepareAll } from './collection-work.pg.ts';
 import { collectionEpochOf } from '../../../collections/epoch.ts';
-import { applyInOneFlight } from './flight.pg.ts';
+import { applyOnFastPath } from './fast-path.pg.ts';
 import { readEpoch } from './local-states.pg.ts';
 
 export interface ProgressWrite {
   readonly origin: number;
   readonly log: string;
-  readonly marks: readonly ProgressMark[];
+  readonly watermarks: readonly Watermark[];
 }
 
 export interface ApplyRequest {
@@ -92,22 +92,22 @@ export interface ApplyRequest {
 /** Each attempt starts with the roles that the previous one read. */
 const roleRetriesMax = 3;
 
-/** Tries the short way (flight.pg.ts). If that does not fit, it locks, reads, plans and writes. */
+/** Tries the fast path (fast-path.pg.ts). If that does not fit, it locks, reads, plans and writes. */
 export async function applyTransaction(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
   const { changes, progress, lockTimeoutMs, turn } = request;
   // The statements of `also` may fail in the driver, where the server does not notice it.
-  const flown =
+  const fast =
     request.also !== undefined || request.within === true
       ? 'unfit'
-      : await applyInOneFlight(session, {
+      : await applyOnFastPath(session, {
           changes,
           lockTimeoutMs,
           flushedLater: request.flushedLater === true,
           writeProgress: progress === null ? undefined : () => writeProgress(session, progress),
           turn,
         });
-  if (typeof flown !== 'string') return flown;
-  return { ...(await applyAfterReading(session, request)), way: flown === 'refused' ? 'refused' : 'long' };
+  if (typeof fast !== 'string') return fast;
+  return { ...(await applyAfterReading(session, request)), path: fast === 'refused' ? 'refused' : 'slow' };
 }
 
 async function applyAfterReading(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
@@ -131,7 +131,7 @@ async function applyAfterReading(session: ApplySession, request: ApplyRequest): 
       else if (cause instanceof ShardRolesChanged && retries < roleRetriesMax) retries += 1;
       else throw cause;
     } finally {
-      await session.markAgain();
+      await session.restoreOrigin();
     }
   }
 }
@@ -146,10 +146,13 @@ export async function writeProgressAlone(session: ApplySession, progress: Progre
  * or the lock is no longer valid. The statements are one message, so they are one transaction, and no other statement
  * comes between them.
  */
-export async function tryProgress(lock: NodeLock, { origin, log, marks }: ProgressWrite): Promise<boolean> {
+export async function tryProgress(
+  lock: NodeLock,
+  { origin, log, watermarks }: ProgressWrite,
+): Promise<boolean> {
   const arrays = (['stream', 'position', 'commitLsn', 'commitTimeMs', 'changes'] as const).map(
     (field) =>
-      `{${marks.map(({ [field]: one }) => (typeof one === 'bigint' ? one : Math.round(one))).join()}}`,
+      `{${watermarks.map(({ [field]: one }) => (typeof one === 'bigint' ? one : Math.round(one))).join()}}`,
   );
   const values = [String(origin), quoteText(log), ...arrays.map((array) => quoteText(array))];
   const text = progressIfSql(lock.validKeySql).replace(
@@ -369,20 +372,20 @@ async function all(work: readonly Promise<unknown>[]): Promise<void> {
 export const writeProgress = (session: ApplySession, progress: ProgressWrite): Promise<void> =>
   checkWritten(progress, session.run('progress', progressSql, valuesOf(progress)));
 
-const valuesOf = ({ origin, log, marks }: ProgressWrite): unknown[] => [
+const valuesOf = ({ origin, log, watermarks }: ProgressWrite): unknown[] => [
   origin,
   log,
-  int4Array(marks.map((mark) => mark.stream)),
-  int8Array(marks.map((mark) => mark.position)),
-  int8Array(marks.map((mark) => mark.commitLsn)),
-  int8Array(marks.map((mark) => Math.round(mark.commitTimeMs))),
-  int8Array(marks.map((mark) => mark.changes)),
+  int4Array(watermarks.map((watermark) => watermark.stream)),
+  int8Array(watermarks.map((watermark) => watermark.position)),
+  int8Array(watermarks.map((watermark) => watermark.commitLsn)),
+  int8Array(watermarks.map((watermark) => Math.round(watermark.commitTimeMs))),
+  int8Array(watermarks.map((watermark) => watermark.changes)),
 ];
 
 async function checkWritten(
-  { marks }: ProgressWrite,
+  { watermarks }: ProgressWrite,
   writing: Promise<{ readonly rowCount: number | null }>,
 ): Promise<void> {
-  if ((await writing).rowCount !== marks.length)
+  if ((await writing).rowCount !== watermarks.length)
     throw new PgquorumError('invariant_broken', 'the replication progress could not be stored');
 }

@@ -1,0 +1,30 @@
+/**
+ * Replication origins tag the changes that replication applied. A slot can leave out tagged changes, because the other
+ * nodes already have them.
+ *
+ * But users may have subscriptions of their own. If a trigger writes to a collection when such a subscription applies a
+ * row, that is a new write, and it has the tag of the subscription. So a slot may leave out tagged changes only if no
+ * one but pgquorum uses replication origins.
+ */
+import type pg from 'pg';
+
+/** Ignores origins of subscriptions in other databases of the server, because they tag only writes there. */
+export const foreignOriginsSql = `exists (select from pg_replication_origin o where o.roname not like 'pgquorum\\_%'
+  and not exists (
+  select from pg_subscription s join pg_database d on d.oid = s.subdbid where d.datname <> current_database()
+  and o.roname ~ ('^pg_' || s.oid || '(_|$)')))`;
+
+/**
+ * Whether a foreign origin may tag a write to a collection. A subscription can cause one only through a trigger that
+ * fires on a replica. Nothing is known about the origins of other programs.
+ */
+export const foreignWritesSql = `exists (select from pg_replication_origin o where o.roname not like 'pgquorum\\_%'
+    and not exists (select from pg_subscription s where o.roname ~ ('^pg_' || s.oid || '(_|$)')))
+  or exists (select from pg_subscription_rel r left join pg_partition_tree(r.srrelid) p on true
+    join pg_trigger t on t.tgrelid = coalesce(p.relid, r.srrelid) where t.tgenabled in ('R', 'A'))`;
+
+/** Whether a slot may leave out tagged changes. */
+export async function maySkipReplicated(client: pg.Client): Promise<boolean> {
+  const { rows } = await client.query<{ skips: boolean }>(`select not ${foreignOriginsSql} as skips`);
+  return rows[0]!.skips;
+}

@@ -1,0 +1,221 @@
+/**
+ * The loop `clashes` of a node. It applies the changes that a clash has kept out as soon as they fit, also if they are
+ * dead letters by now. So a clash ends on every node when one of its rows is deleted or gets another value, by whatever
+ * means. It also resolves the clashes of collections that ask for that.
+ */
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { inVersions } from '../../collections/key-sql.ts';
+import { hasKey } from '../../collections/row-statements.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import type { WriteChange } from '../../model/changes/change.ts';
+import { compareVersions, versionFrom, type VersionFields } from '../../model/versioning/version.ts';
+import { hasCode, isPgquorumError } from '../../platform/errors/error.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { sqlState } from '../../postgres/sqlstate.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
+import { applyTogether } from '../../replication/apply/parking/apply-in-parts.pg.ts';
+import { clashColumns, needsDecisionSql, type NotedClash } from '../../replication/apply/parking/clash.ts';
+import { classifyFailure } from '../../replication/apply/parking/failure.ts';
+import {
+  decodeParked,
+  removeParked,
+  type ParkedChange,
+  type ParkedRow,
+} from '../../replication/apply/parking/parking.pg.ts';
+import { ApplySession } from '../../replication/apply/target/session.pg.ts';
+import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
+import { findBlockingRow, noteClash } from '../../replication/unparking/blocking-row.pg.ts';
+import { DeadLetterStore } from '../dead-letters/dead-letter-store.pg.ts';
+import { DeadLetterReplay } from '../dead-letters/replay.pg.ts';
+import type { Clashes, ResolvedClash } from './clashes.pg.ts';
+
+export interface ClashOptions {
+  readonly node: ClusterNode;
+  readonly nodes: Nodes;
+  readonly clashes: Clashes;
+  readonly logger: Logger;
+  readonly onResolved: (resolved: ResolvedClash) => void;
+}
+
+const clashesPerRound = 50;
+const changesPerKey = 20;
+const childrenMax = 10_000;
+
+/** `rule` is null unless the collection asks for a decision, and it is time to try that. */
+type Noted = NotedClash & { readonly rule: 'delete' | 'merge' | null };
+
+const pageSql = `select ${clashColumns}, case when ${needsDecisionSql}
+    and (x.tried_at is null or x.tried_at < clock_timestamp() - interval '30 seconds')
+    then c.definition -> 'conflicts' ->> 'clashes' end as rule
+  from pgquorum.clash x join pgquorum.collection c on c.name = x.collection
+  where (x.collection, x.key) > ($1, $2) order by x.collection, x.key limit ${clashesPerRound}`;
+
+/** The newest changes come first. When one of them is applied, the older ones are skipped as seen. */
+const waitingSql = (table: string, condition: string): string =>
+  `select w.id::text, encode(w.payload, 'base64') as payload, w.at from pgquorum.${table} w
+   where w.collection = $1 and w.key = $2 and ${condition} order by w.id desc limit ${changesPerKey}`;
+
+const ofKey = 'x.collection = $1 and x.key = $2';
+
+export async function runClashes(options: ClashOptions, schedule: Schedule): Promise<void> {
+  await using checks = WorkChecks.on(options.node.address);
+  let after = ['', ''];
+  let session: ApplySession | undefined;
+  try {
+    await every(schedule, async () => {
+      if (!(await checks.isAny('exists (select from pgquorum.clash)'))) {
+        await session?.close();
+        session = undefined;
+        return;
+      }
+      session ??= await ApplySession.open({
+        node: options.node.address,
+        application: 'pgquorum clashes',
+        originName: null,
+      });
+      const { rows } = await session.client.query<Noted>(pageSql, after);
+      after = rows.length < clashesPerRound ? ['', ''] : [rows.at(-1)!.collection, rows.at(-1)!.key];
+      await new Round(options, session, schedule.signal).run(rows);
+    });
+  } finally {
+    await session?.close();
+  }
+}
+
+class Round {
+  readonly #options: ClashOptions;
+  readonly #session: ApplySession;
+  readonly #signal: AbortSignal;
+  readonly #replays: DeadLetterReplay;
+  #hasReplayed = false;
+
+  constructor(options: ClashOptions, session: ApplySession, signal: AbortSignal) {
+    this.#options = options;
+    this.#session = session;
+    this.#signal = signal;
+    this.#replays = new DeadLetterReplay({
+      store: new DeadLetterStore(options.nodes),
+      logger: options.logger,
+    });
+  }
+
+  async run(clashes: readonly Noted[]): Promise<void> {
+    this.#session.catalog.forgetAll();
+    for (const clash of clashes) {
+      if (this.#signal.aborted) return;
+      try {
+        if ((await this.#lasts(clash)) && clash.rule !== null) await this.#resolve(clash);
+      } catch (cause) {
+        // A table that is locked or has changed must not hold up the clashes of others.
+        const { kind } = classifyFailure(cause);
+        if (kind === 'connection' || kind === 'fatal') throw cause;
+        this.#options.logger.debug(
+          { err: cause, collection: clash.collection },
+          'a clash cannot be checked now',
+        );
+      }
+    }
+    if (this.#hasReplayed) await this.#replayChildren();
+  }
+
+  /** Returns whether a row is still in the way. If none is, it applies the changes that have waited. */
+  async #lasts({ collection, key }: NotedClash): Promise<boolean> {
+    const { client } = this.#session;
+    const read = async (sql: string): Promise<ParkedChange[]> =>
+      (await client.query<ParkedRow>(sql, [collection, key])).rows.map(decodeParked);
+    const parked = await read(waitingSql('parked', 'w.transaction = 0'));
+    const letters = await read(waitingSql('dead_letter', `w.sqlstate = '${sqlState('unique_violation')}'`));
+    const [newest] = [...parked, ...letters]
+      .flatMap(({ change }) => (change.kind === 'write' ? [change] : []))
+      .toSorted((a, b) => compareVersions(b.version, a.version));
+    const isWanted = newest !== undefined && !(await this.#isOvertaken(newest));
+    const other = isWanted ? await findBlockingRow(this.#session, newest) : null;
+    if (other !== null) {
+      await noteClash(this.#session, newest!, other);
+      return true;
+    }
+    await this.#applyParked(parked);
+    let isLocked = false;
+    for (const { id } of letters) isLocked = (await this.#replay(id)) === 'locked' || isLocked;
+    // A letter that fails for another reason is an ordinary dead letter now.
+    if (!isLocked && letters.length < changesPerKey)
+      await client.query(`delete from pgquorum.clash x where ${ofKey}`, [collection, key]);
+    return false;
+  }
+
+  /** Whether the key has a version here against which the change would not write its row. */
+  async #isOvertaken({ collection, key, version }: WriteChange): Promise<boolean> {
+    const table = await this.#session.catalog.table(collection);
+    const { rows } = await this.#session.client.query<{ fields: VersionFields }>(
+      `select json_build_array(v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text) as fields
+       from ${versionTable(table)} v where ${hasKey(inVersions(table), 'v')}`,
+      [JSON.stringify(key)],
+    );
+    return rows.some(({ fields }) => compareVersions(versionFrom(fields, version), version) >= 0);
+  }
+
+  /** The loop `parked` would apply them too, but it may pause for a minute. It takes over if this fails. */
+  async #applyParked(parked: readonly ParkedChange[]): Promise<void> {
+    const session = this.#session;
+    const changes = parked.map(({ change }) => change).toReversed();
+    const also = () =>
+      removeParked(
+        session,
+        parked.map(({ id }) => id),
+      );
+    await applyTogether(changes, {
+      node: this.#options.node.address,
+      logger: this.#options.logger,
+      retries: 1,
+      session: () => session,
+      apply: () => applyTransaction(session, { changes, progress: null, lockTimeoutMs: 300, also }),
+    });
+  }
+
+  async #replay(number: string): Promise<'replayed' | 'locked' | 'refused'> {
+    try {
+      await this.#replays.replay(`${this.#options.node.name}.${number}`, 'pgquorum');
+      this.#hasReplayed = true;
+      return 'replayed';
+    } catch (cause) {
+      if (!hasCode(cause, 'replay_failed', 'dead_letter_not_found')) throw cause;
+      return cause.extra['failure'] === 'retry' ? 'locked' : 'refused';
+    }
+  }
+
+  /** Where foreign keys act on replicated rows, the children of a row that was kept out are dead letters too. */
+  async #replayChildren(): Promise<void> {
+    while (this.#hasReplayed && !this.#signal.aborted) {
+      this.#hasReplayed = false;
+      const { rows } = await this.#session.client.query<{ id: string }>(
+        `select d.id::text from pgquorum.dead_letter d where d.sqlstate = $1 order by d.id limit ${childrenMax}`,
+        [sqlState('foreign_key_violation')],
+      );
+      for (const { id } of rows) if (!this.#signal.aborted) await this.#replay(id);
+    }
+  }
+
+  /** Every node that has noted the clash tries this. The first one that gets the lease finds both rows. */
+  async #resolve(clash: Noted): Promise<void> {
+    const { clashes, logger, onResolved } = this.#options;
+    const { collection, key, rule } = clash;
+    let problem: string | null = null;
+    try {
+      const decision = { keep: null, merge: rule === 'merge', decidedBy: `clashes: ${rule}` };
+      const resolved = await clashes.resolve(clash.id, decision, this.#signal);
+      const { id, conflicts, moved } = resolved;
+      logger.info({ collection, clash: id, conflicts, moved }, 'resolved a clash of unique values');
+      onResolved(resolved);
+    } catch (cause) {
+      if (this.#signal.aborted) return;
+      if (!isPgquorumError(cause)) throw cause;
+      if (cause.code !== 'clash_not_found') problem = cause.detail;
+    }
+    await this.#session.client.query(
+      `update pgquorum.clash x set problem = $3, tried_at = clock_timestamp() where ${ofKey}`,
+      [collection, key, problem],
+    );
+  }
+}

@@ -1,0 +1,436 @@
+/**
+ * Sets up databases as nodes: gives each its identity and its topology, and creates the slots from which its peers
+ * read. The first nodes initialize the cluster. Later ones are added by a decision of the cluster. This needs all
+ * nodes. Any number of processes may run it at once, and it finishes what a killed process began.
+ *
+ * Invariant: the initial nodes have the slots of their first edges before a collection can exist. Later edges follow
+ * the topology (cluster/control/sources.pg.ts). A source is `creating` until its slot exists and its first position is
+ * stored. If a slot exists while its source is still `creating`, nobody knows who created it. Then the slot is dropped
+ * and created again.
+ */
+import type pg from 'pg';
+import { readPublicationsId } from '../../changelog/wal/publication.pg.ts';
+import { reconcileSources } from '../../cluster/control/sources.pg.ts';
+import { withEdges } from '../../cluster/topology/edges.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
+import { lockBriefly } from '../../collections/catalog.pg.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import { isConnectionError } from '../../postgres/classify.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { withWatchdog } from '../../postgres/watchdog.pg.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { keepAliveSql } from '../../postgres/lock-session.pg.ts';
+import { inLockOrder, locks } from '../../postgres/locks.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
+import { awaitAll } from '../../postgres/await-all.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
+import { newNode } from '../../cluster/topology/node-commands.ts';
+import {
+  newestOf,
+  nodeAddresses,
+  nodeNamed,
+  noTopology,
+  presentNodes,
+  type Topology,
+  type WithoutShards,
+} from '../../cluster/topology/topology.ts';
+import { wantedVoters, withVoters } from '../../cluster/topology/voters.ts';
+import { beginTopology, beginLog } from '../../cluster/control/tables.pg.ts';
+import type { Command } from '../../cluster/topology/decide.ts';
+import { TopologyStore } from '../../cluster/control/store.pg.ts';
+import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
+import { adoptMembers } from '../../cluster/control/reconcile.pg.ts';
+import { adoptNumber } from '../../cluster/control/adopt.pg.ts';
+import { noteOwn } from '../identity/identity.pg.ts';
+import { createSlot, type SlotWait } from '../../changelog/wal/create-slot.pg.ts';
+import { edgeSlot, logSlot, publicationNames } from '../../model/names.ts';
+import { joinNode } from './join.pg.ts';
+import type { AddedBy } from '../../cluster/topology/replica-request.ts';
+import { sealAddress } from '../../cluster/control/seal-address.ts';
+import { assignNumbers, type FoundNode } from '../../model/node-numbers.ts';
+import {
+  type SurveyOptions,
+  survey,
+  type Survey,
+  readSurveyEntry,
+  judged,
+  updateSchema,
+  type SurveyEntry,
+} from './survey.pg.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
+import { cannotWrite, requireWritable } from '../../postgres/unwritable.pg.ts';
+import { flushSql } from '../../postgres/flush.pg.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { withVersion } from '../../cluster/topology/cluster-version.ts';
+import { programVersions } from '../../platform/config/versions.ts';
+import { until } from '../../platform/loops.ts';
+
+export interface InitOptions extends SurveyOptions {
+  readonly signal?: AbortSignal;
+  /** Options for the node that `adding` names. */
+  readonly added?: AddedBy & {
+    /** Names the attempt, so that it can be cancelled (`cancel-join`). */
+    readonly attempt?: string;
+    readonly withoutShards?: WithoutShards | undefined;
+    /** Called just before the node is registered. It throws if the node is no longer wanted. */
+    readonly check?: () => Promise<void>;
+  };
+  /** Called if the creation of a slot takes long, with what it waits for. */
+  readonly onWaiting?: SlotWait['onWaiting'];
+}
+
+/** How often the nodes of the cluster may change during an attempt before initialization gives up. */
+const listsMax = 10;
+
+/** Returns all nodes of the cluster. Throws if one of them cannot take part. */
+export async function initCluster(options: InitOptions): Promise<ClusterNode[]> {
+  const nodes = await until(async () => setUp(options, await survey(options)), {
+    everyMs: 0,
+    attempts: listsMax,
+  });
+  if (nodes !== null) return nodes;
+  throw new PgquorumError('not_ready', 'the members of the cluster changed during every attempt: try again');
+}
+
+const answerWithinMs = 10_000;
+/** Without this, the server would keep the lock for hours after the machine of the process has died. */
+const keepAlive = (node: NodeAddress) => ({
+  text: keepAliveSql,
+  query_timeout: answerTimeoutMs(node, answerWithinMs),
+});
+
+type Open = Session<NodeAddress>;
+
+/** Only one process at a time can set up nodes or begin a Raft group. */
+export async function withMembershipLocks<T>(
+  nodes: readonly NodeAddress[],
+  work: (open: readonly Open[]) => Promise<T>,
+): Promise<T> {
+  // Closing the connections releases the locks.
+  await using sessions = new Sessions(nodes, { application: 'pgquorum initialize' });
+  const open = await sessions.onAll();
+  for (const { node, client } of open) await client.query(keepAlive(node));
+  await withWatchdog(open, async () => {
+    for (const { client } of inLockOrder(open))
+      await client.query(`select pg_advisory_lock(${locks.membership})`);
+  });
+  return await work(open);
+}
+
+/**
+ * Decides a command that gives up a voter. If the remaining nodes all answer and yet cannot decide, even under the
+ * locks, the majority is lost. They then begin a new Raft group.
+ */
+export async function decideOrRegroup(
+  remaining: readonly NodeAddress[],
+  command: Command,
+  { by, onRegroup }: { readonly by?: string | undefined; readonly onRegroup?: (cause: unknown) => void },
+): Promise<void> {
+  await withMembershipLocks(remaining, async (open) => {
+    await using store = new TopologyStore(remaining);
+    try {
+      await store.decide(command, by);
+    } catch (cause) {
+      if (!hasCode(cause, 'replicas_unavailable')) throw cause;
+      onRegroup?.(cause);
+      for (const { client } of inLockOrder(open))
+        await lockBriefly(client, () => client.query(`select pg_advisory_lock(${locks.collections})`));
+      await store.decideWithoutMajority(command, by);
+    }
+  });
+}
+
+/**
+ * Setting up writes on every node, and waits as long as that takes. So this first tries a commit itself: there may be
+ * no replicator whose heartbeat would show that commits hang.
+ */
+function requireCommits(node: NodeAddress): Promise<void> {
+  return withConnection(node, { application: 'pgquorum control', answerWithinMs }, async (client) => {
+    await requireWritable(client, node.name);
+    await client.query(flushSql).catch((cause: unknown) => {
+      throw isConnectionError(cause) ? cannotWrite(node.name, 'commits_hang') : cause;
+    });
+  });
+}
+
+const sameNames = (a: readonly NodeAddress[], b: readonly NodeAddress[]): boolean =>
+  a.length === b.length && a.every(({ name }) => b.some((other) => other.name === name));
+
+/** Returns null if the nodes of the cluster have changed since the survey. */
+export async function setUp(options: InitOptions, surveyed: Survey): Promise<ClusterNode[] | null> {
+  for (const { problem } of surveyed.entries) if (problem !== null) throw problem;
+  const addresses = surveyed.entries.map(({ address }) => address);
+  await awaitAll(
+    surveyed.entries.flatMap(({ address, isSetUp }) => (isSetUp ? requireCommits(address) : [])),
+  );
+  return withMembershipLocks(addresses, async (open) => {
+    const found = await withWatchdog(open, () =>
+      awaitAll(open.map(({ client, node }) => readSurveyEntry(client, node, options.cluster))),
+    );
+    const topology = newestOf(found.map((entry) => entry.topology));
+    if (!sameNames(nodeAddresses(topology, options.nodes, options.adding), addresses)) return null;
+    const places = open.map((one, at) => ({ ...one, ...judged(found[at]!, topology, options) }));
+    for (const { problem } of places) if (problem !== null) throw problem;
+    await withWatchdog(open, () =>
+      awaitAll(
+        places.map(async ({ identity, client, address }) => identity ?? updateSchema(client, address)),
+      ),
+    );
+    return topology.index === 0 ? foundFirst(options, places) : admit(options, places, topology);
+  });
+}
+
+type Place = Open & SurveyEntry;
+
+const describe = ({ address }: Place, all: readonly Place[]) => ({
+  ...address,
+  url: sealAddress(
+    address.url,
+    all.map((place) => place.address),
+  ),
+  role: 'voter' as const,
+});
+
+/** The topology is written last. So wherever there is one, all initial nodes have their slots. */
+async function foundFirst(options: InitOptions, places: readonly Place[]): Promise<ClusterNode[]> {
+  const numbers = assignNumbers(places.map(({ identity }) => identity));
+  const initialNodes = places.map((place, at) => newNode(describe(place, places), numbers[at]!));
+  const named: Topology = {
+    ...noTopology,
+    index: 1,
+    nodes: new Map(initialNodes.map((node) => [String(node.member), node])),
+  };
+  const voters = wantedVoters(named).toSorted((a, b) => a - b);
+  const topology = withEdges(withVersion(withVoters(named, voters), programVersions.newest), 0);
+  return withWatchdog(places, async () => {
+    // An attempt that was interrupted may have had another list.
+    for (const { client, identity } of places)
+      if (identity !== null)
+        await client.query(
+          'delete from pgquorum.member; update pgquorum.node set members_index = 0, edges_index = -1',
+        );
+    const nodes = await awaitAll(places.map((place) => writeIdentity(place, options, topology)));
+    await makeEdges({ ...options, topology }, places, nodes);
+    for (const [at, { client, name }] of places.entries()) {
+      const { member } = initialNodes[at]!;
+      await transaction(client, async () => {
+        await beginTopology(client, topology, { cluster: options.cluster, name, member });
+        await beginLog(client, topology, { member, term: 1, voters });
+      });
+    }
+    return nodes;
+  });
+}
+
+/** Adds the listed nodes that are new. If one of them has to wait, the others are set up before this throws. */
+async function admit(
+  options: InitOptions,
+  listed: readonly Place[],
+  known: Topology,
+): Promise<ClusterNode[]> {
+  await using store = new TopologyStore(listed.map(({ address }) => address));
+  const { topology, refusal } = await register(store, listed, { ...options, known });
+  const places = listed.filter(({ name }) => nodeNamed(topology, name) !== undefined);
+  const nodes = await withWatchdog(places, async () => {
+    const found: ClusterNode[] = [];
+    // New nodes first: the others must not name a node whose database cannot say that it is joining.
+    for (const place of places.toSorted((a, b) => Number(a.isSetUp) - Number(b.isSetUp))) {
+      const { client, name } = place;
+      found[places.indexOf(place)] = await writeIdentity(place, options, topology);
+      const { member } = nodeNamed(topology, name)!;
+      await beginTopology(client, topology, { cluster: options.cluster, name, member });
+    }
+    // A node may have changed its number, and could not tell the cluster yet.
+    for (const { client, name } of places)
+      for (const { identity } of places)
+        if (identity !== null && identity.name !== name) await adoptNumber(client, identity);
+    await makeEdges({ ...options, topology }, places, found);
+    return found;
+  });
+  for (const { name, joining } of presentNodes(topology))
+    if (joining === 'preparing') await store.decide({ kind: 'activate-node', name });
+  if (refusal !== null) throw refusal;
+  return nodes;
+}
+
+async function register(
+  store: TopologyStore,
+  places: readonly Place[],
+  { known, adding, added }: InitOptions & { readonly known: Topology },
+): Promise<{ topology: Topology; refusal: unknown }> {
+  let topology = known;
+  for (const {
+    name,
+    address: { zone },
+  } of places)
+    if (zone !== (nodeNamed(topology, name)?.zone ?? zone))
+      topology = await store.propose({ kind: 'describe-node', name, zone });
+  const fresh = places.filter(({ name }) => nodeNamed(topology, name) === undefined);
+  if (fresh.length === 0) return { topology, refusal: null };
+  const members = places.filter(({ isSetUp }) => isSetUp);
+  // A node may have finished joining a moment ago.
+  for (const { client } of members) await proposeOwnState(store, client, topology);
+  // Take the lock that joining needs before the new node is registered. Otherwise the node could be registered and then
+  // be unable to join, and every process that starts would wait for it.
+  const like = members.find(({ identity }) => !identity!.joining)?.client;
+  if (like !== undefined)
+    await lockBriefly(like, () => like.query(`select pg_advisory_lock(${locks.collections})`));
+  for (const place of fresh) {
+    if (place.identity !== null)
+      throw new PgquorumError(
+        'node_misfit',
+        `node ${place.name} was set up with other nodes than those of this cluster`,
+      );
+    const {
+      role = 'voter',
+      by,
+      attempt,
+      check,
+      withoutShards,
+    } = (place.name === adding ? added : undefined) ?? {};
+    try {
+      await check?.();
+      const node = { ...describe(place, places), ...(withoutShards && { withoutShards }) };
+      topology = await store.propose({ ...node, kind: 'add-node', role, attempt }, by);
+    } catch (refusal) {
+      return { topology, refusal };
+    }
+  }
+  return { topology, refusal: null };
+}
+
+/** Gives the database its number if it has none, and tells it of the other nodes. */
+async function writeIdentity(
+  { client, name, address, identity }: Place,
+  { cluster, log }: InitOptions,
+  topology: Topology,
+): Promise<ClusterNode> {
+  const self = nodeNamed(topology, name)!;
+  const joining = identity?.joining ?? self.joining === 'copying';
+  if (identity === null)
+    await client.query(
+      `with beat as (insert into pgquorum.heartbeat (number, at) values ($3, clock_timestamp()) on conflict do nothing)
+       insert into pgquorum.node (cluster, name, number, spare, zone, log, joining_since, system_identifier, timeline,
+         started)
+       values ($1, $2, $3, $4, $5, $6, case when $7 then clock_timestamp() end,
+         coalesce((select system_identifier::text from pg_control_system()), 'unknown'),
+         substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8), pg_postmaster_start_time())`,
+      [cluster, name, self.number, self.spare, self.zone, log, joining],
+    );
+  await adoptMembers(client, topology, self);
+  await noteOwn(client);
+  const { number, spare } = identity ?? (self as FoundNode);
+  return { name, number, spare, address, joining };
+}
+
+type EdgesOptions = InitOptions & { readonly topology: Topology };
+
+async function makeEdges(
+  options: EdgesOptions,
+  places: readonly Place[],
+  nodes: readonly ClusterNode[],
+): Promise<void> {
+  const clients = places.map(({ client }) => client);
+  for (const at of nodes.keys()) await makeSources(clients, nodes, at, options);
+  const like = clients.find((_, at) => nodes[at]!.joining !== true);
+  for (const [at, joiner] of nodes.entries())
+    if (joiner.joining === true)
+      await joinNode({
+        ...options,
+        joiner,
+        client: clients[at]!,
+        like,
+      });
+}
+
+/**
+ * Creates the sources of the node at index `at`. With the WAL as change log, the node has one slot on every peer. With
+ * Kafka, it has one slot on itself, which feeds its topic. An origin that has collections may have rows already, so
+ * its edge is left to the replicator, which finds out what must be copied.
+ */
+async function makeSources(
+  clients: readonly pg.Client[],
+  numbered: readonly ClusterNode[],
+  at: number,
+  options: EdgesOptions,
+): Promise<void> {
+  const target = numbered[at]!;
+  const client = clients[at]!;
+  if (options.log === 'kafka') await makeCapture(client, target, options);
+  if (target.joining === true) return; // its edges begin with a full resync (membership/startup/join.pg.ts)
+  await reconcileSources(client, options.topology, target.name);
+  const { rows } = await client.query<{ origin: number }>(
+    `select s.origin from pgquorum.source s where s.state = 'creating' and s.log <> 'capture'`,
+  );
+  for (const [index, { number, address }] of numbered.entries()) {
+    const origin = clients[index]!;
+    if (!rows.some((row) => row.origin === number) || (await hasCollections(origin))) continue;
+    // The lock ends with this connection. If a replicator has it, that one opens the edge.
+    if (!(await NodeLock.tryOn(client, `edge ${options.log} ${number}`))) continue;
+    const slot = edgeSlot(options.cluster, number, target.number);
+    const wait = { ...options, node: address };
+    if (options.log === 'wal') await makeSource({ target: client, origin, number, log: 'wal', slot, wait });
+    else await client.query(`update pgquorum.source set state = 'ready' where origin = $1`, [number]);
+  }
+}
+
+const hasCollections = async (client: pg.Client): Promise<boolean> =>
+  (await client.query('select from pgquorum.collection limit 1')).rowCount === 1;
+
+async function makeCapture(
+  client: pg.Client,
+  { number, address }: ClusterNode,
+  options: InitOptions,
+): Promise<void> {
+  // While a node changes its number, its capture source moves to the new number (renumber.pg.ts). The feed then creates
+  // the slot, and so it does after a loss.
+  const slot = logSlot(options.cluster, number);
+  const { rowCount } = await client.query(
+    `insert into pgquorum.source as s (origin, log, state, slot, generation)
+      select $1, 'capture', 'creating', $2, '' from pgquorum.node n where n.former is null
+      on conflict (origin, log) do update set slot = s.slot where s.state = 'creating' and s.generation = ''`,
+    [number, slot],
+  );
+  const wait = { ...options, node: address };
+  if (rowCount === 1)
+    await makeSource({ target: client, origin: client, number, log: 'capture', slot, wait });
+}
+
+interface SourceOptions {
+  readonly target: pg.Client;
+  readonly origin: pg.Client;
+  readonly number: NodeNumber;
+  readonly log: 'wal' | 'capture';
+  readonly slot: string;
+  readonly wait: SlotWait;
+}
+
+/** Gives a source that is `creating` its slot and its first position. */
+async function makeSource(options: SourceOptions): Promise<void> {
+  const { target, origin, number, log, slot } = options;
+  failpoint('source-announced');
+  await origin.query(
+    'select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = $1 and not active and ' +
+      'database = current_database()',
+    [slot],
+  );
+  const made = await createSlot(origin, slot, options.wait);
+  failpoint('source-slot-made');
+  if (log === 'wal' && (await hasCollections(origin))) return;
+  const publication = await readPublicationsId(origin);
+  if (publication === null)
+    throw new PgquorumError('node_misfit', `the publication ${publicationNames.join(' or ')} is missing`);
+  await target.query(
+    `with first as (
+       insert into pgquorum.progress (origin, log, stream, position) values ($1, $2, 0, $5)
+       on conflict (origin, log, stream) do update set position = excluded.position
+     ), others as (
+       delete from pgquorum.progress where origin = $1 and log = $2 and stream <> 0
+     )
+     update pgquorum.source set state = 'ready', publication = $3, generation = $4, problem = null,
+     problem_since = null where origin = $1 and log = $2`,
+    [number, log, publication, made.lsn, String(made.position)],
+  );
+}

@@ -1,0 +1,25 @@
+/** Waits until more may be read: by the bytes of an edge, or by a number of items per second. */
+import { monotonicMs, sleep } from '../runtime.ts';
+import type { Limiter } from './limiter.ts';
+
+/** The limit may be raised or removed during the wait, so it is checked again after this time. */
+const askAgainMs = 250;
+
+/** Rejects if the signal aborts. */
+export async function applyBackpressure(limiter: Limiter, signal: AbortSignal): Promise<void> {
+  for (let waitMs = limiter.waitMs(); waitMs > 0; waitMs = limiter.waitMs())
+    await sleep(Math.min(waitMs, askAgainMs), signal);
+}
+
+/** Waits until `done` items since `startedMs` (`monotonicMs`) are within the rate. Rejects if the signal aborts. */
+export async function keepRate(
+  {
+    done,
+    startedMs,
+    perSecond,
+  }: { readonly done: number; readonly startedMs: number; readonly perSecond: number },
+  signal: AbortSignal,
+): Promise<void> {
+  const aheadMs = (done / perSecond) * 1000 - (monotonicMs() - startedMs);
+  if (aheadMs > 0) await sleep(aheadMs, signal);
+}

@@ -1,0 +1,33 @@
+/**
+ * Lets long work share the event loop. Work that has run for a while waits for its next time slice, and only one such
+ * work runs between two rounds of I/O. So short requests are served meanwhile, however many long ones there are.
+ */
+import { setImmediate as nextRound } from 'node:timers/promises';
+import { monotonicMs } from '../runtime.ts';
+
+const sliceMs = 15;
+let last: Promise<void> = Promise.resolve();
+
+export class TimeSlice {
+  #beganMs = monotonicMs();
+
+  get isOver(): boolean {
+    return monotonicMs() - this.#beganMs > sliceMs;
+  }
+
+  async next(): Promise<void> {
+    await (last = last.then(() => nextRound()));
+    this.#beganMs = monotonicMs();
+  }
+}
+
+/** As `Array.map`. Each item must be quick. */
+export async function mapInSlices<T, R>(items: readonly T[], map: (item: T, at: number) => R): Promise<R[]> {
+  const slice = new TimeSlice();
+  const results: R[] = [];
+  for (const item of items) {
+    if (slice.isOver) await slice.next();
+    results.push(map(item, results.length));
+  }
+  return results;
+}

@@ -1,0 +1,118 @@
+/**
+ * Decides whether the changes of a key may be applied without reading its state, and what is then written. This is the
+ * half of the rule that needs only the changes. The server checks the other half (fast-path-statements.ts). Pure.
+ *
+ * The writes must form a chain: one origin made them, and each replaced the one before. If the winner on the target is
+ * the base of the first, and the key has seen nothing else, then `mergeStates` yields the last write and no loser.
+ */
+import type { KeyTexts, RowDelta, WriteChange } from '../../../model/changes/change.ts';
+import { fillDelta, isWholeRow, lacksRow } from '../../../model/changes/delta.ts';
+import { covers, includes } from '../../../model/clocks/clock.ts';
+import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
+import type { Version } from '../../../model/versioning/version.ts';
+import { backoffMs } from '../../../platform/backoff.ts';
+import { hasFields } from '../../../model/columns/state.ts';
+
+/**
+ * How the row of a key is written.
+ * - `insert`: the key had no version.
+ * - `upsert`: a whole row replaces a row or a tombstone.
+ * - `update`: only the sent columns are written.
+ */
+export type RowWrite = 'insert' | 'upsert' | 'update' | 'delete';
+
+export interface Chain {
+  readonly key: KeyTexts;
+  readonly shard: number;
+  readonly writes: readonly WriteChange[];
+  /** The base of the first write. */
+  readonly base: Dot | null;
+  /** The version of the last write. */
+  readonly version: Version;
+  readonly write: RowWrite;
+  /** The row after all writes. Null for `delete`. */
+  readonly row: RowDelta | null;
+}
+
+const isSingleWrite = ({ base, seen, losers, requests, version }: WriteChange): boolean =>
+  base !== undefined &&
+  (base === null || (base.seen === undefined && covers(version.clock, base.dot))) &&
+  seen === null &&
+  !hasFields(version.crdt) &&
+  losers.length === 0 &&
+  requests.length === 0;
+
+const follows = ({ base, version }: WriteChange, before: Version): boolean =>
+  !!base &&
+  sameDot(base.dot, before.dot) &&
+  version.dot.origin === before.dot.origin &&
+  includes(version.clock, before.clock);
+
+/** Returns null if the writes of this key need a merge, whatever the target has. */
+export function chainOf(writes: readonly WriteChange[]): Chain | null {
+  let row: RowDelta | null = null;
+  let before: Version | undefined;
+  for (const write of writes) {
+    if (!isSingleWrite(write) || (before !== undefined && !follows(write, before))) return null;
+    if (!lacksRow(write)) row = write.row;
+    else if (write.delta === undefined || write.base === null) return null;
+    else if (before === undefined) row = write.delta;
+    else {
+      row = row && fillDelta(write.delta, row);
+      if (row === null) return null;
+    }
+    before = write.version;
+  }
+  const { key, shard, base } = writes[0]!;
+  const whole = base === null ? 'insert' : 'upsert';
+  const write = row === null ? 'delete' : isWholeRow(row) ? whole : 'update';
+  return { key, shard, writes, base: base?.dot ?? null, version: before!, write, row };
+}
+
+/** How a key column sorts. Only the server knows the order of other types and collations. */
+export type KeySort = 'number' | 'bytes';
+
+export function inKeyOrder<T extends { readonly key: KeyTexts }>(
+  sorts: readonly KeySort[],
+  items: readonly T[],
+): T[] {
+  const sortable = items.map((item) => ({
+    item,
+    parts: item.key.map((text, at) => (sorts[at] === 'number' ? BigInt(text) : bytesOf(text))),
+  }));
+  sortable.sort((a, b) => {
+    for (let at = 0; at < sorts.length; at += 1)
+      if (a.parts[at] !== b.parts[at]) return a.parts[at]! < b.parts[at]! ? -1 : 1;
+    return 0;
+  });
+  return sortable.map(({ item }) => item);
+}
+
+/** JavaScript compares texts by their UTF-16 units. The result has one unit for each byte of UTF-8. */
+const bytesOf = (text: string): string =>
+  Buffer.byteLength(text) === text.length ? text : Buffer.from(text).toString('latin1');
+
+const refusalBackoff = { firstMs: 100, maxMs: 30_000 };
+const refusalsMax = 10;
+/** One refusal is forgotten after each such time without a new one. */
+const forgetMs = 10_000;
+
+/**
+ * Keeps a collection off the fast path while the server keeps refusing it. Each refusal wastes a round trip and is a
+ * line in the server's log. A success does not end the backoff, or a conflict in every tenth batch would fill the log.
+ */
+export class Refusals {
+  #count = 0;
+  #untilMs = -Infinity;
+
+  allows(nowMs: number): boolean {
+    return nowMs >= this.#untilMs;
+  }
+
+  add(nowMs: number): void {
+    const forgotten = Math.floor(Math.max(0, nowMs - this.#untilMs) / forgetMs);
+    const before = Math.max(0, this.#count - forgotten);
+    this.#untilMs = nowMs + backoffMs(refusalBackoff, before);
+    this.#count = Math.min(refusalsMax, before + 1);
+  }
+}

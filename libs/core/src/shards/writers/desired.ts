@@ -1,0 +1,181 @@
+/**
+ * Which node should write a shard of a leased collection, and what a node does about that. Pure.
+ *
+ * The replicas of a shard have an order: the desired writer, if an operator has named one, then the order of placement.
+ * Any of them takes a shard that has no writer. One that comes before the writer waits in line for the lease, and the
+ * writer hands it over. So a shard returns to its node when that node is back.
+ *
+ * Transaction leases (collections/writers.ts) follow the same rules. Their order is the oldest replica first.
+ */
+import {
+  groupText,
+  neededGroupsSetting,
+  sharedTransactions,
+  transactionGroup,
+} from '../../collections/writers.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import {
+  presentNodes,
+  type DecidedCollection,
+  type LiveCollection,
+  type Topology,
+} from '../../cluster/topology/topology.ts';
+import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
+import type { Lease } from '../../cluster/topology/lease-state.ts';
+
+export type LeasedCollection = DecidedCollection & { readonly live: LiveCollection };
+
+export const isLeased = (collection: DecidedCollection): collection is LeasedCollection =>
+  collection.live?.definition.writes === 'leased';
+
+/** Leases that nodes claim, open and hand over together: one for each shard. */
+export interface LeaseGroup {
+  /** What only the holder may do. */
+  readonly kind: 'writes' | 'transactions';
+  /** With the epoch, it names the leases. For writes it is the name of the collection. */
+  readonly name: string;
+  readonly epoch: number;
+  readonly shards: number;
+  /** Null for the one lease that the collections on all nodes share. */
+  readonly collection: LeasedCollection | null;
+  /** The names of the collections that the leases protect. */
+  readonly collections: readonly string[];
+}
+
+/** The groups that the collections can have. */
+export function possibleGroups({ collections }: Topology): LeaseGroup[] {
+  const shared: string[] = [];
+  const groups = [...collections.values()].flatMap(({ live, ...decided }): LeaseGroup[] => {
+    if (live === null) return [];
+    const { name, epoch } = decided;
+    const { definition } = live;
+    const own = { shards: definition.shards, collection: { ...decided, live }, collections: [name] };
+    if (definition.writes === 'leased') return [{ kind: 'writes', name, epoch, ...own }];
+    const group = transactionGroup({ name, epoch, definition });
+    if (group !== sharedTransactions) return [{ kind: 'transactions', ...group, ...own }];
+    shared.push(name);
+    return [];
+  });
+  return [
+    ...groups,
+    { kind: 'transactions', ...sharedTransactions, shards: 1, collection: null, collections: shared },
+  ];
+}
+
+/** The groups whose leases the nodes should hold. */
+export function leaseGroups(topology: Topology): LeaseGroup[] {
+  const needed = (topology.settings.get(neededGroupsSetting)?.value ?? []) as readonly string[];
+  return possibleGroups(topology).filter((one) => one.kind === 'writes' || needed.includes(groupText(one)));
+}
+
+/** The value of a setting of the topology. */
+export interface DesiredWriters {
+  /** The desired writers of a dropped collection of this name do not count. */
+  readonly epoch: number;
+  /** The writer of the shards that `shards` does not name. Null if none is desired. */
+  readonly all: string | null;
+  readonly shards: Readonly<Record<number, string | null>>;
+}
+
+export const desiredWritersName = (collection: string): string => `writers of ${collection}`;
+
+export function desiredWritersOf({ settings }: Topology, { name, epoch }: DecidedCollection): DesiredWriters {
+  const desired = settings.get(desiredWritersName(name))?.value as DesiredWriters | undefined;
+  return desired?.epoch === epoch ? desired : { epoch, all: null, shards: {} };
+}
+
+export const desiredWriterOf = ({ all, shards }: DesiredWriters, shard: number): string | null =>
+  shards[shard] === undefined ? all : shards[shard];
+
+/** The nodes of which a majority has each write that was acknowledged at QUORUM. */
+export const replicasOf = (
+  topology: Topology,
+  { live }: LeasedCollection,
+  shard: number,
+): readonly string[] =>
+  live.map[shard]?.replicas ??
+  presentNodes(topology).flatMap(({ name, role, joining, change }) =>
+    role === 'witness' || joining !== null || change === 'lost' ? [] : name,
+  );
+
+const fitNodes = (topology: Topology): string[] =>
+  presentNodes(topology)
+    .toSorted((a, b) => a.member - b.member)
+    .flatMap(({ name, role, joining, change }) =>
+      role !== 'witness' && joining === null && change === null ? name : [],
+    );
+
+/** Returns a function that gives the nodes that may hold a lease of the group, the best one first. */
+export function holderOrder(
+  topology: Topology,
+  { kind, collection }: LeaseGroup,
+  placement: Pick<ShardPlacement, 'replicasOf'>,
+): (shard: number) => readonly string[] {
+  if (kind === 'writes') return writerOrder(topology, collection!, placement);
+  const fit = fitNodes(topology);
+  if (collection === null) return () => fit;
+  return (shard) => fit.filter((name) => replicasOf(topology, collection, shard).includes(name));
+}
+
+/** Returns a function that gives the nodes that may write a shard, the best one first. */
+export function writerOrder(
+  topology: Topology,
+  collection: LeasedCollection,
+  placement: Pick<ShardPlacement, 'replicasOf'>,
+): (shard: number) => readonly string[] {
+  const desired = desiredWritersOf(topology, collection);
+  const fit = fitNodes(topology);
+  const placed = { name: collection.name, ...collection.live };
+  return (shard) => {
+    const wish = desiredWriterOf(desired, shard);
+    return placement
+      .replicasOf(placed, shard as ShardNumber)
+      .filter((name) => fit.includes(name))
+      .toSorted((a, b) => Number(b === wish) - Number(a === wish));
+  };
+}
+
+const rankOf = (order: readonly string[], node: string): number =>
+  order.includes(node) ? order.indexOf(node) : Infinity;
+
+/** A node leaves a free shard to each node before it for this long. That saves a hand-over if such a node is up. */
+const headStartMs = (shards: number): number => Math.max(300, shards);
+
+/**
+ * The nodes start their loops at different times when a transaction lease is first needed. The transaction that asks
+ * for it may have written on the first node, and would be aborted if another one were faster.
+ */
+const firstHeadStartMs = 5000;
+
+export interface LeaseSituation {
+  readonly order: readonly string[];
+  /** The lease as it is stored on this node. */
+  readonly lease: Lease | undefined;
+  /** How long the shard has had no writer. */
+  readonly freeMs: number;
+  /** The leader counts this node as up, so it has what it had missed. */
+  readonly isUp: boolean;
+  /** A transaction lease that this node has never seen held, while the first node of the order is up. */
+  readonly isNew?: boolean;
+  /** The number of shards of the collection. Many shards take longer to claim. */
+  readonly shards?: number;
+}
+
+/** Says whether a node that does not hold the lease should take it, or wait in line for it. */
+export function wantOf(
+  node: string,
+  { order, lease, freeMs, isUp, isNew = false, shards = 1 }: LeaseSituation,
+): 'take' | 'wait' | null {
+  const rank = rankOf(order, node);
+  if (rank === Infinity) return null;
+  const leftMs = rank * headStartMs(shards) + (isNew && rank > 0 ? firstHeadStartMs : 0);
+  if (lease === undefined) return freeMs >= leftMs ? 'take' : null;
+  // An earlier process for this node may still have the lease.
+  return lease.holder === node || (isUp && rank < rankOf(order, lease.holder)) ? 'wait' : null;
+}
+
+/** Returns the node to which the holder should hand the shard. */
+export const successorOf = (node: string, order: readonly string[], { waiting }: Lease): string | undefined =>
+  order.find(
+    (name) => rankOf(order, name) < rankOf(order, node) && waiting.some(({ holder }) => holder === name),
+  );
