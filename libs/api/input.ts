@@ -27,7 +27,7 @@ export function inputOfHttp(operation: Operation, { params, query, headers, body
   const typed = Object.entries(query).map(([name, text]) => [name, valueOfText(text, shape[name])]);
   const inQuery = parsed(operation.query, Object.fromEntries(typed));
   if (operation.body !== undefined && body === undefined && operation.bodyOptional !== true)
-    throw new PgquorumError('malformed_json', 'the body is empty');
+    throw new PgquorumError('invalid_request', 'the body is empty');
   const inBody = parsed(operation.body, body === undefined ? {} : body);
   for (const name of Object.keys(inQuery))
     if (inBody[name] !== undefined && String(inBody[name]) !== String(inQuery[name]))

@@ -176,7 +176,7 @@ test('errors carry their code', async () => {
     await failure(
       call('pgquorum.v1.Vectors/Upsert', { collection: 'docs', vectors: [{ id: 'a', metadataJson: '{' }] }),
     ),
-  ).toMatchObject({ reason: 'malformed_json' });
+  ).toMatchObject({ reason: 'invalid_request' });
   expect(
     await failure(call('pgquorum.v1.Vectors/Upsert', { collection: 'docs', vectors: [{}] })),
   ).toMatchObject({ reason: 'invalid_key' });

@@ -117,7 +117,7 @@ const items: ProblemCase[] = [
     vectors,
     { raw: '{"vectors":[{"id":"a","embedding":[1,2,NaN]}]}' },
     400,
-    'malformed_json',
+    'invalid_request',
   ],
   [
     'a text in a vector',
@@ -151,7 +151,7 @@ const items: ProblemCase[] = [
     'invalid_key',
   ],
   ['an id of 513 bytes', 'POST', vectors, one({ ...good, id: 'a'.repeat(513) }), 400, 'invalid_key', /512/],
-  ['one id twice', 'POST', vectors, { body: { vectors: [good, good] } }, 400, 'duplicate_key'],
+  ['one id twice', 'POST', vectors, { body: { vectors: [good, good] } }, 400, 'invalid_request'],
   ['metadata that is no object', 'POST', vectors, one({ ...good, metadata: [] }), 400, 'invalid_metadata'],
   [
     'metadata with NUL',

@@ -4,16 +4,16 @@ import { freshGateway } from '../support/gateway-fixture.ts';
 import { good, one, testProblems, vectors, type ProblemCase } from '../support/gateway-problems.ts';
 
 const requests: ProblemCase[] = [
-  ['malformed JSON', 'POST', vectors, { raw: '{"vectors": [' }, 400, 'malformed_json'],
+  ['malformed JSON', 'POST', vectors, { raw: '{"vectors": [' }, 400, 'invalid_request'],
   [
     'bytes that are no UTF-8',
     'POST',
     vectors,
     { raw: Buffer.from([0x7b, 0x22, 0xff, 0x22, 0x3a, 0x31, 0x7d]) },
     400,
-    'malformed_json',
+    'invalid_request',
   ],
-  ['an empty body', 'POST', vectors, { raw: '' }, 400, 'malformed_json'],
+  ['an empty body', 'POST', vectors, { raw: '' }, 400, 'invalid_request'],
   [
     'another content type',
     'POST',
@@ -29,7 +29,7 @@ const requests: ProblemCase[] = [
     vectors,
     { raw: JSON.stringify({ vectors: 'x'.repeat(30_000) }) },
     413,
-    'body_too_large',
+    'request_too_large',
   ],
   [
     'too many items',
@@ -37,7 +37,7 @@ const requests: ProblemCase[] = [
     vectors,
     { body: { vectors: Array.from({ length: 21 }, (_, at) => ({ ...good, id: `${at}` })) } },
     413,
-    'batch_too_large',
+    'request_too_large',
   ],
   ['a route that is not there', 'GET', '/v1/nothing', {}, 404, 'route_not_found'],
   ['a method that is not there', 'PUT', vectors, { body: {} }, 404, 'route_not_found'],
@@ -68,7 +68,7 @@ const collections: ProblemCase[] = [
     '/v1/collections/Docs',
     { body: { dimension: 3 } },
     400,
-    'invalid_name',
+    'invalid_request',
   ],
   [
     'a collection name with SQL',
@@ -76,7 +76,7 @@ const collections: ProblemCase[] = [
     `/v1/collections/${encodeURIComponent('a";drop')}`,
     { body: { dimension: 3 } },
     400,
-    'invalid_name',
+    'invalid_request',
   ],
   [
     'a collection name of 49 characters',
@@ -84,7 +84,7 @@ const collections: ProblemCase[] = [
     `/v1/collections/a${'b'.repeat(48)}`,
     { body: { dimension: 3 } },
     400,
-    'invalid_name',
+    'invalid_request',
   ],
   ['no dimension', 'PUT', '/v1/collections/x', { body: {} }, 400, 'invalid_request', /dimension/],
   [
@@ -288,7 +288,7 @@ const collections: ProblemCase[] = [
     '/v1/collections/x',
     { body: { dimension: 2001, index: { type: 'hnsw' }, quantization: 'none' } },
     400,
-    'dimension_not_indexable',
+    'invalid_request',
     /2000/,
   ],
   [
@@ -297,7 +297,7 @@ const collections: ProblemCase[] = [
     '/v1/collections/x',
     { body: { dimension: 4001, quantization: 'halfvec' } },
     400,
-    'dimension_not_indexable',
+    'invalid_request',
     /4000/,
   ],
   [

@@ -47,7 +47,7 @@ test('a collection does not take a table that is there', async () => {
   await gateway.sql(0, 'create table public.taken (a int)');
   expect(await gateway.send('PUT', '/v1/collections/taken', { body: { dimension: 1 } })).toMatchObject({
     status: 409,
-    body: { code: 'table_exists' },
+    body: { code: 'name_taken' },
   });
 });
 

@@ -95,7 +95,7 @@ test.each([
     const directory = new CollectionDirectory(nodes);
     const logger = createLogger({ app: 'test', level: 'silent' });
     const states = new ReplicaStates({ nodes, sessionsMax: 1, logger });
-    const placement = new ShardPlacement(nodes.all, { placement: 'ketama', virtualNodes: 1 });
+    const placement = new ShardPlacement(nodes.all, { placement: 'ketama' });
     const router = new ReplicaRouter({ nodes, states, placement, directory });
     const network = new PostgresLeaseNetwork(
       'unflushed',

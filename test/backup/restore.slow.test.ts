@@ -315,7 +315,7 @@ test('a bad backup changes nothing, and its SQL has only the rights of pgquorum'
   await refused({ collections: ['other'] }, 'backup_not_found', /with other/);
   await refused({ as: 'two' }, 'invalid_request', /only one collection/);
   await cluster.query(0, 'create table b_dropped (mine text)');
-  await refused({}, 'table_exists', /not a collection/);
+  await refused({}, 'name_taken', /not a collection/);
   await cluster.query(0, 'drop table b_dropped');
   expect(await lines(cluster, 0, 'table a_live')).toEqual([]);
 

@@ -56,11 +56,11 @@ test.each([
     { strategy: 'crdt', crdt: { n: 'g-counter' } },
     { crdt: { n: 'pn-counter' } },
     409,
-    'crdt_field_fixed',
+    'change_refused',
   ],
-  ['models in another order', { models: ['a', 'b'] }, { models: ['b', 'a'] }, 409, 'models_not_extended'],
-  ['fewer models', { models: ['a', 'b'] }, { models: ['a'] }, 409, 'models_not_extended'],
-  ['a model before the others', { models: ['a'] }, { models: ['z', 'a'] }, 409, 'models_not_extended'],
+  ['models in another order', { models: ['a', 'b'] }, { models: ['b', 'a'] }, 409, 'change_refused'],
+  ['fewer models', { models: ['a', 'b'] }, { models: ['a'] }, 409, 'change_refused'],
+  ['a model before the others', { models: ['a'] }, { models: ['z', 'a'] }, 409, 'change_refused'],
   ['an unknown rule', {}, { luck: 1 }, 400, 'unknown_field'],
 ])('%s is refused and nothing changes on any node', async (what, before, wanted, status, code) => {
   const name = what.replaceAll(/[^a-z]/g, '_');

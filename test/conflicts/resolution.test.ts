@@ -201,6 +201,6 @@ test('a key that was never written here can not be kept', async () => {
       decidedBy: 'tester',
       reason: 'none',
     }),
-  ).rejects.toMatchObject({ code: 'conflict_not_resolvable' });
+  ).rejects.toMatchObject({ code: 'not_resolvable' });
   await client.query('rollback');
 });

@@ -95,7 +95,7 @@ test('where winner and loser are deletes an embedding is needed', async () => {
   const id = await addRecord(gateway, { key: 'd', row: null, counter: 1004, kind: 'delete-delete' });
   expect(await resolve(id, { metadata: { back: 1 } })).toMatchObject({
     status: 409,
-    body: { code: 'conflict_not_resolvable' },
+    body: { code: 'not_resolvable' },
   });
   expect((await resolve(id, { embedding: [4, 5, 6] })).status).toBe(200);
   expect((await read('d')).body).toMatchObject({ embedding: [4, 5, 6], metadata: {} });

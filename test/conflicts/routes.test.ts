@@ -238,7 +238,7 @@ test('a row whose column is gone is not restored in part', async () => {
   });
   expect(await gateway.send('POST', `/v1/conflicts/${id}/restore`)).toMatchObject({
     status: 409,
-    body: { code: 'conflict_not_restorable', detail: expect.stringContaining('colour') },
+    body: { code: 'not_resolvable', detail: expect.stringContaining('colour') },
   });
   expect((await read('e')).body).toMatchObject({ embedding: [1, 2, 3] });
 });

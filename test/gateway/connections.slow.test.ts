@@ -23,7 +23,7 @@ beforeAll(async () => {
   gateway = await startGateway({
     nodes: fresh.nodes,
     cluster: fresh.cluster,
-    env: { PGQUORUM_CONNECTIONS_PER_NODE: String(most), PGQUORUM_FAN_OUT_SESSIONS: '100' },
+    env: { PGQUORUM_CONNECTIONS_PER_NODE: String(most) },
   });
   // With this index, writes spread over many connections.
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1, index: { type: 'hnsw' } } });

@@ -137,7 +137,7 @@ const sparseField = field(
 );
 const keyed = (): Buffer => field(3, field(3, crypto.randomUUID()));
 
-const tooLarge = 'body_too_large';
+const tooLarge = 'request_too_large';
 const cases: [name: string, outcome: string, request: () => Promise<string>][] = [
   ['millions of objects', tooLarge, () => post('small/search', searchFor(times(10 * mega, '{}')))],
   ['millions of numbers', tooLarge, () => post('small/search', searchFor(times(15 * mega, '0')))],

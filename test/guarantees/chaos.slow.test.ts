@@ -14,8 +14,7 @@ const chosen = new RegExp(process.env['PGQUORUM_TEST_ACTS'] ?? '');
 const env = {
   PGQUORUM_ARCHIVE_INTERVAL_MS: '5000',
   // All processes share one machine. A busy moment should not start an election.
-  PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '3000',
-  PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '4000',
+  PGQUORUM_ELECTION_TIMEOUT_MS: '3000',
 };
 
 test('all workloads under all faults lose nothing, and leave all nodes equal', async () => {

@@ -23,8 +23,7 @@ test('each text ends with the embedding of its last version, and is paid for onc
     children: 'replicators',
     env: {
       ...endpoint.env(),
-      PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '1500',
-      PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '3000',
+      PGQUORUM_ELECTION_TIMEOUT_MS: '1500',
     },
     shape: (regions) => regions.shape({ roundTripMs: 150 }),
   });

@@ -11,7 +11,7 @@ import { keys } from '../harness/workloads/keys.ts';
 import { baseBackup } from '../identity/copies.ts';
 
 // All processes share one machine. A busy moment should not start an election.
-const env = { PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '3000', PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '4000' };
+const env = { PGQUORUM_ELECTION_TIMEOUT_MS: '3000' };
 
 test('no guarantee breaks while nodes join, leave, fail and are restored during moves', async () => {
   await using cluster = await startCluster({

@@ -10,7 +10,7 @@ import { tallies } from '../harness/workloads/tallies.ts';
 import { eventually } from '#testing/wait.ts';
 
 // All processes share one machine. A busy moment should not start an election.
-const env = { PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '3000', PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '4000' };
+const env = { PGQUORUM_ELECTION_TIMEOUT_MS: '3000' };
 
 let cluster: Cluster;
 beforeAll(async () => {

@@ -156,10 +156,10 @@ test('what is wrong with a vector is told with its place and a code, and the oth
     [{ id: 'a' }, null],
     [{}, 'invalid_key'],
     [{ id: 'b', embedding: { values: [1] } }, 'dimension_mismatch'],
-    [{ id: 'c', metadataJson: '{' }, 'malformed_json'],
+    [{ id: 'c', metadataJson: '{' }, 'invalid_request'],
     [{ id: 'd', embedding: { values: [1, 2], bits: '1' } }, 'invalid_request'],
     [{ id: 'e', model: 'none' }, 'model_unknown'],
-    [{ id: 'f', metadataJson: `"${'long'.repeat(2_200_000)}"` }, 'body_too_large'],
+    [{ id: 'f', metadataJson: `"${'long'.repeat(2_200_000)}"` }, 'request_too_large'],
     [{ id: 'g' }, null],
   ];
   const reports = await importAll(

@@ -132,13 +132,13 @@ test('what is wrong with a line is told with its number and a code, and the othe
   const collection = await fresh();
   const lines: readonly (readonly [string, string | null])[] = [
     [line('a').trim(), null],
-    ['{"id": "b", "embedding": [1, 2]', 'malformed_json'],
+    ['{"id": "b", "embedding": [1, 2]', 'invalid_request'],
     ['', null],
     [line('c', { ttl: 5 }).trim(), 'unknown_field'],
     [line('d', { embedding: [1] }).trim(), 'dimension_mismatch'],
     [line('e', { model: 'none' }).trim(), 'model_unknown'],
     ['7', 'invalid_request'],
-    [`{"id": "${'long'.repeat(2_200_000)}"}`, 'body_too_large'],
+    [`{"id": "${'long'.repeat(2_200_000)}"}`, 'request_too_large'],
     ['{"export": {"complete": false, "rows": 3, "error": {"code": "overloaded"}}}', 'invalid_request'],
     [line('f', { crdt: { views: 1 } }).trim(), 'crdt_unknown_field'],
     [line('g').trim(), null],

@@ -157,7 +157,7 @@ test('cancelling ends a waiting job at once and reaches a running one; one that 
   expect(await cancelJob(db, id)).toMatchObject({ state: 'cancelled' });
   const quick = await start('quick');
   await reaches(quick.id, 'done');
-  await expect(cancelJob(db, quick.id)).rejects.toMatchObject({ code: 'job_finished' });
+  await expect(cancelJob(db, quick.id)).rejects.toMatchObject({ code: 'job_not_cancellable' });
   expect(await job(waiting.id)).toMatchObject({ state: 'cancelled' });
 });
 
@@ -217,7 +217,7 @@ test('before a step that cannot be undone, either the cancel is refused or the w
   await reaches(early.id, 'running');
   await eventually('one is beyond it', () => Promise.resolve(beyond === 1));
   await cancelJob(db, early.id);
-  await expect(cancelJob(db, late.id)).rejects.toMatchObject({ code: 'job_irrevocable' });
+  await expect(cancelJob(db, late.id)).rejects.toMatchObject({ code: 'job_not_cancellable' });
   gate.resolve();
   await reaches(early.id, 'cancelled');
   await reaches(late.id, 'done');

@@ -104,7 +104,7 @@ test('a job is cancelled where it lives; what is unknown or has ended says so', 
   const done = await add(0, { state: 'done' });
   expect(await gateway.send('DELETE', `/v1/jobs/${done}`)).toMatchObject({
     status: 409,
-    body: { code: 'job_finished' },
+    body: { code: 'job_not_cancellable' },
   });
   for (const id of ['00000000-0000-4000-8000-000000000000', 'x'])
     for (const method of ['GET', 'DELETE'])

@@ -28,7 +28,7 @@ const watchProposalsSql = `create table proposed (kind text, blocks_readers bool
 
 beforeAll(async () => {
   // No distance of these tests may cause an election.
-  const env = { PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '5000', PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '6000' };
+  const env = { PGQUORUM_ELECTION_TIMEOUT_MS: '5000' };
   cluster = await startRegions({ env, collections: { altered: {}, dropped: {}, busy: {} } }, 0.5);
   ({ client } = cluster.sites[0]);
   await cluster.everywhere(watchProposalsSql);

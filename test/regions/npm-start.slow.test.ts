@@ -50,7 +50,7 @@ test('each replicator is beside its node, the gateway is beside the first, and t
         const seen = JSON.parse(env['PGQUORUM_NODES']!) as NodeAddress[];
         const near = seen.filter(({ url }) => nodes.some((node) => node.url === url)).map(({ name }) => name);
         const who = env['PGQUORUM_REPLICATOR_NODES'] ?? `gateway in ${env['PGQUORUM_ZONE']}`;
-        return `${who}: ${near.join()}, ${env['PGQUORUM_ELECTION_TIMEOUT_MIN_MS']}`;
+        return `${who}: ${near.join()}, ${env['PGQUORUM_ELECTION_TIMEOUT_MS']}`;
       });
     expect(places.toSorted()).toEqual([
       'gateway in z1: n1, 1600',

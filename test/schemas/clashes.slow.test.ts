@@ -137,7 +137,7 @@ test('a rule merges the rows of three nodes once, and says why if it cannot', as
     ({ keys }) => keys.includes('4'),
   ) as [Clash];
   expect((await send('POST', `/v1/clashes/${id}/resolve`, { keep: '5', merge: true })).body).toMatchObject({
-    code: 'clash_not_resolvable',
+    code: 'not_resolvable',
   });
   // A clash also ends when the application gives one of the rows another value.
   await asApp(cluster, 1, `update tag set name = 'navy' where id = 5`);

@@ -263,7 +263,7 @@ const indexOf = async (place: number, name: string): Promise<string> =>
     const refused = await gateway.send('PATCH', `/v1/collections/${name}`, {
       body: { quantization: 'none' },
     });
-    expect(refused.body).toMatchObject({ code: 'dimension_not_indexable' });
+    expect(refused.body).toMatchObject({ code: 'invalid_request' });
   });
 
   test('health names a binary index of vectors that it cannot tell apart, and its advice helps', async () => {

@@ -190,7 +190,7 @@ test('an integer counts as its text wherever an id is taken, also beyond 2^53', 
   expect(
     await send(`${at}/vectors`, `{"vectors": [${[...ids, '8', '"8"'].map(item).join()}]}`),
   ).toMatchObject({
-    results: [...each, ...[0, 1].map(() => ({ id: '8', error: { code: 'duplicate_key' } }))],
+    results: [...each, ...[0, 1].map(() => ({ id: '8', error: { code: 'invalid_request' } }))],
   });
   expect(await send(`${at}/import`, item('-9'), 'application/x-ndjson')).toMatchObject({ written: 1 });
   expect(await send(`${at}/vectors/get`, `{"ids": [-9, ${ids.join()}]}`)).toMatchObject({

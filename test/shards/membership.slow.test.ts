@@ -37,7 +37,7 @@ const weights = [1, 4, 2, 3];
 
 /** The gateway and the replicators must agree on this placement. It uses a setting that is not the default. */
 async function placedByRendezvous(cluster: Cluster): Promise<string[]> {
-  const settings = { placement: 'rendezvous', virtualNodes: 150 } as const;
+  const settings = { placement: 'rendezvous' } as const;
   const collection = { name: 'docs', definition: { ...testDefinition, shards: 6, replicationFactor: 2 } };
   return newReplicas(await cluster.topology(), collection, settings).map(setOf);
 }

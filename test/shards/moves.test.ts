@@ -113,7 +113,7 @@ test('a move waits for a more urgent task, and takes the lease away from a less 
       signal: new AbortController().signal,
       task,
       owner: 'test',
-      placement: { placement: 'rendezvous', virtualNodes: 150 },
+      placement: { placement: 'rendezvous' },
       keysPerSecond: 0,
       limiters: new Limiters({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now()),
     });

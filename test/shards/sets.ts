@@ -12,7 +12,7 @@ export const rowsOf = (prefix: string, count: number) =>
   Array.from({ length: count }, (_, at) => ({ id: `${prefix}${at}`, embedding: [at + 1, 1, 1] }));
 
 // All processes share one machine. A busy moment should not start an election.
-const env = { PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '3000', PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '4000' };
+const env = { PGQUORUM_ELECTION_TIMEOUT_MS: '3000' };
 
 export async function startWithDocs(options: ClusterOptions): Promise<Cluster> {
   const cluster = await startCluster({

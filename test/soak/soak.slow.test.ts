@@ -48,8 +48,7 @@ const env = {
   PGQUORUM_SNAPSHOT_THRESHOLD: '200',
   // With the default timeouts and two cores, each busy moment would start an election or end a lease.
   PGQUORUM_HEARTBEAT_INTERVAL_MS: String(heartbeatMs),
-  PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '6000',
-  PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '9000',
+  PGQUORUM_ELECTION_TIMEOUT_MS: '6000',
   PGQUORUM_FAILURE_TIMEOUT_MS: '15000',
   NODE_OPTIONS: `--expose-gc --import=${JSON.stringify(join(projectRoot, 'test/gateway/starvation/usage.mjs'))}`,
 };

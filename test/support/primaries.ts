@@ -10,7 +10,7 @@ export function primaryOfName(name: string, count = 3): string {
     number: (at + 1) as NodeNumber,
     address: { zone: 'default', weight: 1 },
   }));
-  const placement = new ShardPlacement(nodes, { placement: 'ketama', virtualNodes: 150 });
+  const placement = new ShardPlacement(nodes, { placement: 'ketama' });
   return placement.replicasOf({ name, definition: {} }, 0 as ShardNumber)[0]!;
 }
 

@@ -418,7 +418,6 @@ describe('limits', () => {
   test('callers have a limited number of transactions, and cannot use those of others', async () => {
     const limited = await open({
       PGQUORUM_OPEN_TRANSACTIONS_MAX: '2',
-      PGQUORUM_OPEN_TRANSACTIONS_PER_CALLER_MAX: '1',
       PGQUORUM_WHOLE_TRANSACTION_BYTES_MAX: '65536',
     });
     const { id } = limited.begin(me);

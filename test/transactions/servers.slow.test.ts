@@ -113,7 +113,7 @@ describe('without prepared transactions', () => {
        create trigger count_try before insert on parts for each row execute function count_try()`,
     );
     const refused = {
-      code: 'prepared_transactions_disabled',
+      code: 'preflight_failed',
       detail: expect.stringContaining('0 on n2, n3'),
     };
     await expect(other.relay.run([upsert('parts', [a, b])], me)).rejects.toMatchObject(refused);

@@ -146,7 +146,7 @@ test('it is asked for by HTTP and gRPC; bad requests are refused with the field 
     [{ repair: 'prefer:n9', deep: true }, 400, 'invalid_request'],
     [{ repair: 'prefer:n1', deep: false }, 400, 'invalid_request'],
     [{ deep: 'yes' }, 400, 'invalid_request'],
-    [{ collection: 'Docs' }, 400, 'invalid_name'],
+    [{ collection: 'Docs' }, 400, 'invalid_request'],
     [{ collection: 7 }, 400, 'invalid_request'],
     [{ collection: 'never' }, 404, 'collection_not_found'],
     [{ colection: 'docs' }, 400, 'unknown_field'],

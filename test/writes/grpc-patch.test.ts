@@ -168,7 +168,7 @@ test('bad patches have the codes that HTTP has, and change nothing', async () =>
       'crdt_bad_value',
     ],
     [{ crdt: { tags: { addJson: '' } }, ...row }, 'INVALID_ARGUMENT', 'crdt_bad_value'],
-    [{ crdt: { tags: { addJson: '{' } }, ...row }, 'INVALID_ARGUMENT', 'malformed_json'],
+    [{ crdt: { tags: { addJson: '{' } }, ...row }, 'INVALID_ARGUMENT', 'invalid_request'],
     [{ embedding: { values: [1] }, ...row }, 'INVALID_ARGUMENT', 'dimension_mismatch'],
     [
       { embedding: { values: [1, 2, 3] }, clearEmbedding: true, ...row },

@@ -106,8 +106,8 @@ test('invalid items get their errors, the others are written', async () => {
     'ok',
     'dimension_mismatch',
     'ok',
-    'duplicate_key',
-    'duplicate_key',
+    'invalid_request',
+    'invalid_request',
     'ok',
   ]);
   const read = await gateway.send('POST', `${vectors}/get`, {

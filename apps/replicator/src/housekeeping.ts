@@ -26,6 +26,8 @@ import type { Replication } from './tokens.ts';
 const forgetEveryMs = 60_000;
 /** The time between two rounds while the cluster is idle. */
 const idleEveryMs = 20_000;
+/** How long a node keeps WAL for change streams after the last stream has ended. */
+const changesUnusedMs = 24 * 3_600_000;
 const connection = { application: 'pgquorum housekeeping', answerWithinMs: 60_000 };
 const jobsKept = { keptMs: 7 * 86_400_000, keptMax: 10_000 };
 
@@ -52,7 +54,7 @@ export const runHousekeeping =
         if (records > 0) logger.info({ records }, 'added new columns of the table to its conflict records');
         await count(r, client, name);
         // Limits the WAL that is kept for change streams.
-        const { changesKeptBytes: keptBytes, changesUnusedMs: unusedMs } = r.settings;
+        const [keptBytes, unusedMs] = [r.settings.changesKeptBytes, changesUnusedMs];
         if ((await limitAnchor(client, { keptBytes, unusedMs })) === 'dropped')
           logger.info('dropped the slot for change streams, because no stream was open for a long time');
       });

@@ -438,7 +438,7 @@ function resolveConflicts({ nodes, view, settings, logger, metrics }: Replicatio
     await using modules = new ResolverModules({
       folder: settings.resolversDir,
       timeoutMs: settings.resolverTimeoutMs,
-      memoryBytesMax: settings.resolverMemoryBytesMax,
+      memoryBytesMax: 128 * 1024 * 1024,
     });
     await runResolvers(
       {

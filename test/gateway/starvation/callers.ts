@@ -288,7 +288,7 @@ export class Callers implements Disposable {
         if (fault !== undefined) this.wrong.push(`${method} ${path}: ${status} ${fault.slice(0, 1000)}`);
         const code = status >= 400 ? /"code":"(\w+)"/.exec(text)?.[1] : undefined;
         // The gateway must understand the requests, or they would test nothing.
-        if (code === 'invalid_request' || code === 'unknown_field')
+        if (code === 'unknown_field' || (code === 'invalid_request' && text.includes('not valid JSON')))
           this.wrong.push(`${method} ${path}: ${text}`);
         this.#count(isWhole ? (code ?? String(status)) : hasLeft ? 'left' : 'closed');
         resolve(isWhole ? { status, text } : null);

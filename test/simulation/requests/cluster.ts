@@ -37,14 +37,12 @@ import { failureTimeoutMs, MemoryControl } from './control.ts';
 const logger = createLogger({ app: 'simulation', level: 'silent' });
 const lostConnection = Object.assign(new Error('the connection was lost'), { code: 'ECONNRESET' });
 
-const placementSettings = { placement: 'rendezvous', virtualNodes: 1 } as const;
+const placementSettings = { placement: 'rendezvous' } as const;
 const settings: TransactionSettings = {
   consistencyLevel: 'quorum',
   failureTimeoutMs,
   openTransactionsMax: 100,
-  openTransactionsPerCallerMax: 100,
   transactionLockTimeoutMs: 2000,
-  transactionTimeoutMs: 15_000,
   wholeTransactionBytesMax: 1 << 20,
 };
 

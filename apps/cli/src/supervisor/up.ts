@@ -66,14 +66,13 @@ function print(line: string): void {
   process.stderr.write(`${line}\n`);
 }
 
-/** An election timeout must be ten round trips or more. Timeouts that the user has changed stay as they are. */
+/** An election timeout must be ten round trips or more. A timeout that the user has changed stays as it is. */
 function withFarElections(settings: Settings): Settings {
-  const { electionTimeoutMinMs: minMs, electionTimeoutMaxMs: maxMs } = settings;
-  const { electionTimeoutMinMs: min, electionTimeoutMaxMs: max } = settingsTable;
-  if (settings.roundTripMs === undefined || minMs !== min.fallback || maxMs !== max.fallback) return settings;
-  const farthestMs = Math.max(...roundTripsOf(settings.roundTripMs).map(({ ms }) => ms));
-  const moreMs = Math.max(0, 10 * farthestMs - minMs);
-  return { ...settings, electionTimeoutMinMs: minMs + moreMs, electionTimeoutMaxMs: maxMs + moreMs };
+  const { electionTimeoutMs, roundTripMs } = settings;
+  if (roundTripMs === undefined || electionTimeoutMs !== settingsTable.electionTimeoutMs.fallback)
+    return settings;
+  const farthestMs = Math.max(...roundTripsOf(roundTripMs).map(({ ms }) => ms));
+  return { ...settings, electionTimeoutMs: Math.max(electionTimeoutMs, Math.ceil(10 * farthestMs)) };
 }
 
 /** Backups need no setting: they go to the data folder, with the programs of the embedded nodes. */

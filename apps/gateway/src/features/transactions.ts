@@ -133,7 +133,7 @@ export class TransactionsController {
     const count = lists.reduce((sum: number, list) => sum + (Array.isArray(list) ? list.length : 0), 0);
     if (count > max)
       throw new PgquorumError(
-        'batch_too_large',
+        'request_too_large',
         `the request has ${count} items, but can have at most ${max}`,
       );
     // The rows are counted exactly later. But before that, the request may be hashed or passed on as JSON.

@@ -97,7 +97,7 @@ export async function parseJsonFields(type: Type, message: object, budget: Value
     owner[field] = await readJsonBytes(Buffer.from(text), options).then(
       (value) => new ParsedJson(text, value),
       (error: unknown) => {
-        if ((error as PgquorumError).code === 'body_too_large') throw error;
+        if ((error as PgquorumError).code === 'request_too_large') throw error;
         return new ParsedJson(text, error);
       },
     );

@@ -54,6 +54,6 @@ function unconditionalCall(request: FastifyRequest): WriteCall {
 }
 
 export function bodyOf(request: FastifyRequest): unknown {
-  if (request.body === undefined) throw new PgquorumError('malformed_json', 'the body is empty');
+  if (request.body === undefined) throw new PgquorumError('invalid_request', 'the body is empty');
   return request.body;
 }

@@ -28,7 +28,7 @@ export function problemOf(error: PgquorumError): Problem {
 }
 
 const byFastifyCode: Readonly<Record<string, [ErrorCode, string]>> = {
-  FST_ERR_CTP_BODY_TOO_LARGE: ['body_too_large', 'the body is larger than the gateway accepts'],
+  FST_ERR_CTP_BODY_TOO_LARGE: ['request_too_large', 'the body is larger than the gateway accepts'],
   FST_ERR_CTP_INVALID_MEDIA_TYPE: ['unsupported_media_type', 'the content type is not supported'],
   FST_ERR_CTP_INVALID_CONTENT_LENGTH: [
     'invalid_request',

@@ -8,12 +8,6 @@ from ._error import PgquorumError as PgquorumError
 from ._error import UnexpectedAnswer as UnexpectedAnswer
 
 
-class MalformedJson(PgquorumError):
-    """The body is not valid JSON. Send a JSON document with content-type application/json."""
-
-    code = "malformed_json"
-
-
 class UnsupportedMediaType(PgquorumError):
     """The content type is not supported. Send application/json."""
 
@@ -34,20 +28,12 @@ class UnknownField(PgquorumError):
     code = "unknown_field"
 
 
-class InvalidName(PgquorumError):
-    """The name is not allowed. Choose a name of at most 48 lower-case letters, digits and underscores that begins
-    with a letter.
+class RequestTooLarge(PgquorumError):
+    """The request is too large. Send smaller batches. PGQUORUM_BODY_BYTES_MAX limits the bytes, and
+    PGQUORUM_BATCH_ITEMS_MAX the items and values.
     """
 
-    code = "invalid_name"
-
-
-class BodyTooLarge(PgquorumError):
-    """The body is too large. Send smaller batches. PGQUORUM_BODY_BYTES_MAX limits the bytes, and
-    PGQUORUM_BATCH_ITEMS_MAX the values.
-    """
-
-    code = "body_too_large"
+    code = "request_too_large"
 
 
 class AnswerTooLarge(PgquorumError):
@@ -56,12 +42,6 @@ class AnswerTooLarge(PgquorumError):
     """
 
     code = "answer_too_large"
-
-
-class BatchTooLarge(PgquorumError):
-    """The batch has too many items. Send smaller batches, or raise PGQUORUM_BATCH_ITEMS_MAX."""
-
-    code = "batch_too_large"
 
 
 class RouteNotFound(PgquorumError):
@@ -138,8 +118,8 @@ class CollectionReadOnly(PgquorumError):
 
 
 class NameTaken(PgquorumError):
-    """A collection and an alias would have the same name. Choose another name. `pgquorum aliases` lists the
-    aliases. See docs/guides/aliases.md.
+    """The name belongs to an alias, a collection or another table. Choose another name, or do what the detail
+    advises.
     """
 
     code = "name_taken"
@@ -176,12 +156,6 @@ class RestoreRefused(PgquorumError):
     """
 
     code = "restore_refused"
-
-
-class TableExists(PgquorumError):
-    """A table with this name exists and is not a collection. Choose another name."""
-
-    code = "table_exists"
 
 
 class CollectionAttached(PgquorumError):
@@ -319,24 +293,12 @@ class TextRefused(PgquorumError):
     code = "text_refused"
 
 
-class ModelsNotExtended(PgquorumError):
-    """Models can only be added at the end of the list. Send the old list, with the new models after it."""
-
-    code = "models_not_extended"
-
-
-class CrdtFieldFixed(PgquorumError):
-    """A CRDT field cannot change its type. Add a field with another name."""
-
-    code = "crdt_field_fixed"
-
-
-class DimensionNotIndexable(PgquorumError):
-    """The index cannot hold vectors of this dimension. Use the quantization halfvec up to 4000 dimensions, and
-    binary above that.
+class ChangeRefused(PgquorumError):
+    """This part of a collection cannot be changed. Keep what the definition has, and add to it: a CRDT field with
+    another name, or a model at the end of the list.
     """
 
-    code = "dimension_not_indexable"
+    code = "change_refused"
 
 
 class NotSupported(PgquorumError):
@@ -461,12 +423,6 @@ class InvalidMetadata(PgquorumError):
     """The metadata is not valid. Send a JSON object without the character NUL, of at most 1 MiB and 64 levels."""
 
     code = "invalid_metadata"
-
-
-class DuplicateKey(PgquorumError):
-    """The batch contains the same id twice. Send each id only once in a batch."""
-
-    code = "duplicate_key"
 
 
 class ConsistencyNotMet(PgquorumError):
@@ -612,14 +568,6 @@ class ClashNotFound(PgquorumError):
     code = "clash_not_found"
 
 
-class ClashNotResolvable(PgquorumError):
-    """The clash cannot be resolved in this way. Nothing was changed. Decide otherwise, or change the rows by SQL on
-    the node that has them. The clash ends when one of its rows is deleted or has another value.
-    """
-
-    code = "clash_not_resolvable"
-
-
 class ConflictNotFound(PgquorumError):
     """There is no such conflict record. List the conflict records with `pgquorum conflicts`."""
 
@@ -632,20 +580,12 @@ class PositionExpired(PgquorumError):
     code = "position_expired"
 
 
-class ConflictNotResolvable(PgquorumError):
-    """The conflict cannot be resolved in this way. The key has no row whose embedding could be kept. Send an
-    embedding, or restore the losing row.
+class NotResolvable(PgquorumError):
+    """The conflict or clash cannot be resolved in this way. Nothing was changed. Decide otherwise, or write the
+    values that you need yourself. `pgquorum conflicts show <id>` shows the losing row.
     """
 
-    code = "conflict_not_resolvable"
-
-
-class ConflictNotRestorable(PgquorumError):
-    """The losing row cannot be restored. If the table lacks a column of the losing row, add it again. Or read the
-    row with `pgquorum conflicts show <id>`, and write the values that you need.
-    """
-
-    code = "conflict_not_restorable"
+    code = "not_resolvable"
 
 
 class DdlRefused(PgquorumError):
@@ -693,24 +633,16 @@ class PgDumpFailed(PgquorumError):
     code = "pg_dump_failed"
 
 
-class JobFinished(PgquorumError):
-    """The job has ended. There is nothing left to cancel. Read its result with `pgquorum jobs show <id>`."""
+class JobNotCancellable(PgquorumError):
+    """The job can no longer be cancelled. `pgquorum jobs wait <id>` waits for its end, and shows its result."""
 
-    code = "job_finished"
+    code = "job_not_cancellable"
 
 
 class JobCancelled(PgquorumError):
     """The job was cancelled. Somebody has cancelled the job. Start the work again if you still want it."""
 
     code = "job_cancelled"
-
-
-class JobIrrevocable(PgquorumError):
-    """The job can no longer be cancelled. The job has begun a step that cannot be undone. Wait for its end with
-    `pgquorum jobs wait <id>`.
-    """
-
-    code = "job_irrevocable"
 
 
 class JobAbandoned(PgquorumError):
@@ -835,8 +767,8 @@ class TransactionTooLarge(PgquorumError):
 
 
 class TooManyTransactions(PgquorumError):
-    """Too many transactions are open. Commit or roll back other transactions first. The limits are
-    PGQUORUM_OPEN_TRANSACTIONS_MAX and PGQUORUM_OPEN_TRANSACTIONS_PER_CALLER_MAX.
+    """Too many transactions are open. Commit or roll back other transactions first. PGQUORUM_OPEN_TRANSACTIONS_MAX
+    is the limit, and one caller gets at most two thirds of it.
     """
 
     code = "too_many_transactions"
@@ -848,14 +780,6 @@ class ConditionFailed(PgquorumError):
     """
 
     code = "condition_failed"
-
-
-class PreparedTransactionsDisabled(PgquorumError):
-    """The transaction needs two phases, but a node allows no prepared transactions. Raise max_prepared_transactions
-    on the nodes that the detail names, and restart them. `pgquorum doctor` prints the statement.
-    """
-
-    code = "prepared_transactions_disabled"
 
 
 class WriteOutcomeUnknown(PgquorumError):

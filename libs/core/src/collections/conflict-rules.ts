@@ -203,7 +203,7 @@ export function changedRules(before: ConflictRules, change: ConflictRulesRequest
   const models = change.models ?? before.models;
   if (before.models?.some((model, at) => models?.[at] !== model) === true)
     throw new PgquorumError(
-      'models_not_extended',
+      'change_refused',
       `conflicts.models: must begin with the ${before.models.length} models that the collection has`,
     );
   const crdt = change.crdt ?? (strategy === 'crdt' ? before.crdt : undefined);
@@ -211,7 +211,7 @@ export function changedRules(before: ConflictRules, change: ConflictRulesRequest
     const old = before.crdt?.[field];
     if (old !== undefined && old !== type)
       throw new PgquorumError(
-        'crdt_field_fixed',
+        'change_refused',
         `conflicts.crdt.${field}: has the type ${old}, which cannot be changed`,
       );
   }

@@ -75,9 +75,9 @@ export async function cancelJob(client: Client, id: string): Promise<Job | null>
   );
   const found = rows[0] ?? (await readJob(client, id));
   if (found !== null && isFinished(found.state) && found.state !== 'cancelled')
-    throw new PgquorumError('job_finished', `job ${id} is ${found.state}`);
+    throw new PgquorumError('job_not_cancellable', `job ${id} is ${found.state}`);
   if (found !== null && rows.length === 0 && !isFinished(found.state))
-    throw new PgquorumError('job_irrevocable', `job ${id}`);
+    throw new PgquorumError('job_not_cancellable', `job ${id} has begun a step that cannot be undone`);
   return found;
 }
 

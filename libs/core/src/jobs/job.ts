@@ -114,7 +114,7 @@ export interface JobHandle<T extends JobTypes = JobTypes> {
   report(progress: ReportedProgress<T>, checkpoint?: T['checkpoint']): Promise<void>;
   /**
    * Like `report`. Call it before a step that cannot be undone. Throws `job_cancelled` if somebody has cancelled the
-   * job. After it resolves, cancelling is refused with `job_irrevocable`.
+   * job. After it resolves, cancelling is refused with `job_not_cancellable`.
    */
   reportLast(progress: ReportedProgress<T>, checkpoint: T['checkpoint']): Promise<void>;
 }

@@ -18,13 +18,12 @@ export interface ConnectionShares {
 
 export function connectionShares({
   connectionsPerNode,
-  fanOutSessions,
-}: Pick<Settings, 'connectionsPerNode' | 'fanOutSessions'>): ConnectionShares {
+}: Pick<Settings, 'connectionsPerNode'>): ConnectionShares {
   const poolMax = connectionsPerNode - statusConnections;
   return {
     poolMax,
     othersMax: Math.floor((poolMax * 2) / 3),
-    fanOutMax: Math.min(fanOutSessions, Math.floor(connectionsPerNode / 4)),
+    fanOutMax: Math.max(2, Math.floor(connectionsPerNode / 6)),
   };
 }
 
@@ -40,6 +39,6 @@ export const transactionsAtOnce = ({ openTransactionsMax }: Pick<Settings, 'open
 
 /**
  * The replication origins that all gateways share on a node. An origin keeps its place on the server and on its
- * standbys for ever, so their number must not grow with that of the gateways. Further deliveries stay unmarked.
+ * standbys for ever, so their number must not grow with that of the gateways. Further deliveries stay untagged.
  */
 export const briefOriginsMax = 2;

@@ -263,7 +263,7 @@ export class VectorOperations {
     if (!Array.isArray(items)) throw invalid(`${field}: must be an array`);
     if (items.length > this.#settings.batchItemsMax)
       throw new PgquorumError(
-        'batch_too_large',
+        'request_too_large',
         `${field}: has ${items.length} items, but a request can have at most ${this.#settings.batchItemsMax}`,
       );
     return items;

@@ -94,7 +94,7 @@ export async function checkFree(
   );
   if (rows.length > 0 && (await readLoaded(client, name)) === null)
     throw new PgquorumError(
-      'table_exists',
+      'name_taken',
       `node ${node} has a relation ${tableSql(table)} that is not a collection. Attach it, and the restore ` +
         'overwrites its rows. Or drop it, or restore under another name',
     );

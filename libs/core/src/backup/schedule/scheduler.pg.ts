@@ -225,7 +225,7 @@ class Scheduler {
 
   async #cancel(run: BackupRun): Promise<void> {
     await tryOnNode(this.#sessions, run.node, (home) => cancelJob(home, run.job)).catch((cause: unknown) => {
-      if (!hasCode(cause, 'job_finished', 'job_irrevocable')) throw cause;
+      if (!hasCode(cause, 'job_not_cancellable')) throw cause;
     });
   }
 

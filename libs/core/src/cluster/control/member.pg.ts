@@ -467,11 +467,16 @@ export class ControlMember {
 }
 
 /** A follower polls for heartbeats as often as they are sent, so its timeout must cover three of them. */
-export const controlSettings = (settings: Pick<Settings, keyof ControlSettings>): ControlSettings => ({
-  heartbeatIntervalMs: Math.min(settings.heartbeatIntervalMs, Math.floor(settings.electionTimeoutMinMs / 3)),
-  electionTimeoutMinMs: settings.electionTimeoutMinMs,
-  electionTimeoutMaxMs: Math.max(settings.electionTimeoutMinMs, settings.electionTimeoutMaxMs),
-  maxEntriesPerAppend: settings.maxEntriesPerAppend,
+export const controlSettings = (
+  settings: Pick<
+    Settings,
+    'heartbeatIntervalMs' | 'electionTimeoutMs' | 'snapshotThreshold' | 'resumeAfterMs'
+  >,
+): ControlSettings => ({
+  heartbeatIntervalMs: Math.min(settings.heartbeatIntervalMs, Math.floor(settings.electionTimeoutMs / 3)),
+  electionTimeoutMinMs: settings.electionTimeoutMs,
+  electionTimeoutMaxMs: Math.round(1.4 * settings.electionTimeoutMs),
+  maxEntriesPerAppend: 100,
   snapshotThreshold: settings.snapshotThreshold,
   resumeAfterMs: settings.resumeAfterMs,
 });

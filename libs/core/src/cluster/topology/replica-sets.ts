@@ -59,13 +59,13 @@ export class SetPlacement {
   readonly #ofNodes: Placement;
   readonly #ofSets: Placement;
 
-  constructor(topology: Topology, { factor, joined, usable, placement, virtualNodes }: SetPlacementOptions) {
+  constructor(topology: Topology, { factor, joined, usable, placement }: SetPlacementOptions) {
     const nodes = shardTakers(topology, joined).filter(({ name }) => usable?.includes(name) ?? true);
     this.sets = setsOf(topology, factor, joined);
     this.count = Math.min(factor, nodes.length);
     this.#zones = new Map(presentNodes(topology).map(({ name, zone }) => [name, zone]));
-    this.#ofNodes = makePlacement(nodes, { kind: placement, virtualNodes });
-    this.#ofSets = makePlacement(this.sets, { kind: placement, virtualNodes });
+    this.#ofNodes = makePlacement(nodes, { kind: placement });
+    this.#ofSets = makePlacement(this.sets, { kind: placement });
   }
 
   zoneOf(node: string): string | undefined {

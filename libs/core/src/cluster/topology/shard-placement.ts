@@ -31,7 +31,6 @@ export interface PlacedCollection {
 
 export interface PlacementSettings {
   readonly placement: PlacementKind;
-  readonly virtualNodes: number;
 }
 
 export class ShardPlacement {
@@ -52,7 +51,7 @@ export class ShardPlacement {
     const joined = nodes.toSorted((a, b) => a.number - b.number);
     this.#placement = makePlacement(
       joined.map(({ name, address }) => ({ name, weight: address.weight })),
-      { kind: settings.placement, virtualNodes: settings.virtualNodes },
+      { kind: settings.placement },
     );
     this.#known.clear();
     this.#zones = new Map(nodes.map(({ name, address }) => [name, address.zone]));

@@ -9,7 +9,7 @@ import { newReplicas } from './replica-sets.ts';
 import type { PlacementSettings } from './shard-placement.ts';
 import { collectionNamed, noTopology, type Topology, type WithoutShards } from './topology.ts';
 
-export const testPlacement = { placement: 'rendezvous', virtualNodes: 150 } as const;
+export const testPlacement = { placement: 'rendezvous' } as const;
 
 /** Nodes n1, n2 and so on, in these zones. */
 export function topologyIn(zones: readonly string[]): Topology {

@@ -52,7 +52,7 @@ export interface LossCounts {
 const keptMax = { rows: 10_000, bytes: 64 * 1024 * 1024 };
 const rowsPerRead = 100;
 
-export const notResolvable = (why: string): PgquorumError => new PgquorumError('clash_not_resolvable', why);
+export const notResolvable = (why: string): PgquorumError => new PgquorumError('not_resolvable', why);
 
 export const needsReplicaRole = (): PgquorumError =>
   notResolvable(

@@ -480,8 +480,9 @@ function checkIndexable(definition: CollectionDefinition): void {
   const max = indexDimensionMax[vectorType];
   if (dimension > max) {
     throw new PgquorumError(
-      'dimension_not_indexable',
-      `${index.type} supports ${vectorType} up to ${max} dimensions, not ${dimension}`,
+      'invalid_request',
+      `${index.type} supports ${vectorType} up to ${max} dimensions, not ${dimension}; use the quantization halfvec ` +
+        'up to 4000 dimensions, and binary above that',
     );
   }
 }

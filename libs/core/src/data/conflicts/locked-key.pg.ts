@@ -54,7 +54,7 @@ class WrittenMeanwhile extends Error {
 }
 
 const keptFromWriting = (): PgquorumError =>
-  new PgquorumError('conflict_not_resolvable', 'a trigger of the table prevents the write of the row');
+  new PgquorumError('not_resolvable', 'a trigger of the table prevents the write of the row');
 
 export class LockedKey {
   readonly client: pg.ClientBase;
@@ -128,7 +128,7 @@ export class LockedKey {
     else if (this.version !== null) await this.#touchTombstone();
     else
       throw new PgquorumError(
-        'conflict_not_resolvable',
+        'not_resolvable',
         'the key has no version on this node, so there is nothing to keep or delete',
       );
   }
@@ -152,7 +152,7 @@ export class LockedKey {
   #named(row: RowTexts): TableColumn[] {
     const missing = Object.keys(row).find((name) => !this.columns.some((column) => column.name === name));
     if (missing !== undefined)
-      throw new PgquorumError('conflict_not_restorable', `the table no longer has a column ${missing}`);
+      throw new PgquorumError('not_resolvable', `the table no longer has a column ${missing}`);
     return this.columns.filter((column) => Object.hasOwn(row, column.name));
   }
 }

@@ -78,7 +78,7 @@ export async function resolveLocked(
     isDot(locked.version, { origin: version.origin, counter: Number(version.counter) } as Dot)
   )
     throw new PgquorumError(
-      'conflict_not_resolvable',
+      'not_resolvable',
       'the key has no version on this node, so there is nothing to keep or delete',
     );
   const records = closing.rows.map(({ id }) => id);
@@ -110,10 +110,7 @@ async function write(
     case 'patch':
       if (locked.row !== null) return locked.patch(row.columns);
       if (row.base == null)
-        throw new PgquorumError(
-          'conflict_not_resolvable',
-          'the key is deleted, so there is no row to change',
-        );
+        throw new PgquorumError('not_resolvable', 'the key is deleted, so there is no row to change');
       if (table.embedded === undefined) return locked.put(withKey({ ...row.base, ...row.columns }));
       // Only an update removes the embedding of another text.
       await locked.put(withKey(row.base));

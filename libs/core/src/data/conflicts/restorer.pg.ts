@@ -75,7 +75,7 @@ export async function restoreOn(
   const version = stands ? current : await locked.versionNow();
   if (version === null)
     throw new PgquorumError(
-      'conflict_not_restorable',
+      'not_resolvable',
       'the key was never written on this node, and the losing write was a delete',
     );
   const replaced =

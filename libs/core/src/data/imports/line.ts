@@ -22,7 +22,7 @@ export type ParseLine = (bytes: Buffer, shape: ItemShape) => Promise<Line>;
 const failed = (error: PgquorumError): Line => ({ ok: false, id: null, error });
 
 export const tooLong = (): Line =>
-  failed(new PgquorumError('body_too_large', `a line must have at most ${lineBytesMax} bytes`));
+  failed(new PgquorumError('request_too_large', `a line must have at most ${lineBytesMax} bytes`));
 
 /** Parses a line of JSON. */
 export const parseLine: ParseLine = async (bytes, shape) => {

@@ -2,7 +2,7 @@ import { expect, test } from '@jest/globals';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { ImportTally, type BlockOutcome } from './progress.ts';
 
-const failure = (line: number) => ({ line, id: null, error: new PgquorumError('malformed_json', 'no') });
+const failure = (line: number) => ({ line, id: null, error: new PgquorumError('invalid_request', 'no') });
 const block = (before: number, failures: readonly number[] = []): BlockOutcome => ({
   before,
   lines: 10,

@@ -35,8 +35,8 @@ test('a search that is not valid has its own error; one with a field that nobody
 test('neither the searches nor their matches are more than there may be', async () => {
   const many = (length: number, k: number) => Array.from({ length }, () => ({ id: 'a', k }));
   expect(await code(many(searchesMax, 100))).toBeNull();
-  expect(await code(many(searchesMax + 1, 1))).toBe('batch_too_large');
-  expect(await code(many(searchesMax, 101))).toBe('batch_too_large');
+  expect(await code(many(searchesMax + 1, 1))).toBe('request_too_large');
+  expect(await code(many(searchesMax, 101))).toBe('request_too_large');
 });
 
 test('searches go together when they ask for the same of the nodes, and no connection idles', () => {

@@ -31,7 +31,7 @@ export async function parseSearches(
   if (!Array.isArray(searches)) throw invalid('searches: must be an array');
   if (searches.length > searchesMax)
     throw new PgquorumError(
-      'batch_too_large',
+      'request_too_large',
       `searches: must have at most ${searchesMax} searches, not ${searches.length}`,
     );
   searches.forEach((search: unknown, at) => {
@@ -44,7 +44,7 @@ export async function parseSearches(
   const wanted = parsed.reduce((sum, one) => sum + (one instanceof PgquorumError ? 0 : rowsOf(one)), 0);
   if (wanted > kMax)
     throw new PgquorumError(
-      'batch_too_large',
+      'request_too_large',
       `the searches ask for ${wanted} matches together, but a request can return at most ${kMax}`,
     );
   return parsed;

@@ -162,6 +162,9 @@ export function checkOperations(operations: unknown): void {
     throw invalid(`operations: must be a list of 1 to ${operationsMax} items`);
 }
 
+/** A transaction is rolled back if it is still open after this time, unless it names another one when it begins. */
+const openMsDefault = 30_000;
+
 /** The last digits of a uuid depend on the caller. So every process can tell whose transaction it is. */
 function ownedBy(principal: string, uuid: string): string {
   const head = uuid.slice(0, -8);
@@ -220,12 +223,7 @@ export class Coordinator {
   }
 
   /** Asks no node: a transaction takes its connections when it needs them. */
-  begin({
-    principal,
-    tenant = null,
-    consistency,
-    timeoutMs = this.#parts.settings.transactionTimeoutMs,
-  }: BeginCall): Begun {
+  begin({ principal, tenant = null, consistency, timeoutMs = openMsDefault }: BeginCall): Begun {
     this.#admit(principal, tenant);
     if (timeoutMs > transactionMsMax) throw invalid(`timeoutMs: must be at most ${transactionMsMax}`);
     const id = this.#newId(principal);
@@ -350,7 +348,8 @@ export class Coordinator {
 
   #admit(principal: string, tenant: string | null): void {
     if (this.#isDraining) throw shuttingDown();
-    const { openTransactionsMax: max, openTransactionsPerCallerMax: ownMax } = this.#parts.settings;
+    const max = this.#parts.settings.openTransactionsMax;
+    const ownMax = Math.max(1, Math.floor((2 * max) / 3));
     const own = [...this.#open.values()].filter((open) => open.principal === principal).length;
     const shares = new Shares(ownMax / max);
     for (const open of this.#open.values()) shares.take(claimantOf(open.principal, open.tenant));

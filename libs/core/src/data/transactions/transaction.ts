@@ -53,9 +53,7 @@ export type TransactionSettings = Pick<
   | 'consistencyLevel'
   | 'failureTimeoutMs'
   | 'openTransactionsMax'
-  | 'openTransactionsPerCallerMax'
   | 'transactionLockTimeoutMs'
-  | 'transactionTimeoutMs'
   | 'wholeTransactionBytesMax'
 >;
 
@@ -378,7 +376,7 @@ export class Transaction {
     const names = (some: readonly Participant[]): string => some.map(({ node }) => node.name).join(', ');
     if (allowed.includes(false))
       throw new PgquorumError(
-        'prepared_transactions_disabled',
+        'preflight_failed',
         `the transaction writes on the nodes ${names(writing)}, so it needs two phases, but ` +
           `max_prepared_transactions is 0 on ${names(writing.filter((_, at) => !allowed[at]))}; nothing was written`,
       );

@@ -154,7 +154,7 @@ function checkNew(id: unknown, repeated: ReadonlySet<unknown>, storedIdOf?: Stor
   const key = checkKey(id);
   const stored = storedIdOf?.(key) ?? key;
   if (repeated.has(key))
-    throw new PgquorumError('duplicate_key', 'the batch contains this id more than once');
+    throw new PgquorumError('invalid_request', 'the batch contains this id more than once');
   return stored;
 }
 

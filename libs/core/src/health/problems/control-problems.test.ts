@@ -11,7 +11,7 @@ import { writerFindings } from './writer-problems.ts';
 const nowMs = 1_000_000_000;
 const limits = {
   failureTimeoutMs: 5000,
-  electionTimeoutMaxMs: 2100,
+  electionTimeoutMs: 1500,
   transactionInDoubtMaxMs: 30_000,
   lostWritesMax: 10,
   consistencyLevel: 'quorum' as const,

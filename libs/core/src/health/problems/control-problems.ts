@@ -72,8 +72,8 @@ export function needsWitnesses(evidence: Evidence): boolean {
 }
 
 /** Long enough for two elections. */
-const graceMs = ({ failureTimeoutMs, electionTimeoutMaxMs }: HealthLimits): number =>
-  Math.max(failureTimeoutMs, 2 * electionTimeoutMaxMs);
+const graceMs = ({ failureTimeoutMs, electionTimeoutMs }: HealthLimits): number =>
+  Math.max(failureTimeoutMs, 3 * electionTimeoutMs);
 
 /** When the member has started, or has last found or lost a leader. */
 const changedMs = ({ since, nowMs }: MemberStatus): number => (since === null ? nowMs : Date.parse(since));
@@ -164,7 +164,7 @@ function noLeader({ nodes, limits }: Evidence, group: Group): Finding[] {
   const usual = otherwise(
     'the voters run, but do not receive the messages of each other in time',
     "check the network between replicators and nodes, and the replicators' logs; on a slow network, raise " +
-      'PGQUORUM_ELECTION_TIMEOUT_MIN_MS',
+      'PGQUORUM_ELECTION_TIMEOUT_MS',
   );
   return [
     {

@@ -23,7 +23,7 @@ export interface ExaminedNode extends NodeReport {
 }
 
 export interface HealthLimits extends StatusLimits {
-  readonly electionTimeoutMaxMs: number;
+  readonly electionTimeoutMs: number;
   readonly transactionInDoubtMaxMs: number;
   readonly lostWritesMax: number;
   /** The level of writes to collections that name none. */

@@ -24,7 +24,7 @@ const limits = {
   lagReadyMaxMs: 1000,
   clockDriftMaxMs: 500,
   walBudgetBytes: 0,
-  electionTimeoutMaxMs: 2100,
+  electionTimeoutMs: 1500,
   transactionInDoubtMaxMs: 30_000,
   lostWritesMax: 10,
   consistencyLevel: 'quorum' as const,

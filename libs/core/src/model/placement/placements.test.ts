@@ -9,8 +9,7 @@ import type { PlacementNode } from './placement.ts';
 const shardKeys = Array.from({ length: 2000 }, (_, at) => `docs/${at}`);
 const equal = (names: readonly string[]): PlacementNode[] => names.map((name) => ({ name, weight: 1 }));
 const names = (count: number) => Array.from({ length: count }, (_, at) => `node-${at + 1}`);
-const place = (kind: PlacementKind, nodes: readonly PlacementNode[]) =>
-  makePlacement(nodes, { kind, virtualNodes: 150 });
+const place = (kind: PlacementKind, nodes: readonly PlacementNode[]) => makePlacement(nodes, { kind });
 const nodeSet = fc.uniqueArray(fc.stringMatching(/^[a-z][a-z0-9_-]{0,12}$/), { minLength: 1, maxLength: 8 });
 const shardKey = fc.string({ maxLength: 20 });
 

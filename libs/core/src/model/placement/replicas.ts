@@ -33,17 +33,13 @@ export function replicasOf(
 export interface PlacementOptions {
   readonly kind: PlacementKind;
   /** Number of points on the ring for a node of weight 1. */
-  readonly virtualNodes: number;
 }
 
 /** `nodes` must be in the order in which they joined. */
-export function makePlacement(
-  nodes: readonly PlacementNode[],
-  { kind, virtualNodes }: PlacementOptions,
-): Placement {
+export function makePlacement(nodes: readonly PlacementNode[], { kind }: PlacementOptions): Placement {
   switch (kind) {
     case 'ketama':
-      return new HashRing(nodes, { virtualNodes });
+      return new HashRing(nodes);
     case 'jump':
       return new JumpHash(nodes);
     case 'rendezvous':

@@ -51,7 +51,42 @@ function describe(entry: unknown): string {
   return wrapped(`- **\`${env}\`** (${facts}). ${about}`, '  ');
 }
 
-/** The parts of the table that have their own heading. All other settings come first. */
+type Key = keyof typeof settingsTable;
+
+const entries = (...keys: readonly Key[]): unknown[] => keys.map((key) => settingsTable[key]);
+
+const usual = entries(
+  'nodes',
+  'zone',
+  'replicatorNodes',
+  'host',
+  'httpPort',
+  'apiKeys',
+  'url',
+  'apiKey',
+  'consistencyLevel',
+  'replicationFactor',
+  'backupTarget',
+  'embedders',
+);
+
+/** Timeouts and limits that tests shorten. Their defaults fit nearly every cluster. */
+const rare = entries(
+  'heartbeatIntervalMs',
+  'snapshotThreshold',
+  'resumeAfterMs',
+  'indexCheckIntervalMs',
+  'resyncKeysPerS',
+  'transactionBytesMax',
+  'transactionInDoubtMaxMs',
+  'requestsWaitingMax',
+  'requestsWaitMs',
+  'eventsKeptMs',
+  'verifyIntervalMs',
+  'dnsServers',
+);
+
+/** The parts of the table that have their own heading. */
 const parts: Readonly<Record<string, object>> = {
   Replication: replicationSettings,
   Backups: backupSettings,
@@ -60,19 +95,26 @@ const parts: Readonly<Record<string, object>> = {
   'Access to Kafka': kafkaSecuritySettings,
 };
 
+const section = (title: string, shown: readonly unknown[]): string =>
+  `## ${title}\n\n${shown.map(describe).join('\n')}\n`;
+
 export function settingsDocument(): string {
+  const isOrdinary = (entry: unknown): boolean => !usual.includes(entry) && !rare.includes(entry);
   const apart = new Set(Object.values(parts).flatMap((part) => Object.values(part) as unknown[]));
-  const first = Object.values(settingsTable).filter((entry) => !apart.has(entry));
-  const sections = Object.entries({ 'The programs': first, ...parts }).map(
-    ([title, part]) => `## ${title}\n\n${Object.values(part).map(describe).join('\n')}\n`,
-  );
+  const others = Object.values(settingsTable).filter((entry) => !apart.has(entry));
+  const sections = [
+    section('The settings that most clusters need', usual),
+    ...Object.entries({ 'The programs': others, ...parts }).map(([title, part]) =>
+      section(title, Object.values(part).filter(isOrdinary)),
+    ),
+    section('Rarely changed', rare),
+  ];
   return `# Settings
 
 pgquorum reads each setting from the environment, or under the same name from \`pgquorum.yaml\` in the current folder.
 The environment wins. An unknown name that begins with \`PGQUORUM_\` is an error. All mistakes are reported together.
 
-The variables that Kubernetes sets for a Service are ignored, also if one has the name of a setting. A Service named
-\`pgquorum-http\` gives the setting \`PGQUORUM_HTTP_PORT\` the value \`tcp://…\`, which counts as unset.
+Variables that Kubernetes sets for a Service, such as \`PGQUORUM_HTTP_PORT=tcp://…\`, count as unset.
 
 This page is generated from \`libs/core/src/platform/config/settings.ts\`. A test compares the two.
 

@@ -421,13 +421,6 @@ export const replicationSettings = {
       'stream. With Kafka, the topics keep the changes instead.',
     { unit: 'bytes' },
   ),
-  changesUnusedMs: setting(
-    'PGQUORUM_CHANGES_UNUSED_MS',
-    integer(60_000, 2_592_000_000),
-    86_400_000,
-    'How long a node continues to keep WAL for change streams after the last stream has ended.',
-    { unit: 'ms' },
-  ),
   heartbeatIntervalMs: setting(
     'PGQUORUM_HEARTBEAT_INTERVAL_MS',
     integer(50, 60_000),
@@ -436,27 +429,13 @@ export const replicationSettings = {
       'the other nodes at this interval too, but every 1 to 4 seconds.',
     { unit: 'ms' },
   ),
-  electionTimeoutMinMs: setting(
-    'PGQUORUM_ELECTION_TIMEOUT_MIN_MS',
+  electionTimeoutMs: setting(
+    'PGQUORUM_ELECTION_TIMEOUT_MS',
     integer(150, 600_000),
     1500,
-    'How long a node waits for a silent leader, at least, before it asks for votes. Choose ' +
-      'ten round trips between the farthest nodes, or more.',
+    'How long a node waits for a silent leader before it asks for votes. It adds a random time of up to 40 %. ' +
+      'Choose ten round trips between the farthest nodes, or more.',
     { unit: 'ms' },
-  ),
-  electionTimeoutMaxMs: setting(
-    'PGQUORUM_ELECTION_TIMEOUT_MAX_MS',
-    integer(150, 600_000),
-    2100,
-    'How long it waits at most. Each node chooses a random time between the two.',
-    { unit: 'ms' },
-  ),
-  maxEntriesPerAppend: setting(
-    'PGQUORUM_MAX_ENTRIES_PER_APPEND',
-    integer(1, 100_000),
-    100,
-    'Largest number of Raft entries that the leader sends in one message.',
-    { unit: 'entries' },
   ),
   snapshotThreshold: setting(
     'PGQUORUM_SNAPSHOT_THRESHOLD',
@@ -600,7 +579,8 @@ export const settingsTable = {
     'PGQUORUM_NODES',
     nodeList,
     undefined,
-    'List of nodes as JSON: [{"name","url","zone","weight"}].',
+    'Your Postgres databases, as JSON: [{"name","url","zone","weight"}]. If unset, `pgquorum up` starts ' +
+      'embedded nodes.',
     { secret: true },
   ),
   discovery: setting(
@@ -772,12 +752,6 @@ export const settingsTable = {
     64,
     'Number of shards of a new collection whose definition sets none.',
   ),
-  virtualNodes: setting(
-    'PGQUORUM_VIRTUAL_NODES',
-    integer(1, 10_000),
-    150,
-    'Number of points on the hash ring for a node of weight 1. Only with PGQUORUM_PLACEMENT=ketama.',
-  ),
   placement: setting(
     'PGQUORUM_PLACEMENT',
     z.enum(placementKinds),
@@ -824,25 +798,12 @@ export const settingsTable = {
     'How long a custom resolver may take for one conflict.',
     { unit: 'ms' },
   ),
-  resolverMemoryBytesMax: setting(
-    'PGQUORUM_RESOLVER_MEMORY_BYTES_MAX',
-    integer(16 * MIB, 4096 * MIB),
-    128 * MIB,
-    'How much memory the module of a custom resolver may use.',
-    { unit: 'bytes' },
-  ),
   connectionsPerNode: setting(
     'PGQUORUM_CONNECTIONS_PER_NODE',
     integer(8, 1000),
     12,
     'Largest number of connections from one gateway to one node, without those for transactions, leases and ' +
       'decisions.',
-  ),
-  fanOutSessions: setting(
-    'PGQUORUM_FAN_OUT_SESSIONS',
-    integer(1, 100),
-    2,
-    'How many of those connections may send writes at QUORUM and ALL to further replicas. At most a quarter.',
   ),
   bodyBytesMax: setting(
     'PGQUORUM_BODY_BYTES_MAX',
@@ -869,20 +830,7 @@ export const settingsTable = {
     integer(1, 10_000),
     24,
     'How many transactions may be open in a gateway. Each holds a connection to the nodes that it uses, beside the ' +
-      'other connections of the gateway.',
-  ),
-  openTransactionsPerCallerMax: setting(
-    'PGQUORUM_OPEN_TRANSACTIONS_PER_CALLER_MAX',
-    integer(1, 10_000),
-    16,
-    'How many of those transactions one API key, token or tenant may have. It gets fewer while others have some.',
-  ),
-  transactionTimeoutMs: setting(
-    'PGQUORUM_TRANSACTION_TIMEOUT_MS',
-    integer(100, 300_000),
-    30_000,
-    'A transaction is rolled back if it is still open after this time, unless it names another one when it begins.',
-    { unit: 'ms' },
+      'other connections of the gateway. One caller gets at most two thirds of them.',
   ),
   transactionInDoubtMaxMs: setting(
     'PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS',

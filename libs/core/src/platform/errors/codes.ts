@@ -35,13 +35,6 @@ const entry = (http: number, grpc: GrpcStatus, retry: boolean, title: string, hi
 
 export const errorCodes = {
   // requests
-  malformed_json: entry(
-    400,
-    'INVALID_ARGUMENT',
-    false,
-    'The body is not valid JSON',
-    'Send a JSON document with content-type application/json.',
-  ),
   unsupported_media_type: entry(
     415,
     'INVALID_ARGUMENT',
@@ -63,19 +56,13 @@ export const errorCodes = {
     'The request has an unknown field',
     'Remove the field that the detail names, or correct its spelling.',
   ),
-  invalid_name: entry(
-    400,
-    'INVALID_ARGUMENT',
-    false,
-    'The name is not allowed',
-    'Choose a name of at most 48 lower-case letters, digits and underscores that begins with a letter.',
-  ),
-  body_too_large: entry(
+  request_too_large: entry(
     413,
     'RESOURCE_EXHAUSTED',
     false,
-    'The body is too large',
-    'Send smaller batches. PGQUORUM_BODY_BYTES_MAX limits the bytes, and PGQUORUM_BATCH_ITEMS_MAX the values.',
+    'The request is too large',
+    'Send smaller batches. PGQUORUM_BODY_BYTES_MAX limits the bytes, and PGQUORUM_BATCH_ITEMS_MAX the items ' +
+      'and values.',
   ),
   answer_too_large: entry(
     400,
@@ -83,13 +70,6 @@ export const errorCodes = {
     false,
     'The answer would be too large',
     'Ask for fewer vectors at a time, or leave out embeddings and metadata. An export has no size limit.',
-  ),
-  batch_too_large: entry(
-    413,
-    'RESOURCE_EXHAUSTED',
-    false,
-    'The batch has too many items',
-    'Send smaller batches, or raise PGQUORUM_BATCH_ITEMS_MAX.',
   ),
   route_not_found: entry(
     404,
@@ -163,8 +143,8 @@ export const errorCodes = {
     409,
     'ALREADY_EXISTS',
     false,
-    'A collection and an alias would have the same name',
-    'Choose another name. `pgquorum aliases` lists the aliases. See docs/guides/aliases.md.',
+    'The name belongs to an alias, a collection or another table',
+    'Choose another name, or do what the detail advises.',
   ),
   alias_mismatch: entry(
     409,
@@ -195,13 +175,6 @@ export const errorCodes = {
     'The backup cannot be restored into this cluster as it was asked',
     'Restore under another name, with `as`: that changes no existing row. Or remove the cause and repeat the ' +
       'restore. See docs/operating/restore.md.',
-  ),
-  table_exists: entry(
-    409,
-    'ALREADY_EXISTS',
-    false,
-    'A table with this name exists and is not a collection',
-    'Choose another name.',
   ),
   collection_attached: entry(
     409,
@@ -332,26 +305,13 @@ export const errorCodes = {
     'Read the answer of the endpoint in the message. If the text is too long for the model, divide it into several ' +
       'rows.',
   ),
-  models_not_extended: entry(
+  change_refused: entry(
     409,
     'FAILED_PRECONDITION',
     false,
-    'Models can only be added at the end of the list',
-    'Send the old list, with the new models after it.',
-  ),
-  crdt_field_fixed: entry(
-    409,
-    'FAILED_PRECONDITION',
-    false,
-    'A CRDT field cannot change its type',
-    'Add a field with another name.',
-  ),
-  dimension_not_indexable: entry(
-    400,
-    'INVALID_ARGUMENT',
-    false,
-    'The index cannot hold vectors of this dimension',
-    'Use the quantization halfvec up to 4000 dimensions, and binary above that.',
+    'This part of a collection cannot be changed',
+    'Keep what the definition has, and add to it: a CRDT field with another name, or a model at the end of the' +
+      ' list.',
   ),
   not_supported: entry(
     400,
@@ -479,13 +439,6 @@ export const errorCodes = {
     false,
     'The metadata is not valid',
     'Send a JSON object without the character NUL, of at most 1 MiB and 64 levels.',
-  ),
-  duplicate_key: entry(
-    400,
-    'INVALID_ARGUMENT',
-    false,
-    'The batch contains the same id twice',
-    'Send each id only once in a batch.',
   ),
   consistency_not_met: entry(
     504,
@@ -624,14 +577,6 @@ export const errorCodes = {
     'There is no such clash',
     'List the clashes with `pgquorum clashes`. This one may have been resolved, or one of its rows has changed.',
   ),
-  clash_not_resolvable: entry(
-    409,
-    'FAILED_PRECONDITION',
-    false,
-    'The clash cannot be resolved in this way',
-    'Nothing was changed. Decide otherwise, or change the rows by SQL on the node that has them. The clash ends when ' +
-      'one of its rows is deleted or has another value.',
-  ),
   // conflicts
   conflict_not_found: entry(
     404,
@@ -647,20 +592,13 @@ export const errorCodes = {
     'The position is no longer available',
     'Read the state again, then continue without a position.',
   ),
-  conflict_not_resolvable: entry(
+  not_resolvable: entry(
     409,
     'FAILED_PRECONDITION',
     false,
-    'The conflict cannot be resolved in this way',
-    'The key has no row whose embedding could be kept. Send an embedding, or restore the losing row.',
-  ),
-  conflict_not_restorable: entry(
-    409,
-    'FAILED_PRECONDITION',
-    false,
-    'The losing row cannot be restored',
-    'If the table lacks a column of the losing row, add it again. Or read the row with `pgquorum conflicts show ' +
-      '<id>`, and write the values that you need.',
+    'The conflict or clash cannot be resolved in this way',
+    'Nothing was changed. Decide otherwise, or write the values that you need yourself. `pgquorum conflicts ' +
+      'show <id>` shows the losing row.',
   ),
   // jobs and statements on all nodes
   // statements on all nodes
@@ -711,12 +649,12 @@ export const errorCodes = {
     'Check that the program can connect to the node and read its tables, with the role and the TLS settings of ' +
       'the replicator. Then start the work again.',
   ),
-  job_finished: entry(
+  job_not_cancellable: entry(
     409,
     'FAILED_PRECONDITION',
     false,
-    'The job has ended',
-    'There is nothing left to cancel. Read its result with `pgquorum jobs show <id>`.',
+    'The job can no longer be cancelled',
+    '`pgquorum jobs wait <id>` waits for its end, and shows its result.',
   ),
   job_cancelled: entry(
     409,
@@ -724,13 +662,6 @@ export const errorCodes = {
     false,
     'The job was cancelled',
     'Somebody has cancelled the job. Start the work again if you still want it.',
-  ),
-  job_irrevocable: entry(
-    409,
-    'FAILED_PRECONDITION',
-    false,
-    'The job can no longer be cancelled',
-    'The job has begun a step that cannot be undone. Wait for its end with `pgquorum jobs wait <id>`.',
   ),
   job_abandoned: entry(
     500,
@@ -854,8 +785,8 @@ export const errorCodes = {
     'RESOURCE_EXHAUSTED',
     true,
     'Too many transactions are open',
-    'Commit or roll back other transactions first. The limits are PGQUORUM_OPEN_TRANSACTIONS_MAX and ' +
-      'PGQUORUM_OPEN_TRANSACTIONS_PER_CALLER_MAX.',
+    'Commit or roll back other transactions first. PGQUORUM_OPEN_TRANSACTIONS_MAX is the limit, and one caller ' +
+      'gets at most two thirds of it.',
   ),
   condition_failed: entry(
     412,
@@ -863,14 +794,6 @@ export const errorCodes = {
     false,
     'A condition of the transaction does not hold',
     'The transaction was rolled back. Read the row again before you begin another one.',
-  ),
-  prepared_transactions_disabled: entry(
-    409,
-    'FAILED_PRECONDITION',
-    false,
-    'The transaction needs two phases, but a node allows no prepared transactions',
-    'Raise max_prepared_transactions on the nodes that the detail names, and restart them. `pgquorum doctor` prints ' +
-      'the statement.',
   ),
   write_outcome_unknown: entry(
     504,

@@ -46,7 +46,7 @@ test('a text that is parsed in pieces has the same value, or the same refusal, a
       const whole = await Promise.resolve(text)
         .then(parseLossless)
         .then(JSON.stringify, () => 'refused');
-      const isTooLarge = (await codeOf(text)) === 'body_too_large'; // a long name
+      const isTooLarge = (await codeOf(text)) === 'request_too_large'; // a long name
       fc.pre(!isTooLarge);
       expect((await read(text).then(JSON.stringify, () => 'refused')) === whole).toBe(true);
     }),
@@ -60,7 +60,7 @@ test('a long string is the same wherever its pieces end', async () => {
     const string = `"${'a'.repeat(shift)}${unit.repeat(8000)}`;
     expect(await read(`{"a":${string}"}`)).toEqual({ a: JSON.parse(`${string}"`) as string });
     for (const text of [string, `${string}\\u"`, `[${string}\n"]`])
-      expect(await codeOf(text)).toBe('malformed_json');
+      expect(await codeOf(text)).toBe('invalid_request');
   }
 });
 
@@ -75,15 +75,15 @@ test('the numbers of embeddings count little, but only where a request has embed
   const list = `[${'1,'.repeat(100)}1]`;
   expect(await within(`{"vectors":[{"embedding":${list}}]}`)).toBe('ok');
   expect(await within(`{"embedding":{"indices":${list},"values":${list}}}`)).toBe('ok');
-  expect(await within(`{"vectors":[{"metadata":{"embedding":${list}}}]}`)).toBe('body_too_large');
-  expect(await within(`{"embedding":${list}}`, true)).toBe('body_too_large');
-  expect(await within(`{"embedding":${list.replaceAll('1', '{}')}}`)).toBe('body_too_large');
-  expect(await within(`{"embedding":[${'1,'.repeat(16_000)}1]}`)).toBe('body_too_large');
+  expect(await within(`{"vectors":[{"metadata":{"embedding":${list}}}]}`)).toBe('request_too_large');
+  expect(await within(`{"embedding":${list}}`, true)).toBe('request_too_large');
+  expect(await within(`{"embedding":${list.replaceAll('1', '{}')}}`)).toBe('request_too_large');
+  expect(await within(`{"embedding":[${'1,'.repeat(16_000)}1]}`)).toBe('request_too_large');
 });
 
 test('a large text may have 100 levels, and brackets in strings are none', async () => {
   const nested = (levels: number) => `${'['.repeat(levels)}${long}${']'.repeat(levels)}`;
-  expect([await codeOf(nested(100)), await codeOf(nested(101))]).toEqual(['ok', 'malformed_json']);
+  expect([await codeOf(nested(100)), await codeOf(nested(101))]).toEqual(['ok', 'invalid_request']);
 });
 
 test('a name that is repeated in another piece is found', async () => {

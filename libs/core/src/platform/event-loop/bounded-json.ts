@@ -40,7 +40,7 @@ export class ValueBudget {
     this.#taken += count;
     if (this.#taken > this.#max)
       throw new PgquorumError(
-        'body_too_large',
+        'request_too_large',
         `the request has more than ${this.#max} values, without the numbers of dense embeddings`,
       );
   }
@@ -57,7 +57,7 @@ export interface JsonOptions {
   readonly slice?: TimeSlice;
 }
 
-/** Throws `malformed_json`, `body_too_large`, or `invalid_request` for a repeated name. */
+/** Throws `request_too_large`, or `invalid_request` for malformed JSON and for a repeated name. */
 export async function readJsonBytes(bytes: Buffer, options: JsonOptions): Promise<unknown> {
   const { name, slice = new TimeSlice() } = options;
   try {
@@ -66,7 +66,7 @@ export async function readJsonBytes(bytes: Buffer, options: JsonOptions): Promis
     return scan.result();
   } catch (cause) {
     if (cause instanceof PgquorumError) throw cause;
-    throw new PgquorumError('malformed_json', `${name} is not valid JSON`, { cause });
+    throw new PgquorumError('invalid_request', `${name} is not valid JSON`, { cause });
   }
 }
 
@@ -222,7 +222,7 @@ class Scan {
     // A small text does no harm, and its fields have better errors.
     if (depth > levelsMax && this.#bytes.length > pieceBytes)
       throw new PgquorumError(
-        'malformed_json',
+        'invalid_request',
         `${this.#options.name} has too many levels of lists and objects`,
       );
     return at + 1;
@@ -299,7 +299,7 @@ class Scan {
   }
 
   #tooLarge(what: string): PgquorumError {
-    return new PgquorumError('body_too_large', `${this.#options.name} has ${what}`);
+    return new PgquorumError('request_too_large', `${this.#options.name} has ${what}`);
   }
 }
 

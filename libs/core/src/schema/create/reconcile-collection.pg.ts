@@ -364,7 +364,7 @@ function explainFailure(cause: unknown, node: string, live: LiveCollection): unk
   const sqlstate = sqlStateOf(cause);
   if (isCondition(sqlstate, 'duplicate_table'))
     return new PgquorumError(
-      'table_exists',
+      'name_taken',
       `node ${node} has a relation ${targetOf(live)} that is not a collection: rename or drop the relation`,
       { cause },
     );

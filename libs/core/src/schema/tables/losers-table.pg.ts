@@ -106,7 +106,7 @@ function refusal(cause: unknown, losers: TableName): unknown {
   const target = quoteTable(losers);
   switch (conditionOf(sqlStateOf(cause))) {
     case 'duplicate_table':
-      return new PgquorumError('table_exists', `losers: the relation ${target} already exists`, { cause });
+      return new PgquorumError('name_taken', `losers: the relation ${target} already exists`, { cause });
     case 'invalid_schema_name':
       return new PgquorumError('invalid_request', `losers: there is no schema ${quoteName(losers.schema)}`, {
         cause,

@@ -40,7 +40,7 @@ const groupsOf = (topology: Topology): string[] =>
   [...new Set(mapOf(topology).map(({ replicas }) => replicas.toSorted().join(' ')))].toSorted();
 
 describe.each(placementKinds)('%s', (kind) => {
-  const placement = { placement: kind, virtualNodes: 150 };
+  const placement = { placement: kind };
 
   /** Makes the moves of all rounds. */
   function reach(
@@ -198,7 +198,7 @@ describe('on the nodes n1 to n3, of which n3 was declared down at time 0', () =>
     };
   };
   const repair = (topology: Topology, { reachable = ['n1', 'n2', 'n3'], nowMs = 0 } = {}) => {
-    const placement = { placement: 'rendezvous', virtualNodes: 150 } as const;
+    const placement = { placement: 'rendezvous' } as const;
     const { updates, moves } = planRound({ kind: 'repair' }, { topology, placement, reachable, nowMs });
     return [
       ...updates.map(({ replicas }) => `back to ${replicas.join()}`),
