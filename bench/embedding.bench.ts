@@ -16,7 +16,7 @@ import { EmbeddingEndpoint, endpointKey } from '#testing/embedding-endpoint.ts';
 import { realEmbeddings } from '#testing/real-embeddings.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../libs/client/index.ts';
-import { Replicator } from '../libs/library/replicator.ts';
+import { Replicator } from '../apps/library/src/replicator.ts';
 import { chosen, finish, median, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { addresses, clusterName, startBenchServers } from './setup/servers.ts';

@@ -97,8 +97,8 @@ test('every command has an example, and every example parses and is about its co
   expect(firstSteps.flatMap(([line]) => mistakesIn(line))).toEqual([]);
   expect(all.flatMap(({ command }) => command.examples.flatMap(mistakesIn))).toEqual([]);
   const without = all.filter(({ command: { run, examples } }) => {
-    const wishes = examples.flatMap(callsIn).map((args) => parse(catalog, args));
-    return run !== undefined && !wishes.some((wish) => wish.kind === 'call' && wish.command.run === run);
+    const calls = examples.flatMap(callsIn).map((args) => parse(catalog, args));
+    return run !== undefined && !calls.some((parsed) => parsed.kind === 'call' && parsed.command.run === run);
   });
   expect(without.map(({ command }) => command.use)).toEqual([]);
 });

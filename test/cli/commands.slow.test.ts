@@ -10,7 +10,7 @@ import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type Job, type StartedJob } from '../../libs/client/index.ts';
-import { Replicator } from '../../libs/library/replicator.ts';
+import { Replicator } from '../../apps/library/src/replicator.ts';
 import { cleanEnvironment } from '../harness/processes.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { jsonOfCli, program, runCli, startCli, type RunOptions, type Running } from './run.ts';

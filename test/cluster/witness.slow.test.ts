@@ -8,7 +8,7 @@ import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Cluster } from '../../libs/library/cluster.ts';
+import { Cluster } from '../../apps/library/src/cluster.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { followAdvice, untilHealthy } from '../health/health-fixture.ts';
 import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';

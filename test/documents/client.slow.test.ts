@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { Replicator } from '../../libs/library/replicator.ts';
+import { Replicator } from '../../apps/library/src/replicator.ts';
 import { example, print } from './examples.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 

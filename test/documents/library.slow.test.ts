@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { Replicator } from '../../libs/library/replicator.ts';
+import { Replicator } from '../../apps/library/src/replicator.ts';
 import { example, print } from './examples.ts';
 
 const page = 'docs/guides/library.md';

@@ -12,7 +12,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { machineCacheDir } from '#embedded/find-postgres.ts';
 import { wheelBinDir } from '#embedded/wheel.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { Replicator } from '../../libs/library/replicator.ts';
+import { Replicator } from '../../apps/library/src/replicator.ts';
 import { program } from '../cli/run.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 

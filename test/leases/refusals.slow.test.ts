@@ -6,7 +6,7 @@ import { LeaseStore } from '#core/cluster/leases/store.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Cluster } from '../../libs/library/cluster.ts';
+import { Cluster } from '../../apps/library/src/cluster.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { freshGateway } from '../support/gateway-fixture.ts';
 import { followAdvice } from '../health/health-fixture.ts';

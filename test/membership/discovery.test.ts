@@ -13,8 +13,8 @@ import { Guard } from '#embedded/guard.ts';
 import { query } from '#testing/query.pg.ts';
 import { type Servers, startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { LeaseStore } from '../../libs/library/lease-store.ts';
-import { Replicator } from '../../libs/library/replicator.ts';
+import { LeaseStore } from '../../apps/library/src/lease-store.ts';
+import { Replicator } from '../../apps/library/src/replicator.ts';
 import { AppProcess } from '../harness/processes.ts';
 
 const password = 'one:for@all';

@@ -8,7 +8,7 @@ import { locks } from '#core/postgres/locks.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Cluster as Library } from '../../libs/library/cluster.ts';
+import { Cluster as Library } from '../../apps/library/src/cluster.ts';
 import { startCluster, type Cluster, type JobBody } from '../harness/cluster.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem } from '../health/health-fixture.ts';

@@ -14,7 +14,7 @@ interface Banned {
 
 const product = /^(libs|apps)\/.*(?<!\.test)\.tsx?$/;
 /** The product, without the console and the packages that run in the programs of users. */
-const server = /^(libs\/(core|embedded|library)|apps\/(?!console)).*(?<!\.test|\.testing)\.ts$/;
+const server = /^(libs\/(core|embedded)|apps\/(?!console)).*(?<!\.test|\.testing)\.ts$/;
 const anyScript = /\.(tsx?|mjs)$/;
 const inProduct = (text: string): ProjectFile => ({ path: 'libs/core/src/replication/apply/x.pg.ts', text });
 

@@ -5,7 +5,7 @@ import type { Rule } from './rules.ts';
 type Node = { readonly type?: string } & Readonly<Record<string, unknown>>;
 
 /** The product, without the packages that run in the programs of users, and without the console. */
-const where = /^(libs\/(core|embedded|library)|apps\/(?!console))[^.]*(\.(?!test)\w+)?\.ts$/;
+const where = /^(libs\/(core|embedded)|apps\/(?!console))[^.]*(\.(?!test)\w+)?\.ts$/;
 
 /** Files with a loop that looks like a poll or a retry, and why it is none. */
 const exceptions: Readonly<Record<string, string>> = {

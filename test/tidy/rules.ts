@@ -20,7 +20,7 @@ const isScript = (path: string): boolean => /\.(tsx?|mjs)$/.test(path);
 /** The pure folders, and the few files elsewhere that they import. */
 const pureFiles = [
   /^libs\/core\/src\/(model|raft\/core|cluster\/topology)\/.*\.ts$/,
-  /^libs\/core\/src\/platform\/(errors|config|access|requests)\/(?!project-root|waiting-room)/,
+  /^libs\/core\/src\/platform\/(errors|config|access|requests)\/(?!project-root|admission-queue)/,
   /^libs\/core\/src\/collections\/(definition|embedder|writers|conflict-rules)\.ts$/,
   /^libs\/core\/src\/(postgres\/(identifier|cluster-node)|platform\/(wrapped|backoff)|jobs\/job)\.ts$/,
 ];
@@ -81,9 +81,9 @@ const drivers: Rule = {
   broken: { path: 'apps/gateway/src/x.ts', text: `import pg from 'pg';` },
 };
 
-/** The classes of the library are the applications without their processes. */
+/** The library runs the gateway and the replicator inside a user's program. */
 const isEmbedding = (path: string, to: string): boolean =>
-  path.startsWith('libs/library/') &&
+  path.startsWith('apps/library/src/') &&
   /^apps\/[a-z]+\/src\/(embedded|raft-transport|features\/[a-z-]+)\.ts$/.test(to);
 
 const direction: Rule = {
@@ -96,10 +96,9 @@ const direction: Rule = {
       const [, toApp] = /^apps\/([^/]+)\//.exec(to) ?? [];
       const why =
         file.path.startsWith('libs/') &&
-        ((toApp !== undefined && !isEmbedding(file.path, to)) ||
-          /^(@nestjs\/|rxjs|reflect-metadata|fastify|@grpc\/)/.test(to))
+        (toApp !== undefined || /^(@nestjs\/|rxjs|reflect-metadata|fastify|@grpc\/)/.test(to))
           ? 'frameworks and applications stay in apps/'
-          : app !== undefined && toApp !== undefined && app !== toApp
+          : app !== undefined && toApp !== undefined && app !== toApp && !isEmbedding(file.path, to)
             ? 'applications share what is in libs/'
             : product && !isTesting(file.path) && (isTesting(to) || /^(test|bench)\//.test(to))
               ? 'that is for tests'
@@ -125,7 +124,7 @@ const barrels: Rule = {
   name: 'no barrels: a file is imported by its own name',
   check: (file) =>
     // Packages that others import need a single entry file.
-    isScript(file.path) && !/^libs\/(library|client|kafka)\/index\.ts$/.test(file.path)
+    isScript(file.path) && !/^(libs\/(client|kafka)|apps\/library\/src)\/index\.ts$/.test(file.path)
       ? [
           ...(/(^|\/)index\.(ts|mjs)$/.test(file.path) ? [`${file.path}: name it after what is inside`] : []),
           ...matchingLines(

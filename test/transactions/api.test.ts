@@ -5,7 +5,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/gl
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type Transaction } from '../../libs/client/index.ts';
-import { TransactionCoordinator } from '../../libs/library/index.ts';
+import { TransactionCoordinator } from '../../apps/library/src/index.ts';
 import { FaultyProxy } from '../api/client/faulty-proxy.ts';
 import { startGateway, type Send, type TestGateway } from '../support/gateway-fixture.ts';
 import { errorInfoOf, GrpcClient } from '../support/grpc-client.ts';

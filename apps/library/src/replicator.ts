@@ -11,9 +11,9 @@ import { anonymous, Rights } from '#core/platform/access/rights.ts';
 import { until } from '#core/platform/loops.ts';
 import type { ReplicaView } from '#core/health/status/replica-status.ts';
 import type { ItemResult } from '#core/data/writes/request.ts';
-import type { Operations } from '../../apps/gateway/src/embedded.ts';
-import type { Loops } from '../../apps/replicator/src/embedded.ts';
-import type { LagView } from '../../apps/gateway/src/features/status.ts';
+import type { Operations } from '../../gateway/src/embedded.ts';
+import type { Loops } from '../../replicator/src/embedded.ts';
+import type { LagView } from '../../gateway/src/features/status.ts';
 import {
   loggerOf,
   requireRuntime,
@@ -113,8 +113,8 @@ export class Replicator {
   async #start(): Promise<Running> {
     requireRuntime('Replicator');
     const [{ startReplicator }, { openOperations }] = await Promise.all([
-      import('../../apps/replicator/src/embedded.ts'),
-      import('../../apps/gateway/src/embedded.ts'),
+      import('../../replicator/src/embedded.ts'),
+      import('../../gateway/src/embedded.ts'),
     ]);
     const logger = loggerOf('replicator', this.#config, this.#settings);
     const loops = await startReplicator(this.#settings, logger);

@@ -7,8 +7,8 @@ import type { CommitCall } from '#core/data/transactions/coordinator.ts';
 import { anonymous } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import type { Operations } from '../../apps/gateway/src/embedded.ts';
-import { PgquorumError as ClientError } from '../client/error.ts';
+import type { Operations } from '../../gateway/src/embedded.ts';
+import { PgquorumError as ClientError } from '../../../libs/client/error.ts';
 import {
   commit,
   repeatRun,
@@ -20,15 +20,15 @@ import {
   type RetryOptions,
   type Steps,
   type TransactionOperation,
-} from '../client/transaction.ts';
-import { sentOperation } from '../client/transactions.ts';
-import { randomKey } from '../client/transport.ts';
+} from '../../../libs/client/transaction.ts';
+import { sentOperation } from '../../../libs/client/transactions.ts';
+import { randomKey } from '../../../libs/client/transport.ts';
 import type {
   BeginQuery,
   CommittedTransaction,
   OperationResult,
   TransactionResults,
-} from '../client/types.ts';
+} from '../../../libs/client/types.ts';
 import { loggerOf, requireRuntime, settingsOf, type ReplicationConfig } from './replication-config.ts';
 import type { WriteOptions } from './replicator.ts';
 
@@ -212,7 +212,7 @@ export class TransactionCoordinator {
   #open(): Promise<Operations> {
     this.#closed.signal.throwIfAborted();
     requireRuntime('TransactionCoordinator');
-    this.#opening ??= import('../../apps/gateway/src/embedded.ts')
+    this.#opening ??= import('../../gateway/src/embedded.ts')
       .then(({ openOperations }) =>
         openOperations(this.#settings, loggerOf('gateway', this.#config, this.#settings)),
       )

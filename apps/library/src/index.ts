@@ -20,7 +20,7 @@ export type { RaftNodeSettings } from '#core/raft/raft-node-settings.ts';
 export type { StateMachine } from '#core/raft/ports.ts';
 export type { RaftStorage, RaftWrite, StoredRaft } from '#core/raft/ports.ts';
 export type { RaftTransport } from '#core/raft/ports.ts';
-export { GrpcRaftTransport, type GrpcRaftOptions } from '../../apps/gateway/src/raft-transport.ts';
+export { GrpcRaftTransport, type GrpcRaftOptions } from '../../gateway/src/raft-transport.ts';
 export type { RebalancePlan } from '#core/shards/plan/plan.ts';
 export { Cluster, type StableOptions } from './cluster.ts';
 export { Replicator } from './replicator.ts';
@@ -40,10 +40,10 @@ export { WriterLease } from '#core/cluster/leases/store.ts';
 export type { AcquireOptions, Fenced, Granted, Held, Lost, Released } from '#core/cluster/leases/store.ts';
 export { TransactionCoordinator } from './transaction-coordinator.ts';
 export type { CommitOptions, ShardTransaction, TransactionOptions } from './transaction-coordinator.ts';
-export type { Condition, TransactionOperation } from '../client/transaction.ts';
+export type { Condition, TransactionOperation } from '../../../libs/client/transaction.ts';
 export type {
   CommittedTransaction,
   OperationResult,
   TransactionResults,
   TransactionVector,
-} from '../client/types.ts';
+} from '../../../libs/client/types.ts';
