@@ -21,7 +21,7 @@ import { metricIn, metricsAt } from '../support/metric-lines.ts';
 
 const lagReadyMaxMs = 4000;
 const env = { PGQUORUM_LAG_READY_MAX_MS: String(lagReadyMaxMs) };
-/** Twice the time in docs/operating/health.md, because a busy machine may take longer. */
+/** Twice the time to notice a silent connection, because a busy machine may take longer. */
 const noticed = { withinMs: 80_000, everyMs: 200 };
 
 const portOf = ({ log }: Program): number => Number(/"port":(\d+),"msg":"metrics are served"/.exec(log)![1]);

@@ -25,8 +25,6 @@ const rowsOf = (heading: string): string[][] =>
 export const namesOnPage = (heading: string): string[] =>
   [...section(heading).matchAll(/^- ((?:`[^`]+`,?\s*)+):/gm)].flatMap(([, names]) => codeIn(names!));
 
-export const functionsOnPage = (): string[] => codeIn(section('Functions').replaceAll(/^These .*$/gm, ''));
-
 /** Computes a formula such as `2 × p + 4`. */
 function compute(formula: string, peers: number): number {
   const terms = formula.replaceAll('p', String(peers)).split(' + ');

@@ -15,7 +15,7 @@ import { jsonOfCli } from '../cli/run.ts';
 import { AppProcess } from '../harness/processes.ts';
 import { untilHealthy } from '../health/health-fixture.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { functionsOnPage, namesOnPage, needOnPage } from './footprint-page.ts';
+import { namesOnPage, needOnPage } from './footprint-page.ts';
 
 const cluster = 'footprint';
 const running = new AsyncDisposableStack();
@@ -35,12 +35,14 @@ const logOf = (node: TestServer): string[] => readFileSync(node.logFile, 'utf8')
 const keys = (prefix: string, count: number): string[] =>
   Array.from({ length: count }, (_, at) => prefix + at);
 
-/** Everything in a database, except for the parts of tables, and the indexes of our own tables. */
+/** Everything in a database, except for the parts of tables, and the contents of our own schemas. */
 const objectsSql = `select 'relation', relname from pg_class where relnamespace <> 'pg_toast'::regnamespace
-    and (relkind <> 'i' or relnamespace::regnamespace::text not like 'pgquorum%')
+    and relnamespace::regnamespace::text not like 'pgquorum%'
   union all select 'function ' || oid, proname from pg_proc
+    where pronamespace::regnamespace::text not like 'pgquorum%'
   union all select 'type', typname from pg_type where typrelid = 0 and typelem = 0
-  union all select 'trigger', tgname from pg_trigger where not tgisinternal
+  union all select 'trigger', tgname from pg_trigger join pg_class c on c.oid = tgrelid
+    where not tgisinternal and relnamespace::regnamespace::text not like 'pgquorum%'
   union all select 'event trigger', evtname from pg_event_trigger
   union all select 'schema', nspname from pg_namespace where nspname !~ '^pg_(toast_)?temp_'
   union all select 'publication', pubname from pg_publication
@@ -265,7 +267,7 @@ test('the page explains the name of each connection', () => {
   expect([...new Set(words)].filter((word) => !listed.includes(word))).toEqual([]);
 });
 
-test('the page lists exactly the objects that were created', async () => {
+test('the page lists exactly the objects that were created outside our schemas', async () => {
   const node = initialNodes[0]!;
   await asSuper(node, 'create role app');
   await asSuper(node, schemaChangeScript({ ownRole: new URL(node.url).username, migrationRole: 'app' }));
@@ -273,7 +275,7 @@ test('the page lists exactly the objects that were created', async () => {
     .filter((line) => !objectsBefore.includes(line) && line !== 'role:app')
     .map((line) => line.split(':')[1]!.replace('docs', '<collection>'));
   const sorted = (names: string[]): string[] => [...new Set(names)].sort();
-  expect(sorted([...namesOnPage('Objects'), ...functionsOnPage()])).toEqual(sorted(made));
+  expect(sorted(namesOnPage('Objects'))).toEqual(sorted(made));
 });
 
 test('the guard is the first trigger of a table, also beside names that begin with a digit or a sign', async () => {

@@ -1,6 +1,6 @@
 /**
  * Compares searches with a plain evaluation in the test: random filters and vectors, while random requests change the
- * rows. The evaluation follows MongoDB's rules as docs/guides/search.md has them, and shares no code with the product.
+ * rows. The evaluation follows MongoDB's rules for queries, and shares no code with the product.
  * Lists, counts, exports, deletes and patches by filter must choose the same rows.
  *
  * PGQUORUM_TEST_SEED repeats a run.

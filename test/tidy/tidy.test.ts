@@ -214,7 +214,7 @@ describe('documents', () => {
   });
 
   test('functions and classes that the tour of the code names are in the files that it names beside them', () => {
-    const steps = textOf('docs/internals/tour.md').split(/\n(?=\d+\. |- |\n)/);
+    const steps = textOf('docs/internals/architecture.md').split(/\n(?=\d+\. |- |\n)/);
     const named = steps.flatMap((step) => {
       const linked = [...step.matchAll(/\]\(\.\.\/\.\.\/([^)]+)\)/g)].map(
         ([, path]) => files.find((file) => file.path === path)?.text ?? '',
