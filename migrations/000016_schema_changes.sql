@@ -194,7 +194,7 @@ create function pgquorum.comparable(definition text) returns text
   language sql immutable
   return regexp_replace(definition, e'(::character varying(?:\\(\\d+\\))?)::text\\M|(\\])::text\\[\\]', e'\\1\\2', 'g');
 comment on function pgquorum.comparable(text) is
-  'A pretty definition without what pg_dump changes (libs/core/src/postgres/comparable.ts).';
+  'A pretty definition without what pg_dump changes (libs/core/src/postgres/expressions.ts).';
 
 create function pgquorum.table_fingerprint(of_table regclass) returns text
   language sql stable set search_path = pg_catalog, pg_temp set timezone = 'UTC' set datestyle = 'ISO, YMD'

@@ -987,7 +987,7 @@ CREATE FUNCTION pgquorum.comparable(definition text) RETURNS text
 -- Name: FUNCTION comparable(definition text); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.comparable(definition text) IS 'A pretty definition without what pg_dump changes (libs/core/src/postgres/comparable.ts).';
+COMMENT ON FUNCTION pgquorum.comparable(definition text) IS 'A pretty definition without what pg_dump changes (libs/core/src/postgres/expressions.ts).';
 
 --
 -- Name: complete_record(); Type: FUNCTION; Schema: pgquorum; Owner: -

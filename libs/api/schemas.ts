@@ -5,9 +5,8 @@ import type { EmbeddingView } from '#core/data/writes/embedding.ts';
 import { jobStates, type JobView } from '#core/jobs/job.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
 import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';
-import { checkCollectionName, choice } from '#core/platform/requests/fields.ts';
+import { checkCollectionName, choice, isTime, timeRule } from '#core/platform/requests/fields.ts';
 import { type JsonText } from '#core/platform/requests/json-text.ts';
-import { isTime, timeRule } from '#core/platform/requests/time.ts';
 import { readEmbedding, readFence, showVersion } from './own-messages.ts';
 import { httpOnly, wire } from './wire.ts';
 

@@ -15,7 +15,7 @@ import { randomId } from '#core/platform/runtime.ts';
 import { withConnection, type Server } from '#core/postgres/connect.pg.ts';
 import { quoteName, quoteTable, quoteText, type TableName } from '#core/postgres/identifier.ts';
 import { findProgram, runProgram, usersDumpOptions } from '#core/postgres/programs.ts';
-import { reachesSuperuserSql } from '#core/postgres/superuser.ts';
+import { reachesSuperuserSql } from '#core/postgres/expressions.ts';
 import { dryRun } from '#core/postgres/transaction.pg.ts';
 import { recordsMigrations } from '#core/schema/attach/attach-refusals.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';

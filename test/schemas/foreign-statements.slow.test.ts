@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readKeyText } from '#core/changelog/wal/values.ts';
 import { keyPartProblem } from '#core/collections/row-address.ts';
-import { comparableSql } from '#core/postgres/comparable.ts';
+import { comparableSql } from '#core/postgres/expressions.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Cluster } from '../harness/cluster.ts';

@@ -10,7 +10,7 @@ import {
   type CollectionDefinition,
 } from '#core/collections/definition.ts';
 import { changeRequest, definitionRequest } from '#core/data/collections/definition-request.ts';
-import { consistencySchema } from '#core/platform/config/levels.ts';
+import { consistencySchema } from '#core/platform/config/choices.ts';
 import { operations } from '../operation.ts';
 import {
   accepted,

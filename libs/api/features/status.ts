@@ -1,7 +1,7 @@
 /** The state of the nodes, and of the gateway itself. */
 import { z } from 'zod';
 import { causes, problemCodes, requestKinds, type Health } from '#core/health/problems/problem.ts';
-import { levels } from '#core/platform/config/levels.ts';
+import { levels } from '#core/platform/config/choices.ts';
 import { breakerStates } from '#core/cluster/nodes/breaker.ts';
 import { operations } from '../operation.ts';
 import { answer, seesCluster, shortPage, shortPageQuery, shows, time } from '../schemas.ts';

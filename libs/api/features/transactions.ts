@@ -6,7 +6,7 @@ import { z } from 'zod';
 import { operationsMax, transactionMsMax, type Begun } from '#core/data/transactions/coordinator.ts';
 import { operationNames, type TransactionVector } from '#core/data/transactions/operations.ts';
 import type { CommitAnswer } from '#core/data/transactions/outcome.ts';
-import { consistencySchema } from '#core/platform/config/levels.ts';
+import { consistencySchema } from '#core/platform/config/choices.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';
 import { operations } from '../operation.ts';

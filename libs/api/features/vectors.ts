@@ -7,7 +7,7 @@ import { candidatesMax, efSearchMax, kMax } from '#core/data/search/request.ts';
 import type { Match, SearchResult } from '#core/data/search/result.ts';
 import { keyBytesMax } from '#core/data/writes/item.ts';
 import type { ItemResult } from '#core/data/writes/request.ts';
-import { consistencySchema } from '#core/platform/config/levels.ts';
+import { consistencySchema } from '#core/platform/config/choices.ts';
 import { choice } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';
 import { operations } from '../operation.ts';

@@ -4,7 +4,7 @@ import { covers } from '#core/model/clocks/clock.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
 import { hlcMs } from '#core/model/clocks/hlc.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import type { Consistency } from '#core/platform/config/levels.ts';
+import type { Consistency } from '#core/platform/config/choices.ts';
 import { until } from '#core/platform/loops.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
 import type { Token } from '#core/replica/token.ts';

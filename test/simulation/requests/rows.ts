@@ -2,7 +2,7 @@
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import type { StoredVector } from '#core/data/reads/stored-vector.ts';
 import { identify, type WriteContext, type ItemResult } from '#core/data/writes/request.ts';
-import type { Consistency } from '#core/platform/config/levels.ts';
+import type { Consistency } from '#core/platform/config/choices.ts';
 import { hasCode, hasRetryCode } from '#core/platform/errors/error.ts';
 import { monotonicMs, sleep } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';

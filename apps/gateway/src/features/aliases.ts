@@ -4,7 +4,7 @@ import { api, type Input, type Result } from '#api/catalog.ts';
 import { Aliases } from '#core/data/collections/aliases.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { pageOf } from '#core/platform/requests/short-list.ts';
+import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

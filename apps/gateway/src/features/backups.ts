@@ -10,7 +10,7 @@ import { openTarget } from '#core/backup/targets/open.ts';
 import { verifyBackupJob } from '#core/backup/verify/verify-job.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { pageOf } from '#core/platform/requests/short-list.ts';
+import { pageOf } from '#core/platform/requests/list-query.ts';
 import { wallClockMs } from '#core/platform/runtime.ts';
 import { settingsToken } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';

@@ -31,7 +31,7 @@ import { parseRowFilter } from '#core/data/search/filter-sql.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
-import { pageOf } from '#core/platform/requests/short-list.ts';
+import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';

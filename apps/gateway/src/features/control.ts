@@ -18,7 +18,7 @@ import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import { pageOf } from '#core/platform/requests/short-list.ts';
+import { pageOf } from '#core/platform/requests/list-query.ts';
 import { until } from '#core/platform/loops.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { provide, settingsToken } from '../core.module.ts';

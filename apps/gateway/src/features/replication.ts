@@ -27,7 +27,7 @@ import { verifyJob } from '#core/replication/verify/verify-job.pg.ts';
 import { isFinished, jobQuery, type JobView } from '#core/jobs/job.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { pageOf } from '#core/platform/requests/short-list.ts';
+import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { parseVerifyRequest, verifyArguments } from '#core/replication/verify/request.ts';
 import { provide, settingsToken } from '../core.module.ts';

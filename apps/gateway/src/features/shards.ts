@@ -21,7 +21,7 @@ import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { integerIn, invalid } from '#core/platform/requests/fields.ts';
-import { pageOf } from '#core/platform/requests/short-list.ts';
+import { pageOf } from '#core/platform/requests/list-query.ts';
 import { monotonicMs, wallClockMs } from '#core/platform/runtime.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { sessionTimeoutMs } from '#core/postgres/timeouts.ts';

@@ -13,7 +13,7 @@ import { replicaStatuses, type ReplicaView } from '#core/health/status/replica-s
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { actions, advise } from '#core/platform/errors/actions.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { pageOf } from '#core/platform/requests/short-list.ts';
+import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
 import { provide, settingsToken, supervisorToken } from '../core.module.ts';

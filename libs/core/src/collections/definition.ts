@@ -1,7 +1,7 @@
 /** What a collection is: its definition, as users give it, and its table, as generated SQL needs it. Pure. */
 import type { z } from 'zod';
 import type { Partitioned, RangePartitioning } from '../model/placement/partitioning.ts';
-import type { Consistency } from '../platform/config/levels.ts';
+import type { Consistency } from '../platform/config/choices.ts';
 import { choice } from '../platform/requests/fields.ts';
 import type { TableName } from '../postgres/identifier.ts';
 import type { ConflictRules } from './conflict-rules.ts';

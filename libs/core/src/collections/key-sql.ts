@@ -7,8 +7,9 @@
  *
  * A column that we select next to key columns needs a name that begins with `__`. No key column has such a name.
  */
-import { quoteName } from '../postgres/identifier.ts';
+import { quoteName, quoteTextInBody } from '../postgres/identifier.ts';
 import type { CollectionTable, KeyColumn } from './definition.ts';
+import type { Partitioned } from '../model/placement/partitioning.ts';
 
 type Keyed = Pick<CollectionTable, 'key'>;
 
@@ -63,3 +64,23 @@ export const sameKeySql = (table: Keyed, a: string, b: string): string =>
 /** Condition: a version and a row have the same key. */
 export const isVersionOfSql = (table: Keyed, version: string, row: string): string =>
   keyEqualsSql(inVersions(table), version, (at) => `${row}.${quoteName(table.key[at]!.name)}`);
+
+/*
+ * The shard of a key as an SQL expression. The expression is inlined, because calling a function would cost each write
+ * more than the computation itself.
+ */
+
+/** `key` is an SQL expression for the key's canonical text. */
+export function shardOfKeySql(key: string, { shards, partitioning }: Partitioned): string {
+  if (partitioning !== undefined)
+    return (
+      `width_bucket((${key}) collate "C", ` +
+      `array[${partitioning.splitPoints.map(quoteTextInBody).join(', ')}]::text[])`
+    );
+  const hash = `sha256(convert_to(${key}, 'UTF8'))`;
+  // With the usual numbers of shards, the last of the four bytes is enough. That saves time in each write.
+  const inLastByte = shards <= 256 && Number.isInteger(Math.log2(shards));
+  return inLastByte
+    ? `get_byte(${hash}, 3) % ${shards}`
+    : `('x' || encode(substr(${hash}, 1, 4), 'hex'))::bit(32)::bigint % ${shards}`;
+}

@@ -56,3 +56,6 @@ export const isWidening = (from: string, to: string): boolean =>
   integers.indexOf(from) <= integers.indexOf(to) &&
   lengthOf(from) <= lengthOf(to) &&
   (!/^(numeric|timestamp)\(/.test(to) || from === to);
+
+/** Whether a column of this base type may have the numbers of large objects. So does pgquorum.names_large_objects. */
+export const namesLargeObjects = (baseTypeName: string): boolean => /^(_?oid|_lo)$/.test(baseTypeName);

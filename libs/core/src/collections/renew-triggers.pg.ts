@@ -16,7 +16,7 @@ import {
 } from './trigger.ts';
 import { generationsSql } from './vector-index.ts';
 import { mergesSql } from '../model/changes/conflict-record.ts';
-import { columnsFingerprintSql } from './columns-fingerprint.ts';
+import { columnsFingerprintSql } from '../postgres/expressions.ts';
 import { columnsFrom } from '../postgres/columns.pg.ts';
 import { quoteText } from '../postgres/identifier.ts';
 

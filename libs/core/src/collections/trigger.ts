@@ -20,7 +20,14 @@
  * while the table is empty, when reading the whole table looks cheapest. So sequential scans are off, and the
  * sub-selects are written so that they can be neither hashed nor joined.
  */
-import { inVersions, isVersionOfSql, keyColumnsSql, keyEqualsSql, sameKeySql } from './key-sql.ts';
+import {
+  inVersions,
+  isVersionOfSql,
+  keyColumnsSql,
+  keyEqualsSql,
+  sameKeySql,
+  shardOfKeySql,
+} from './key-sql.ts';
 import { keyFormats, keyPartTextSql } from './key-types.ts';
 import {
   changesSql,
@@ -33,7 +40,6 @@ import { mergesColumns, type ConflictRules } from './conflict-rules.ts';
 import { embeddingColumn, type CollectionTable } from './definition.ts';
 import { quoteName, quoteTable, quoteText, quoteTextInBody } from '../postgres/identifier.ts';
 import { guardStatements, insertingSetting, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
-import { shardOfKeySql } from './partition-sql.ts';
 import { appendStatements, type Generation } from './vector-index.ts';
 import { writeStep } from '../model/versioning/derived.ts';
 import { queueStatements } from './embedder-sql.ts';

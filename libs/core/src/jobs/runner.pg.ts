@@ -8,7 +8,7 @@ import type { Logger } from '../platform/observability/logger.ts';
 import { every, type Schedule } from '../platform/loops.ts';
 import { locks } from '../postgres/locks.ts';
 import { Sessions } from '../postgres/sessions.pg.ts';
-import { SilentHolder } from '../postgres/silent-holder.pg.ts';
+import { SilentHolder } from '../postgres/lock-holders.pg.ts';
 import { WorkChecks } from '../postgres/work-checks.pg.ts';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
 import type { JobWorks } from './job.ts';

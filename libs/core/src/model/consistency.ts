@@ -7,7 +7,7 @@
  * in its own transaction, that the caller has the same sets as the node itself
  * (replica/expected-topology.ts). Pure.
  */
-import { levels, type Consistency } from '../platform/config/levels.ts';
+import { levels, type Consistency } from '../platform/config/choices.ts';
 
 export type ReplicaLists = readonly (readonly string[])[];
 

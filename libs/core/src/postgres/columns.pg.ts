@@ -3,7 +3,7 @@
  * that its caller names. No fact calls a function of pgquorum, so all work in a database that is not a node yet.
  */
 import type pg from 'pg';
-import { comparableSql } from './comparable.ts';
+import { comparableSql } from './expressions.ts';
 
 /** SQL for a value of type T, from the row `att` of pg_attribute. */
 const fact = <T>(sql: string) => sql as string & { readonly value: T };
@@ -71,7 +71,7 @@ const declared = {
   identity: fact<string>('att.attidentity'),
   /** The default, or the expression of a generated column. Locks the table, so it waits behind an `alter table`. */
   defaultSql: ofDefault('pg_get_expr(d.adbin, d.adrelid)'),
-  /** The same in the form of comparable.ts. Locks the table too. No other fact does. */
+  /** The same in the form of expressions.ts. Locks the table too. No other fact does. */
   comparableDefault: ofDefault(comparableSql('pg_get_expr(d.adbin, d.adrelid, true)')),
   /** Null if it is the default of the type. */
   storage: ofType<string | null>('nullif(att.attstorage, typ.typstorage)'),

@@ -23,3 +23,54 @@ export async function listLockHolders(
   );
   return rows.map(({ id }) => id);
 }
+
+/*
+ * Ends the session of a frozen holder of an advisory lock. A frozen holder keeps its connection, so its lock would
+ * never become free.
+ *
+ * A live holder regularly sends a statement on that connection. A waiting process polls for such signs of life, and
+ * ends the session after a number of polls in a row without one. It counts polls instead of time: after a whole machine
+ * has slept, no holder is taken for dead. A holder whose session is ended by mistake loses only the lock.
+ */
+
+const holdsKeySql = (key: string): string =>
+  `l.locktype = 'advisory' and l.objsubid = 1 and l.granted and ((l.classid::bigint << 32) | l.objid::bigint) = ${key}`;
+/**
+ * Whether a session ($2, its pid) holds the lock with a key ($1). Every new session of an edge runs this, so it reads
+ * as little as possible.
+ */
+export const holdsSql = `select from pg_lock_status() l where l.pid = $2::int and ${holdsKeySql('$1::bigint')}`;
+/**
+ * Condition on `pg_locks l`: a session on this database holds the advisory lock with this key. `key` is an SQL
+ * expression.
+ */
+export const holdsLockSql = (key: string): string =>
+  `${holdsKeySql(key)} and l.database = (select d.oid from pg_database d where d.datname = current_database())`;
+/** $1 the key. */
+const holding = holdsLockSql('$1::bigint');
+const holderSql = `select l.pid, a.backend_start::text || a.state_change::text as activity from pg_locks l
+  left join pg_stat_activity a on a.pid = l.pid where ${holding}`;
+/** Only sessions of our own role, because we may not end others. */
+const endHoldersSql = `select pg_terminate_backend(l.pid) from pg_locks l join pg_stat_activity a on a.pid = l.pid
+  and a.usename = current_user where ${holding} and l.pid <> pg_backend_pid()`;
+
+export class SilentHolder {
+  readonly #pollsMax: number;
+  #activity: string | null = null;
+  #silent = 0;
+
+  constructor(pollsMax: number) {
+    this.#pollsMax = pollsMax;
+  }
+
+  /** Polls once. Returns true if it ended the holder's session. */
+  async poll(client: Pick<pg.Client, 'query'>, key: string): Promise<boolean> {
+    const { rows } = await client.query<{ activity: string | null }>(holderSql, [key]);
+    const now = rows[0]?.activity ?? null;
+    this.#silent = now !== null && now === this.#activity ? this.#silent + 1 : 0;
+    this.#activity = now;
+    if (this.#silent < this.#pollsMax) return false;
+    await client.query(endHoldersSql, [key]);
+    return true;
+  }
+}

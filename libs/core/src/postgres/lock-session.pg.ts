@@ -4,7 +4,7 @@
  * lock there: a statement that waits would delay all others on the connection.
  *
  * The session sends a statement regularly, so that others can distinguish a live holder from a frozen one
- * (silent-holder.pg.ts). If a statement gets no answer, nobody knows whether it was executed. So the connection is
+ * (lock-holders.pg.ts). If a statement gets no answer, nobody knows whether it was executed. So the connection is
  * closed then, which releases all its locks.
  */
 import type pg from 'pg';

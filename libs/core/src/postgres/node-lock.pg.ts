@@ -4,7 +4,7 @@
  *
  * - A holder that ends closes its connection. A waiting process then gets the lock at once.
  * - A holder that freezes keeps its connection. A live holder regularly sends a statement on it. Waiting processes end
- *   the connection of a holder that has been silent too long (silent-holder.pg.ts).
+ *   the connection of a holder that has been silent too long (lock-holders.pg.ts).
  * - Any role that may connect can take advisory locks. So the key is random, and stored in a row that only we can
  *   change (pgquorum.lock). If another role has the lock, a waiting process draws a new key. A process that gets the
  *   lock checks that its key is still valid. Both lock the row.
@@ -22,7 +22,7 @@ import { until, type Schedule } from '../platform/loops.ts';
 import { closeClient, withConnection, type ConnectOptions } from './connect.pg.ts';
 import { keepAliveSql, LockSession, type SharedSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';
-import { holdsLockSql, holdsSql, SilentHolder } from './silent-holder.pg.ts';
+import { holdsLockSql, holdsSql, SilentHolder } from './lock-holders.pg.ts';
 import { transaction } from './transaction.pg.ts';
 
 /**

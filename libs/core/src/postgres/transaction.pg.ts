@@ -12,6 +12,7 @@ import { runAfterBinding, runPortal, runPrepared } from './driver/statements.pg.
 import { commitRefused } from './refusal.ts';
 import { awaitAll } from './await-all.ts';
 import { hold, openGroup, closeGroup } from './driver/pipeline.pg.ts';
+import { clearTimer, setRepeatingTimer } from '../platform/runtime.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -243,4 +244,19 @@ export async function commitUnlessRefused(client: pg.ClientBase): Promise<pg.Que
   const result = await answer;
   if (result.command === 'SELECT') throw commitRefused();
   return result;
+}
+
+/* The server ends a session that is idle in a transaction, which is right if this process has frozen. */
+
+/** Sends empty queries while the sessions wait for other nodes. These show that the process has not frozen. */
+export function keepAwake(clients: readonly pg.Client[], everyMs: number): Disposable {
+  const free = new Set(clients);
+  const timer = setRepeatingTimer(() => {
+    for (const client of free) {
+      free.delete(client);
+      const again = (): unknown => free.add(client);
+      client.query('select').then(again, again); // the next statement reports a lost connection
+    }
+  }, everyMs);
+  return { [Symbol.dispose]: () => clearTimer(timer) };
 }

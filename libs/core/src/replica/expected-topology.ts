@@ -8,7 +8,7 @@ import type { CollectionRow } from '../collections/catalog.pg.ts';
 import { generationOf } from '../collections/writers.ts';
 import type { ReplicaLists } from '../model/consistency.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
-import type { Consistency } from '../platform/config/levels.ts';
+import type { Consistency } from '../platform/config/choices.ts';
 import type { Deadline } from '../postgres/deadline.ts';
 
 export type ExpectedTopology =

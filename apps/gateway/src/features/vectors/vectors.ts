@@ -27,7 +27,7 @@ import type { ItemResult, WriteContext } from '#core/data/writes/request.ts';
 import type { Writer, WriteResults } from '#core/data/writes/writer.ts';
 import { weakest } from '#core/model/consistency.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import type { Consistency } from '#core/platform/config/levels.ts';
+import type { Consistency } from '#core/platform/config/choices.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { checkFields, invalid, isObject, unknownField } from '#core/platform/requests/fields.ts';

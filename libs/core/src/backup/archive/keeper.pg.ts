@@ -18,7 +18,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
+import { holdsLockSql } from '../../postgres/lock-holders.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { findManifest } from '../format/backups.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';

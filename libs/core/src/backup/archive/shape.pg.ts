@@ -3,7 +3,7 @@
  * nothing of a table that is not published. So the archive compares these shapes with the node all the time.
  */
 import type pg from 'pg';
-import { columnsFingerprintSql } from '../../collections/columns-fingerprint.ts';
+import { columnsFingerprintSql } from '../../postgres/expressions.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { publicationName } from '../../model/names.ts';
 

@@ -1,5 +1,5 @@
 /** The archives of the cluster as the rows of pgquorum.archive describe them, and what follows from that. Pure. */
-import { msSql } from '../../postgres/time.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import type { Received } from './received.ts';
 
 /** The comments of the table explain the fields. Times are in ms since 1970, by the clock of the node. */

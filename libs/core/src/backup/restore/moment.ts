@@ -1,6 +1,5 @@
 /** Reads the moment to which a caller wants to restore. Pure. */
-import { invalid } from '../../platform/requests/fields.ts';
-import { isTime } from '../../platform/requests/time.ts';
+import { invalid, isTime } from '../../platform/requests/fields.ts';
 
 export interface MomentContext {
   readonly nowMs: number;

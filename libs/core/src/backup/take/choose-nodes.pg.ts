@@ -10,7 +10,7 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
-import { msSql } from '../../postgres/time.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import { awaitBarriers, type Lag } from '../../replication/drain/drain.ts';
 import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import { isSpread } from '../format/manifest.ts';

@@ -19,7 +19,7 @@ import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { msSql } from '../../postgres/time.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import type { BackupNode } from '../format/manifest.ts';
 import { readToc, type Toc } from '../../postgres/dump-toc.ts';

@@ -15,11 +15,10 @@ import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { problemText } from '../../postgres/sqlstate.ts';
-import { readStart, setProblem } from '../progress.pg.ts';
+import { readStart, setProblem, type EdgeStart } from '../progress.pg.ts';
 import { readSourceState } from '../resync-state.pg.ts';
 import type { LogBatch } from '../../model/changes/change.ts';
 import type { ChangeLogReader, ChangeLogWriter } from '../port.ts';
-import type { EdgeStart } from '../progress.pg.ts';
 import { SentPositions, type SentOptions } from './sent.pg.ts';
 
 export interface FeedOptions {

@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import type { TableImage } from '../../model/changes/change.ts';
-import { columnsFingerprintSql } from '../../collections/columns-fingerprint.ts';
+import { columnsFingerprintSql } from '../../postgres/expressions.ts';
 import { versionKeyName } from '../../collections/key-sql.ts';
 import { widestType } from '../../collections/key-types.ts';
 import { describeTableSql, namesObjectsSql, type Column } from '../../postgres/columns.pg.ts';

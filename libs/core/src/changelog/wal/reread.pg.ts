@@ -11,7 +11,7 @@
  *   was taken after the read.
  */
 import type pg from 'pg';
-import { columnsFingerprintSql } from '../../collections/columns-fingerprint.ts';
+import { columnsFingerprintSql } from '../../postgres/expressions.ts';
 import { hasGivenKeySql, inVersions, keyedBy } from '../../collections/key-sql.ts';
 import { isKeyedSql } from '../../collections/trigger.ts';
 import {

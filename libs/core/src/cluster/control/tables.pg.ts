@@ -5,10 +5,10 @@
  * Each write is one statement, and takes no lock that users or appliers could hold.
  */
 import type pg from 'pg';
-import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
+import { holdsLockSql } from '../../postgres/lock-holders.pg.ts';
 import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { msSql } from '../../postgres/time.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import { noLeases } from '../topology/lease-state.ts';
 import { storeLeases } from './lease-tables.pg.ts';
 import { storeDecisions } from './transaction-tables.pg.ts';

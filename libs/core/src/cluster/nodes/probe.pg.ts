@@ -10,7 +10,7 @@ import { publishedFingerprintSql } from '../../changelog/wal/publication.pg.ts';
 import { changedTablesSql, type ChangedTable } from '../../collections/changed-table.ts';
 import type { Prepared, Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
-import { msSql } from '../../postgres/time.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import { type NodeTopology } from '../topology/topology.ts';

@@ -17,7 +17,7 @@ import {
   preparedHolderSql,
   type HoldingSession,
 } from '../../postgres/lock-holder.ts';
-import { msSql } from '../../postgres/time.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import type { TableUse } from './routed-node.ts';
 

@@ -8,7 +8,7 @@
  */
 import type { Writers } from '../../collections/writers.ts';
 import type { ShardMap } from '../../model/shards/entry.ts';
-import type { PlacementKind } from '../../platform/config/placement-kinds.ts';
+import type { PlacementKind } from '../../platform/config/choices.ts';
 import { makePlacement, replicasOf } from '../../model/placement/replicas.ts';
 import type { Placement } from '../../model/placement/placement.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';

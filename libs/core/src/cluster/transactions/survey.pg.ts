@@ -9,7 +9,7 @@ import type pg from 'pg';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
+import { holdsLockSql } from '../../postgres/lock-holders.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import type { Node } from '../nodes/node.pg.ts';
 import { answersOf } from '../nodes/routed-node.ts';

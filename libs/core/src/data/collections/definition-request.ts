@@ -14,7 +14,7 @@ import {
   type Strategy,
   mergesColumns,
 } from '../../collections/conflict-rules.ts';
-import { consistencySchema } from '../../platform/config/levels.ts';
+import { consistencySchema } from '../../platform/config/choices.ts';
 import { indexedAs, listsMax, type IndexPart } from '../../collections/indexes.ts';
 import { rangeFieldsMax } from '../../collections/range-index.ts';
 import {

@@ -16,7 +16,7 @@ import {
   type VersionView,
 } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry } from '../../platform/loops.ts';
 import { randomId } from '../../platform/runtime.ts';

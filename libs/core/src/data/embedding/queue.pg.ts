@@ -8,7 +8,7 @@ import { hasIdSql, idSql, keyPartsSql } from '../../collections/row-address.ts';
 import { shardSql, versionTable } from '../../collections/trigger.ts';
 import { backoffSql } from '../../platform/backoff.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import { becomeReplica } from '../../postgres/replica-role.pg.ts';
+import { becomeReplica } from '../../postgres/rights.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { textOfBytes } from '../writes/embedding.ts';
 

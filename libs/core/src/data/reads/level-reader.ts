@@ -17,7 +17,7 @@ import { pauseForLock, type RoutedNode } from '../../cluster/nodes/routed-node.t
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { covers, includes, sameClock } from '../../model/clocks/clock.ts';
 import { everyReplica, isMet, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind, isNodeFailure } from '../../postgres/classify.ts';
 import { remainingMs, within, type Deadline } from '../../postgres/deadline.ts';

@@ -6,7 +6,7 @@
 import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { isKind } from '../../postgres/classify.ts';

@@ -15,7 +15,7 @@ import { hasAnyIdSql, idSql } from '../../collections/row-address.ts';
 import { lockRowsStatement, versionsStatement } from '../../collections/write-statements.ts';
 import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';

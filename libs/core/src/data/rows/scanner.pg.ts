@@ -12,7 +12,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isMet } from '../../model/consistency.ts';
 import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';

@@ -17,7 +17,7 @@ import {
   type TransactionPart,
 } from '../../cluster/topology/transaction-state.ts';
 import { generationOf, shardLease } from '../../collections/writers.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { isConnectionError } from '../../postgres/classify.ts';

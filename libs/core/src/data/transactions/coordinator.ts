@@ -12,7 +12,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { strongest, weakest } from '../../model/consistency.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import { backoffMs } from '../../platform/backoff.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { retry, until, type RetryPolicy } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';

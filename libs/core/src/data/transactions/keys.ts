@@ -11,7 +11,7 @@
 import { withFirst, type RoutedNode } from '../../cluster/nodes/routed-node.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { hasRetryCode } from '../../platform/errors/error.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';

@@ -2,14 +2,14 @@
  * The port for transactions (port.ts and cluster/transactions/port.ts) with a node in memory (memory-node.testing.ts).
  * The caller provides the network.
  */
-import type {
-  Ending,
-  DecisionReplica,
-  Holdings,
-  Decided,
-  WantedDecisions,
+import {
+  decisionsPerPage,
+  type Decided,
+  type DecisionReplica,
+  type Ending,
+  type Holdings,
+  type WantedDecisions,
 } from '../../cluster/transactions/port.ts';
-import { decisionsPerPage } from '../../cluster/transactions/port.ts';
 import { bytesOfParts } from '../../cluster/topology/transaction-state.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import {

@@ -8,7 +8,7 @@ import type { TransactionKey } from '../../cluster/topology/transaction-state.ts
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { hasRetryCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { wallClockMs } from '../../platform/runtime.ts';

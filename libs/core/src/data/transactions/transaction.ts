@@ -13,7 +13,7 @@ import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import { versionView } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import { mapInSlices } from '../../platform/event-loop/time-slices.ts';

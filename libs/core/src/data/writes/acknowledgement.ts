@@ -10,7 +10,7 @@ import type { Dot } from '../../model/clocks/dot.ts';
 import { isMet, reachedBy, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
 import type { VersionView } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import type { AwaitedKey, Winner } from '../../replica/port.ts';

@@ -1,7 +1,7 @@
 /** Parses the query options of writes and reads. Pure. */
 import { integerParameter, invalid, oneOf, unknownField } from '../../platform/requests/fields.ts';
 import { decodeToken, type Token } from '../../replica/token.ts';
-import { levels, type Consistency } from '../../platform/config/levels.ts';
+import { levels, type Consistency } from '../../platform/config/choices.ts';
 
 export const defaultTimeoutMs = 10_000;
 const timeoutMsMax = 300_000;

@@ -15,7 +15,7 @@ import { covers } from '../../model/clocks/clock.ts';
 import { dotText, sameDot } from '../../model/clocks/dot.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaLists } from '../../model/consistency.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';

@@ -10,7 +10,7 @@
 import { withFirst, type RoutedNode, type RoutedNodes } from '../../cluster/nodes/routed-node.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import { everyReplica, isMet, reachedBy, type ReplicaLists } from '../../model/consistency.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { isOver, type Deadline } from '../../postgres/deadline.ts';

@@ -4,7 +4,7 @@ import type { RoutedNodes } from '../../cluster/nodes/routed-node.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import type { VersionView } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import type { PgquorumError } from '../../platform/errors/error.ts';
 import { randomId } from '../../platform/runtime.ts';
 import type { RequestIdentity } from '../../replica/writes.ts';

@@ -10,7 +10,7 @@ import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts'
 import { loadMigrations, missingMigrations } from '../../postgres/migrate.pg.ts';
 import type { Migration } from '../../postgres/migrations.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
-import { msSql } from '../../postgres/time.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import { sqlStateInText } from '../../postgres/sqlstate.ts';
 import { ControlConnections } from '../../cluster/control/connections.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';

@@ -5,7 +5,7 @@
 import type pg from 'pg';
 import { sleep } from '../../platform/runtime.ts';
 import { preparedHolderSql } from '../../postgres/lock-holder.ts';
-import { msSql } from '../../postgres/time.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import type { LockHolder } from './lock-holders.ts';
 
 /** Only a transaction that is open at two samples counts. Short ones come and go all the time. */

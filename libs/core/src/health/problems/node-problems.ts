@@ -1,7 +1,7 @@
 /** The problems of single nodes, and of the collections on them. Pure. */
 import { changeAdvice } from '../../collections/changed-table.ts';
 import { drifts } from '../../model/clock-drift.ts';
-import { indexAdvice } from '../../collections/broken-index.ts';
+import { indexAdvice } from '../../collections/index-state.ts';
 import { childAdvice, unversionedAdvice } from '../../collections/unversioned-writes.ts';
 import { actions, advise, shellWord } from '../../platform/errors/actions.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';

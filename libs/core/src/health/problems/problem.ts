@@ -1,7 +1,7 @@
 /** The answer of health: each problem says what is wrong, since when, why, and the next step. Pure. */
 import { offered, type Action, type Advice } from '../../platform/errors/actions.ts';
 import { type NodeIndexState, type EmbeddingState } from '../../collections/index-state.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import type { InDoubtSummary } from '../status/in-doubt.ts';
 import type { LocalTable } from '../../schema/whole/local-tables.ts';
 import type { Upgrade } from '../../cluster/versions/versions.ts';

@@ -5,7 +5,7 @@
 import type pg from 'pg';
 import { schemaChangesSetting } from '../../cluster/topology/schema-changes.ts';
 import { columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';
-import { comparableSql } from '../../postgres/comparable.ts';
+import { comparableSql } from '../../postgres/expressions.ts';
 import { schemaNumberSql } from '../../replication/apply/schema/run.pg.ts';
 import type { NodeSchema } from './schema-problems.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';

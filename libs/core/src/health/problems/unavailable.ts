@@ -3,7 +3,7 @@
  * rules by which a gateway refuses a request (data/writes/quorum-replicator.ts, model/shards/cover.ts). Pure.
  */
 import { isMet } from '../../model/consistency.ts';
-import type { Consistency } from '../../platform/config/levels.ts';
+import type { Consistency } from '../../platform/config/choices.ts';
 import type { PlacedFacts } from '../status/report.ts';
 import { failingEdges } from '../status/status.ts';
 import { whyNoDecisions } from './control-problems.ts';

@@ -13,7 +13,7 @@ import { isOutOfService } from '../../postgres/classify.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { msSql } from '../../postgres/time.ts';
+import { msSql } from '../../postgres/expressions.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';

@@ -15,7 +15,7 @@ import { lsnFromText } from '../../changelog/lsn.ts';
 import { adoptNumber, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { standbysSql } from '../../postgres/standbys.pg.ts';
+import { standbysSql } from '../../postgres/expressions.ts';
 import { hasReachedSql, reachedSql } from '../../replication/apply/reached.ts';
 
 /** SQL: the value of pgquorum.token.mirrored. Before Postgres 17, the second setting does not exist. */

@@ -27,14 +27,19 @@ import {
 import { preflightReport, type PreflightReport } from './preflight.ts';
 import { vectorSchemaSql } from './check-server.pg.ts';
 import { providerSql } from './providers.ts';
-import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
-import { standbysSql } from '../../postgres/standbys.pg.ts';
+import {
+  mayBeReplica,
+  mayRun,
+  mayRunEach,
+  originTrials,
+  trials,
+  tryReplication,
+} from '../../postgres/rights.pg.ts';
+import { reachesSuperuserSql, standbysSql } from '../../postgres/expressions.ts';
 import { foreignOriginsSql } from '../../changelog/wal/origins.pg.ts';
-import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
 import { isCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { poolerBetween } from '../../postgres/pooler.pg.ts';
-import { reachesSuperuserSql } from '../../postgres/superuser.ts';
 
 const answerWithinMs = 5000;
 const clockSamples = 5;

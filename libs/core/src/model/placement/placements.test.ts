@@ -2,7 +2,7 @@
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { jump } from './jump-hash.ts';
-import { placementKinds, type PlacementKind } from '../../platform/config/placement-kinds.ts';
+import { placementKinds, type PlacementKind } from '../../platform/config/choices.ts';
 import { makePlacement } from './replicas.ts';
 import type { PlacementNode } from './placement.ts';
 

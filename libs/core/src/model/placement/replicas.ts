@@ -5,7 +5,7 @@
  * that has the fewest replicas so far. So the loss of a zone costs as few replicas as possible. If there are more
  * replicas than zones, they are still spread evenly.
  */
-import type { PlacementKind } from '../../platform/config/placement-kinds.ts';
+import type { PlacementKind } from '../../platform/config/choices.ts';
 import { JumpHash } from './jump-hash.ts';
 import type { Placement, PlacementNode } from './placement.ts';
 import { Rendezvous } from './rendezvous.ts';

@@ -12,8 +12,7 @@ import { parse as parseYaml } from 'yaml';
 import { keysMistake } from '../access/api-key.ts';
 import { PgquorumError } from '../errors/error.ts';
 import { parsePlace, placeForm } from './backup-place.ts';
-import { placementKinds } from './placement-kinds.ts';
-import { levels } from './levels.ts';
+import { levels, placementKinds } from './choices.ts';
 import { parseRoundTrips } from './round-trips.ts';
 
 const text = (pattern?: RegExp) =>

@@ -7,8 +7,7 @@
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { inVersions } from '../../collections/key-sql.ts';
-import { shardOfKeySql } from '../../collections/partition-sql.ts';
+import { inVersions, shardOfKeySql } from '../../collections/key-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { hasIdSql } from '../../collections/row-address.ts';
 import { int8Array, textArray } from '../../postgres/binary-array.ts';

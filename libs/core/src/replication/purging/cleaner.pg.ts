@@ -30,7 +30,7 @@ import { keyPartTextsSql, versionTable } from '../../collections/trigger.ts';
 import { hasCode } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { becomeReplica } from '../../postgres/replica-role.pg.ts';
+import { becomeReplica } from '../../postgres/rights.pg.ts';
 import { classifySqlState, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { includes, type Clock } from '../../model/clocks/clock.ts';

@@ -3,7 +3,7 @@
  * are found at once. Pure.
  */
 import { isKeyType } from '../../changelog/wal/values.ts';
-import { namesLargeObjects } from '../../collections/type-name.ts';
+import { namesLargeObjects } from '../../collections/key-types.ts';
 import type { AttachRequest } from './attach-request.ts';
 import { type ExistingTable, type NodeTable, tableDifferences } from '../tables/existing-table.ts';
 import { keySequences } from '../tables/key-sequences.ts';

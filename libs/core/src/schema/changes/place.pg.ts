@@ -13,8 +13,7 @@ import {
 } from '../../cluster/topology/schema-changes.ts';
 import { nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
-import { sessionRole } from '../../postgres/rights.pg.ts';
+import { mayBeReplica, sessionRole } from '../../postgres/rights.pg.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';
 import { hasScriptSql } from './script.ts';
 import { installTemplates } from './templates.ts';

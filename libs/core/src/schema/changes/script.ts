@@ -11,7 +11,7 @@
  * - They decide only who may change what, and where. migrations/000016_schema_changes.sql does the rest.
  */
 import { quoteName, quoteText, quoteTextInBody } from '../../postgres/identifier.ts';
-import { reachesSuperuserSql } from '../../postgres/superuser.ts';
+import { reachesSuperuserSql } from '../../postgres/expressions.ts';
 
 export interface ScriptRoles {
   /** The role as which pgquorum logs in. */

@@ -14,7 +14,7 @@
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
 import { isConnectionError, isLockConflict } from '../../postgres/classify.ts';
-import { begin, rollBack } from '../../postgres/transaction.pg.ts';
+import { begin, keepAwake, rollBack } from '../../postgres/transaction.pg.ts';
 import { lockCollections, readCollection } from '../../collections/catalog.pg.ts';
 import { mergesColumns } from '../../collections/conflict-rules.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -27,7 +27,6 @@ import { logsOf } from '../../replication/drain/log-replica.pg.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { quoteText } from '../../postgres/identifier.ts';
-import { keepAwake } from '../../postgres/keep-awake.pg.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { awaitAll } from '../../postgres/await-all.ts';

@@ -10,8 +10,7 @@ import {
   embeddingColumn,
   metadataColumn,
 } from '../../collections/definition.ts';
-import { isWidening } from '../../collections/key-types.ts';
-import { namesLargeObjects } from '../../collections/type-name.ts';
+import { isWidening, namesLargeObjects } from '../../collections/key-types.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 
 export const refused = (detail: string): PgquorumError => new PgquorumError('ddl_refused', detail);

@@ -3,10 +3,9 @@
  * same moment.
  */
 import type pg from 'pg';
-import { comparableSql } from '../../postgres/comparable.ts';
+import { comparableSql } from '../../postgres/expressions.ts';
 import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
-import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
-import { mayRun, trials } from '../../postgres/rights.pg.ts';
+import { mayBeReplica, mayRun, trials } from '../../postgres/rights.pg.ts';
 import type { ExistingColumn, ExistingTable, NodeTable } from './existing-table.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 import { columnNameSql, columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';

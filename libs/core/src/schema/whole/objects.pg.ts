@@ -14,7 +14,7 @@ import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres
 import { findProgram, runProgram, usersDumpOptions } from '../../postgres/programs.ts';
 import { mayRunEach } from '../../postgres/rights.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { reachesSuperuserSql } from '../../postgres/superuser.ts';
+import { reachesSuperuserSql } from '../../postgres/expressions.ts';
 import { dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
 import { recordsMigrations, type Refusal } from '../attach/attach-refusals.ts';
 import { parseTableName } from '../attach/attach-request.ts';

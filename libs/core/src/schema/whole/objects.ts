@@ -2,7 +2,7 @@
  * Finds the objects of some schemas that a node lacks, and who can create them. pg_dump has written their statements,
  * and has put them in order. An object that the node has already is never changed. Pure.
  */
-import { isSameStatement } from '../../postgres/comparable.ts';
+import { isSameStatement } from '../../postgres/expressions.ts';
 import type { TocEntry } from '../../postgres/dump-toc.ts';
 import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
 import type { Refusal } from '../attach/attach-refusals.ts';

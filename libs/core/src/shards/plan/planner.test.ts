@@ -9,7 +9,7 @@ import {
   topologyIn,
   zonesOf,
 } from '../../cluster/topology/topology.testing.ts';
-import { placementKinds } from '../../platform/config/placement-kinds.ts';
+import { placementKinds } from '../../platform/config/choices.ts';
 import { newNode } from '../../cluster/topology/node-commands.ts';
 import {
   nodeNamed,

@@ -3,7 +3,7 @@
  * other, and notes both keys in pgquorum.clash. So up to all nodes report the same clash, each from its side. Pure.
  */
 import type { KeyTexts } from '../../../model/changes/change.ts';
-import { msSql } from '../../../postgres/time.ts';
+import { msSql } from '../../../postgres/expressions.ts';
 
 /** A clash as one node has noted it. */
 export interface NotedClash {

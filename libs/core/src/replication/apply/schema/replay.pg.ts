@@ -14,7 +14,7 @@ import type { DataChange, LogBatch } from '../../../model/changes/change.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { monotonicMs } from '../../../platform/runtime.ts';
 import { destroySocket } from '../../../postgres/driver/fields.pg.ts';
-import { keepAwake } from '../../../postgres/keep-awake.pg.ts';
+import { keepAwake } from '../../../postgres/transaction.pg.ts';
 import type { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { applyInParts, splitBatch } from '../parking/apply-in-parts.pg.ts';
 import { park, recordMissed, type ApplyItem } from '../parking/parking.pg.ts';

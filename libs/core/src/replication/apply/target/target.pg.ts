@@ -8,7 +8,7 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 import { monotonicMs } from '../../../platform/runtime.ts';
 import type { RowImage, TableImage } from '../../../model/changes/change.ts';
 import type { RangePartitioning } from '../../../model/placement/partitioning.ts';
-import { columnsFingerprintSql } from '../../../collections/columns-fingerprint.ts';
+import { columnsFingerprintSql } from '../../../postgres/expressions.ts';
 import { operatorSql } from '../../../collections/foreign-keys.ts';
 import { epochSql } from '../../../collections/epoch.ts';
 import { columnNameSql, describeTableSql, type Column } from '../../../postgres/columns.pg.ts';

@@ -11,7 +11,7 @@ import {
   keyEqualsSql,
 } from '../../../collections/key-sql.ts';
 import { keyPartTextSql } from '../../../collections/key-types.ts';
-import { columnsFingerprintSql } from '../../../collections/columns-fingerprint.ts';
+import { columnsFingerprintSql } from '../../../postgres/expressions.ts';
 import { isUsersTriggerSql } from '../../../collections/guard-trigger.ts';
 import { keyPartTextsSql, versionTable } from '../../../collections/trigger.ts';
 import {

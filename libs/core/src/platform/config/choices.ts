@@ -1,4 +1,4 @@
-/** The consistency levels, with the names that requests and settings use. model/consistency.ts has the rules. */
+/** The names of consistency levels and placements, as requests and settings use them. model/ has their rules. */
 import { choice } from '../requests/fields.ts';
 
 /** The weakest level first. */
@@ -9,3 +9,7 @@ export const consistencySchema = choice(levels).meta({
   description:
     'How many replicas must confirm a write before it is acknowledged, or how many replicas a read asks.',
 });
+
+/** See model/placement/replicas.ts. */
+export const placementKinds = ['ketama', 'jump', 'rendezvous'] as const;
+export type PlacementKind = (typeof placementKinds)[number];

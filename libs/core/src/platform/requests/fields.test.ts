@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { checkTime } from './time.ts';
+import { checkTime } from './fields.ts';
 
 test.each(['2026-01-31T12:00:00Z', '2024-02-29t00:00:00.123456z', '0001-01-01T00:00:00+15:59'])(
   '%s is a time',

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { pageOf } from './short-list.ts';
+import { pageOf } from './list-query.ts';
 
 const same = (item: string): string => item;
 
