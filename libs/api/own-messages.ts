@@ -1,6 +1,6 @@
 /** Converts the messages that are written by hand for the hot paths, and that other operations use too. */
-import { fenceText } from '#core/cluster/topology/lease-names.ts';
-import type { EmbeddingView } from '#core/data/writes/embedding.ts';
+import { fenceText } from '#core/cluster/topology/door.ts';
+import type { EmbeddingView } from '#core/data/door.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { readJson, type SentJson } from './wire.ts';

@@ -17,10 +17,9 @@ import { quoteName, quoteTable, quoteText, type TableName } from '#core/postgres
 import { findProgram, runProgram, usersDumpOptions } from '#core/postgres/programs.ts';
 import { reachesSuperuserSql } from '#core/postgres/expressions.ts';
 import { dryRun } from '#core/postgres/transaction.pg.ts';
-import { recordsMigrations } from '#core/schema/attach/attach-refusals.ts';
+import { recordsMigrations, type ExistingTable } from '#core/schema/door.ts';
 import { schemaChangeScript } from '#core/schema/changes/script.ts';
-import type { ExistingTable } from '#core/schema/tables/existing-table.ts';
-import { inspectTable } from '#core/schema/tables/inspect-table.pg.ts';
+import { inspectTable } from '#core/schema/door.pg.ts';
 import { runtimeDatabase, runtimeRole, withClient, withDatabase } from './database.pg.ts';
 import type { PostgresSettings } from './find-postgres.ts';
 import { throwAwayNodes } from './throw-away.pg.ts';

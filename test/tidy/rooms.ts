@@ -23,10 +23,14 @@ export const rooms = [
   'data',
 ] as const;
 
-const roomOf = (path: string): number => rooms.findIndex((room) => path.startsWith(`libs/core/src/${room}/`));
+export const roomOf = (path: string): number =>
+  rooms.findIndex((room) => path.startsWith(`libs/core/src/${room}/`));
 
 /** A test may import whatever it needs to check its subject. */
-const isProduct = (path: string): boolean => /^(libs|apps)\/.*(?<!\.test|\.testing)\.tsx?$/.test(path);
+export const isProduct = (path: string): boolean => /^(libs|apps)\/.*(?<!\.test|\.testing)\.tsx?$/.test(path);
+
+/** A file that only names what its folder offers to others. */
+export const isDoorFile = (path: string): boolean => /^libs\/core\/.*\/door(\.pg|\.kafka)?\.ts$/.test(path);
 
 export const roomRule: Rule = {
   name: 'each room of the core imports only from those before it',
@@ -36,7 +40,11 @@ export const roomRule: Rule = {
     if (room === -1) return [`${file.path}: is in no room`];
     if (file.path.endsWith('.test.ts') || !file.path.endsWith('.ts')) return [];
     return importsOf(file).flatMap(({ from }) =>
-      roomOf(target(file, from)) > room ? [`${file.path}: imports ${from}, which stands above it`] : [],
+      roomOf(target(file, from)) > room
+        ? [`${file.path}: imports ${from}, which stands above it`]
+        : roomOf(target(file, from)) === room && isDoorFile(target(file, from))
+          ? [`${file.path}: imports a door of its own room`]
+          : [],
     );
   },
   broken: { path: 'libs/core/src/model/x.ts', text: `import { a } from '../postgres/a.ts';` },
@@ -45,10 +53,10 @@ export const roomRule: Rule = {
 /** Returns circles of files that import each other. Imports of types count too. */
 export const circlesOfFiles = (files: readonly ProjectFile[]): string[] => circlesOf(files, (path) => path);
 
-/** Returns circles of folders of the core. A folder and a folder in it count as two. */
+/** Returns circles of folders of the core. A folder and a folder in it count as two. Doors lead only outwards. */
 export const circlesOfFolders = (files: readonly ProjectFile[]): string[] =>
   circlesOf(
-    files.filter(({ path }) => roomOf(path) !== -1),
+    files.filter(({ path }) => roomOf(path) !== -1 && !isDoorFile(path)),
     dirname,
   );
 

@@ -5,7 +5,7 @@
 import { dirname } from 'node:path';
 import { bannedRules } from './banned.ts';
 import { loopRules } from './loops.ts';
-import { roomRule } from './rooms.ts';
+import { isDoorFile, roomRule } from './rooms.ts';
 import { importsOf, linesOf, matchingLines, target, type ProjectFile } from './tree.ts';
 
 export interface Rule {
@@ -121,10 +121,12 @@ const alone: Rule = {
 };
 
 const barrels: Rule = {
-  name: 'no barrels: a file is imported by its own name',
+  name: 'no barrels but doors: a file is imported by its own name',
   check: (file) =>
     // Packages that others import need a single entry file.
-    isScript(file.path) && !/^(libs\/(client|kafka)|apps\/library\/src)\/index\.ts$/.test(file.path)
+    isScript(file.path) &&
+    !isDoorFile(file.path) &&
+    !/^(libs\/(client|kafka)|apps\/library\/src)\/index\.ts$/.test(file.path)
       ? [
           ...(/(^|\/)index\.(ts|mjs)$/.test(file.path) ? [`${file.path}: name it after what is inside`] : []),
           ...matchingLines(

@@ -6,6 +6,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import { doorsOf, doorViolations, unusedOffers } from './doors.ts';
 import { longFunctions } from './functions.ts';
 import { circlesOfFiles, circlesOfFolders, rooms } from './rooms.ts';
 import { rules } from './rules.ts';
@@ -74,13 +75,42 @@ describe('circles of imports', () => {
   });
 });
 
+describe('doors', () => {
+  test('rooms are entered only through their doors, and each door and each name in it is used', () => {
+    expect([...doorViolations(files), ...unusedOffers(files)]).toEqual([]);
+  });
+
+  test('there are at most 250', () => {
+    expect(doorsOf(files).length).toBeLessThanOrEqual(250);
+  });
+
+  test('an import past a door is seen, and so are a door and a name that nobody uses', () => {
+    const tree = [
+      { path: 'libs/core/src/jobs/README.md', text: '\n## Doors\n`door.ts`' },
+      { path: 'libs/core/src/jobs/door.ts', text: `export { a } from './inner.ts';` },
+      { path: 'apps/cli/src/x.ts', text: `import { a } from '#core/jobs/inner.ts';` },
+    ];
+    expect(doorViolations(tree)).toHaveLength(2);
+    expect(unusedOffers(tree)).toEqual(['libs/core/src/jobs/door.ts: a']);
+  });
+});
+
+/** The files that these files of the core load at run time. */
+function loadedBy(...first: string[]): string[] {
+  const loaded = new Set(first.map((path) => `libs/core/src/${path}`));
+  for (const file of loaded.values().flatMap((path) => files.filter((one) => one.path === path)))
+    for (const { from, typeOnly } of importsOf(file)) if (!typeOnly) loaded.add(target(file, from));
+  return [...loaded];
+}
+
+test('a search does not load Raft', () => {
+  const isRaft = (path: string): boolean => path.includes('/raft/');
+  expect(loadedBy('data/search/searcher.pg.ts').filter(isRaft)).toEqual([]);
+  expect(loadedBy('data/collections/directory.pg.ts').filter(isRaft)).not.toEqual([]);
+});
+
 test('writes, reads by id and transactions stand above the port, and load no file that talks to Postgres', () => {
-  const loadedBy = (...first: string[]): string[] => {
-    const loaded = new Set(first.map((path) => `libs/core/src/${path}`));
-    for (const file of loaded.values().flatMap((path) => files.filter((one) => one.path === path)))
-      for (const { from, typeOnly } of importsOf(file)) if (!typeOnly) loaded.add(target(file, from));
-    return [...loaded].filter((path) => path.endsWith('.pg.ts'));
-  };
+  const talksToPostgres = (path: string): boolean => path.endsWith('.pg.ts');
   const above = [
     'data/writes/writer.ts',
     'data/writes/quorum-replicator.ts',
@@ -89,8 +119,8 @@ test('writes, reads by id and transactions stand above the port, and load no fil
     'data/transactions/coordinator.ts',
     'cluster/transactions/recovery.ts',
   ];
-  expect(loadedBy(...above)).toEqual([]);
-  expect(loadedBy('data/search/statement.ts')).not.toEqual([]);
+  expect(loadedBy(...above).filter(talksToPostgres)).toEqual([]);
+  expect(loadedBy('data/search/statement.ts').filter(talksToPostgres)).not.toEqual([]);
 });
 
 describe('sizes', () => {

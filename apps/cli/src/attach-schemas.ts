@@ -1,5 +1,5 @@
 /** `pgquorum attach --schema`: prints the plan, and runs the job if nothing is in the way. */
-import type { AttachSchemaJob } from '#core/schema/whole/request.ts';
+import type { AttachSchemaJob } from '#core/schema/door.ts';
 import type { PlannedTable, SchemaPlan } from '../../../libs/client/index.ts';
 import type { Cli } from './cli.ts';
 import { CommandError, usageError } from './exit.ts';

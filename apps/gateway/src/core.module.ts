@@ -6,30 +6,35 @@ import {
   type FactoryProvider,
   type InjectionToken,
 } from '@nestjs/common';
-import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { ReadRates } from '#core/shards/plan/load.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import { Aliases } from '#core/data/collections/aliases.pg.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
-import { resolverCheck } from '#core/data/conflicts/resolvers.pg.ts';
-import { JobBoard } from '#core/data/jobs/board.pg.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { Coordinator, type TransactionEnd } from '#core/data/transactions/coordinator.ts';
-import { Relay } from '#core/data/transactions/relay.ts';
-import { Fencing } from '#core/data/writes/fencing.ts';
-import { QuorumReplicator } from '#core/data/writes/quorum-replicator.ts';
-import { postgresTransactions } from '#core/data/transactions/replica.pg.ts';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/door.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/door.ts';
+import { ReadRates } from '#core/shards/door.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { ShardPlacement } from '#core/cluster/topology/door.ts';
+import {
+  Aliases,
+  CollectionDirectory,
+  ConflictStore,
+  JobBoard,
+  postgresTransactions,
+  Relay,
+  ReplicaRouter,
+  resolverCheck,
+} from '#core/data/door.pg.ts';
+import {
+  Coordinator,
+  Embedders,
+  Fencing,
+  QuorumReplicator,
+  Writer,
+  type TransactionEnd,
+} from '#core/data/door.ts';
 import { ReplicaStates } from '#core/replica/postgres/replica-states.pg.ts';
-import { Writer } from '#core/data/writes/writer.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares, transactionsAtOnce } from '#core/postgres/connection-shares.ts';
 import type { AskSupervisor } from '#embedded/channel.ts';
 import { GatewayMetrics } from './metrics.ts';
-import { Embedders } from '#core/data/embedding/embedders.ts';
 
 export interface AppParts {
   readonly settings: Settings;

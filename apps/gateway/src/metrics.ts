@@ -1,13 +1,16 @@
 /** The gateway's metrics. Values from the databases are read when somebody asks for the metrics. */
-import type { SecondRead } from '#core/cluster/nodes/first-answer.ts';
-import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { peersOf } from '#core/cluster/topology/edges.ts';
-import type { TransactionEnd } from '#core/data/transactions/coordinator.ts';
-import { HealthMetrics } from '#core/health/problems/metrics.ts';
-import type { ClusterStatus, StatusBoard } from '#core/health/status.pg.ts';
-import { replicaStatuses } from '#core/health/status/replica-status.ts';
-import type { NodeFacts } from '#core/health/status/report.ts';
-import type { Edge, NodeReport } from '#core/health/status/status.ts';
+import type { SecondRead } from '#core/cluster/nodes/door.ts';
+import type { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { peersOf } from '#core/cluster/topology/door.ts';
+import type { TransactionEnd } from '#core/data/door.ts';
+import {
+  HealthMetrics,
+  replicaStatuses,
+  type Edge,
+  type NodeFacts,
+  type NodeReport,
+} from '#core/health/door.ts';
+import type { ClusterStatus, StatusBoard } from '#core/health/door.pg.ts';
 import {
   Counter,
   createRegistry,

@@ -1,9 +1,8 @@
 /** A replicator with the operations on nodes and shards. They run the same code as the HTTP routes. */
-import type { LeaderView, TopologyView } from '#core/health/decisions/views.ts';
-import type { Measure, RebalancePlan } from '#core/shards/plan/plan.ts';
+import type { Health, LeaderView, TopologyView } from '#core/health/door.ts';
+import type { Measure, RebalancePlan } from '#core/shards/door.ts';
 import { ownCall, Replicator } from './replicator.ts';
-import type { Health } from '#core/health/problems/problem.ts';
-import type { NodeView } from '#core/health/status.pg.ts';
+import type { NodeView } from '#core/health/door.pg.ts';
 
 export interface StableOptions {
   /** Default: 25 seconds. */

@@ -1,6 +1,6 @@
 /** Leases for a program that can connect to the nodes itself. They end as soon as its process does. */
-import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/network.pg.ts';
-import { LeaseStore as AnyLeaseStore } from '#core/cluster/leases/store.ts';
+import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/door.pg.ts';
+import { LeaseStore as AnyLeaseStore } from '#core/cluster/leases/door.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
 

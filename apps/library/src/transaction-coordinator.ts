@@ -2,8 +2,8 @@
  * Transactions for a program that can connect to the nodes itself. It runs the coordinator of the gateway, and retries
  * by the rules of the client. It starts no replicator.
  */
-import { fenceText } from '#core/cluster/topology/lease-names.ts';
-import type { CommitCall } from '#core/data/transactions/coordinator.ts';
+import { fenceText } from '#core/cluster/topology/door.ts';
+import type { CommitCall } from '#core/data/door.ts';
 import { anonymous } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

@@ -16,20 +16,19 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
-import { kafkaAddress } from '#core/changelog/kafka/address.ts';
+import { kafkaAddress } from '#core/changelog/door.ts';
 import { Limiters } from '#core/platform/bandwidth/limiter.ts';
 import { createRegistry } from '#core/platform/observability/metrics.ts';
 import { monotonicMs } from '#core/platform/runtime.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
-import type { InitOptions } from '#core/membership/startup/initialize.pg.ts';
-import { openCluster, type OpenedCluster } from '#core/membership/startup/open-cluster.pg.ts';
+import { openCluster, type InitOptions, type OpenedCluster } from '#core/membership/door.pg.ts';
 import { ClusterView } from './cluster-view.ts';
 import { ReplicationMetrics } from './metrics.ts';
 import { StatusServer } from './status.server.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 import { Supervisor } from './supervisor.ts';
 import { servedOf } from './loops.ts';
-import { Embedders } from '#core/data/embedding/embedders.ts';
+import { Embedders } from '#core/data/door.ts';
 
 @Injectable()
 class Loops implements OnApplicationBootstrap, BeforeApplicationShutdown {

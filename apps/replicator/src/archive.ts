@@ -1,5 +1,5 @@
 /** The loop that writes the archives of a node. */
-import { runArchives } from '#core/backup/archive/keeper.pg.ts';
+import { runArchives } from '#core/backup/door.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './tokens.ts';

@@ -1,29 +1,45 @@
 /** Opens readers and writers of the change log that the settings name. It only combines the adapters of core. */
 import type pg from 'pg';
 import type { Limiter } from '#core/platform/bandwidth/limiter.ts';
-import { setGeneration, setProblem, type EdgeStart } from '#core/changelog/progress.pg.ts';
+import {
+  setGeneration,
+  setProblem,
+  WalChangeLog,
+  type EdgeStart,
+  type PinnedPosition,
+  type ReplicaFallbackOptions,
+  type SourceState,
+} from '#core/changelog/door.pg.ts';
 import { changeFormats } from '#core/platform/config/settings.ts';
-import { kafkaAddress, kafkaProblem } from '#core/changelog/kafka/address.ts';
-import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
-import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
-import { DebeziumEncoder, type DebeziumOptions } from '#core/changelog/encoding/debezium.ts';
-import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
-import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
-import type { ReplicaFallbackOptions } from '#core/changelog/wal/replica-fallback.pg.ts';
-import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
-import type { ChangeLogReader, ChangeLogWriter, Positions } from '#core/changelog/port.ts';
-import { lsnText } from '#core/changelog/lsn.ts';
+import {
+  changeCodec,
+  CloudEventEncoder,
+  DebeziumEncoder,
+  kafkaAddress,
+  kafkaProblem,
+  lsnText,
+  type ChangeLogReader,
+  type ChangeLogWriter,
+  type DebeziumOptions,
+  type Positions,
+} from '#core/changelog/door.ts';
+import {
+  deleteTopics,
+  KafkaLogReader,
+  KafkaLogWriter,
+  topicEnd,
+  topicEndIfAny,
+  type KafkaObserver,
+} from '#core/changelog/door.kafka.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { timeoutSignal } from '#core/platform/runtime.ts';
-import { deleteTopics, topicEnd, topicEndIfAny } from '#core/changelog/kafka/topic.kafka.ts';
-import { hasAppliedTopic, type TopicApplied } from '#core/replication/resync/hand-over.pg.ts';
 import {
+  hasAppliedTopic,
   pinSlotPosition,
   pinTopicPosition,
   type PinOptions,
-} from '#core/replication/resync/pin-position.pg.ts';
-import type { PinnedPosition, SourceState } from '#core/changelog/resync-state.pg.ts';
+  type TopicApplied,
+} from '#core/replication/door.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';

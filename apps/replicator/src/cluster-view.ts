@@ -1,12 +1,11 @@
 /** How this process sees the cluster: which nodes are up, and the status of all nodes. All loops share it. */
-import type { ControlMember } from '#core/cluster/control/member.pg.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { guardiansOf } from '#core/cluster/topology/edges.ts';
-import type { NodeTopology } from '#core/cluster/topology/topology.ts';
+import type { ControlMember } from '#core/cluster/control/door.pg.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { guardiansOf, type NodeTopology } from '#core/cluster/topology/door.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { StatusBoard } from '#core/health/status.pg.ts';
+import { StatusBoard } from '#core/health/door.pg.ts';
 
 interface ViewOptions {
   readonly nodes: readonly ClusterNode[];

@@ -1,11 +1,8 @@
 /** The loops that bring changes from node to node, configured by the settings. */
-import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
-import { runWalBudget } from '#core/changelog/wal/wal-budget.pg.ts';
+import { requireConfirmed, runWalBudget } from '#core/changelog/door.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { drainParked } from '#core/replication/unparking/parked-drain.pg.ts';
-import { runCopier } from '#core/replication/resync/copier.pg.ts';
-import { runResyncedEdge } from '#core/replication/resync/resynced-edge.pg.ts';
+import { drainParked, runCopier, runResyncedEdge } from '#core/replication/door.pg.ts';
 import { notePosition, openReader, readOwnTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 

@@ -1,9 +1,8 @@
 /** With Kafka: feeds a node's topic from its WAL, and publishes the topic in another format for other consumers. */
-import { runRepublish } from '#core/changelog/kafka/republish.pg.ts';
-import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
+import { requireConfirmed, runRepublish } from '#core/changelog/door.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { runResyncedFeed } from '#core/replication/resync/resynced-feed.pg.ts';
+import { runResyncedFeed } from '#core/replication/door.pg.ts';
 import { openFormatWriter, openTopic, openWal, openWriter } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 

@@ -3,16 +3,13 @@
  * keeps the rights for the dump of the database's owner, and counts open conflicts.
  */
 import type pg from 'pg';
-import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
+import { limitAnchor, reconcilePublication } from '#core/changelog/door.pg.ts';
 import { followPartitions, repartitioned } from '#core/collections/partitions.pg.ts';
-import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
-import { pruneMarkers } from '#core/cluster/transactions/markers.pg.ts';
+import { pruneMarkers } from '#core/cluster/transactions/door.pg.ts';
 import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
-import { dropClosedSlots } from '#core/replication/resync/unused-slots.pg.ts';
-import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
-import { completeRecords } from '#core/data/conflicts/complete-records.pg.ts';
-import { countOpenConflicts, pruneConflicts } from '#core/data/conflicts/prune.pg.ts';
-import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
+import { dropClosedSlots } from '#core/replication/door.pg.ts';
+import { correctSequences } from '#core/schema/door.pg.ts';
+import { completeRecords, countOpenConflicts, pruneConflicts, pruneRequests } from '#core/data/door.pg.ts';
 import { pruneEvents } from '#core/jobs/events/log.pg.ts';
 import { pruneJobs } from '#core/jobs/job-store.pg.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';

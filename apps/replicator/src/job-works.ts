@@ -1,40 +1,39 @@
 /** The work of each kind of job. */
-import { resizeWork } from '#core/membership/resize/resize-work.pg.ts';
-import { attachJob } from '#core/schema/attach/attach-progress.ts';
-import { attachWork } from '#core/schema/attach/attach-job.pg.ts';
-import { attachSchemaWork } from '#core/schema/whole/job.pg.ts';
-import { attachSchemaJob } from '#core/schema/whole/request.ts';
-import { backupJob } from '#core/backup/take/backup-job.ts';
-import { backupWork } from '#core/backup/take/backup-work.pg.ts';
-import { verifyBackupJob } from '#core/backup/verify/verify-job.ts';
-import { verifyBackupWork } from '#core/backup/verify/verify-work.pg.ts';
-import { bulkDecisionJob, bulkDecisionWork } from '#core/data/conflicts/bulk-decision.pg.ts';
-import { changeRowsWork, deleteRowsJob, patchRowsJob } from '#core/data/rows/change-job.pg.ts';
+import {
+  addReplicaWork,
+  preflightJob,
+  preflightWork,
+  removeReplicaWork,
+  resizeWork,
+  type RemoveWorkOptions,
+} from '#core/membership/door.pg.ts';
+import { attachJob, attachSchemaJob, ddlJob } from '#core/schema/door.ts';
+import { attachSchemaWork, attachWork, ddlWork, indexJob, indexWork } from '#core/schema/door.pg.ts';
+import { backupJob, restoreJob, verifyBackupJob } from '#core/backup/door.ts';
+import { backupWork, restoreWork, verifyBackupWork } from '#core/backup/door.pg.ts';
+import {
+  bulkDecisionJob,
+  bulkDecisionWork,
+  changeRowsWork,
+  deleteRowsJob,
+  patchRowsJob,
+  reembedWork,
+} from '#core/data/door.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
-import { indexJob, indexWork } from '#core/schema/ddl/index-job.pg.ts';
-import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
-import { ddlWork } from '#core/schema/ddl/ddl-job.pg.ts';
-import { addReplicaWork } from '#core/membership/joining/add-work.pg.ts';
-import { addReplicaJob, removeReplicaJob, resizeJob } from '#core/cluster/topology/replica-request.ts';
-import { removeReplicaWork, type RemoveWorkOptions } from '#core/membership/leaving/remove-work.pg.ts';
+import { addReplicaJob, removeReplicaJob, resizeJob } from '#core/cluster/topology/door.ts';
 import {
   changeFactorWork,
   moveWork,
   rebalanceWork,
   takeShardsWork,
   type ShardJobSettings,
-} from '#core/shards/moves/jobs.pg.ts';
-import { preflightJob, preflightWork } from '#core/membership/preflight/preflight.pg.ts';
-import { restoreJob } from '#core/backup/restore/restore-job.ts';
-import { restoreWork } from '#core/backup/restore/restore.pg.ts';
-import { syncJob, syncWork } from '#core/replication/resync/sync-job.pg.ts';
-import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
-import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/shards/moves/jobs.ts';
+} from '#core/shards/door.pg.ts';
+import { syncJob, syncWork, verifyJob, verifyWork } from '#core/replication/door.pg.ts';
+import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '#core/shards/door.ts';
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
 import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';
-import { reembedWork } from '#core/data/embedding/reembed.pg.ts';
-import { reembedJob } from '#core/data/embedding/reembed.ts';
+import { reembedJob } from '#core/data/door.ts';
 
 export function shardSettings({ settings, limiters, logger }: Replication): ShardJobSettings {
   const { cluster, rebalance, rebalanceAfterMs, resyncKeysPerS: keysPerSecond } = settings;

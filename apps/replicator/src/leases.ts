@@ -1,13 +1,12 @@
 /** The loops that work with leases, configured by the settings. */
-import { ownLeases, runLeaseReaper } from '#core/cluster/leases/own.pg.ts';
-import { runSqlHolders } from '#core/cluster/leases/sql-holders.pg.ts';
+import { ownLeases, runLeaseReaper, runSqlHolders } from '#core/cluster/leases/door.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { runWriter } from '#core/shards/writers/writer.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { runWriter } from '#core/shards/door.pg.ts';
+import { ShardPlacement } from '#core/cluster/topology/door.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './tokens.ts';
-import { runEmbedder } from '#core/data/embedding/loop.pg.ts';
+import { runEmbedder } from '#core/data/door.pg.ts';
 
 export const endGoneLeases =
   ({ nodes, settings: { cluster } }: Replication) =>

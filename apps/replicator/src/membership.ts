@@ -1,22 +1,22 @@
 /** The loops that keep a node in its cluster, configured by the settings. */
-import { runFinishJoin } from '#core/membership/joining/finish-join.pg.ts';
-import { removeReplicaJob, resizeJob } from '#core/cluster/topology/replica-request.ts';
-import { watchReturned } from '#core/membership/identity/returned.pg.ts';
-import { runAutomaticRebalance } from '#core/shards/rebalance/automatic.pg.ts';
-import { runShardUpkeep } from '#core/shards/moves/upkeep.pg.ts';
-import { watchIdentity } from '#core/membership/identity/identity.pg.ts';
-import { admitWaiting } from '#core/membership/startup/open-cluster.pg.ts';
-import { deleteRowsJob, patchRowsJob } from '#core/data/rows/change-job.pg.ts';
+import {
+  admitWaiting,
+  catchUpSchema,
+  openWitness,
+  runFinishJoin,
+  watchIdentity,
+  watchReturned,
+} from '#core/membership/door.pg.ts';
+import { removeReplicaJob, resizeJob, type TopologyNode } from '#core/cluster/topology/door.ts';
+import { runAutomaticRebalance, runShardUpkeep } from '#core/shards/door.pg.ts';
+import { deleteRowsJob, patchRowsJob } from '#core/data/door.pg.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks, shardSettings } from './job-works.ts';
 import type { Replication } from './tokens.ts';
-import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
-import { openWitness } from '#core/membership/witness/witness.pg.ts';
-import type { TopologyNode } from '#core/cluster/topology/topology.ts';
-import { runNodeReconciler } from '#core/schema/reconcile-node.pg.ts';
-import { catchUpSchema } from '#core/membership/startup/survey.pg.ts';
+import { runControlMember, controlSettings } from '#core/cluster/control/door.pg.ts';
+import { runNodeReconciler } from '#core/schema/door.pg.ts';
 
 type ProcessLoop = (r: Replication) => (schedule: Schedule) => Promise<void>;
 type NodeLoop = (r: Replication) => (schedule: Schedule, node: ClusterNode) => Promise<void>;

@@ -3,7 +3,7 @@
  * number, only the loops that concern it start or stop, and those that work with all nodes. The edges between the
  * other nodes go on.
  */
-import { openCluster, type OpenedCluster } from '#core/membership/startup/open-cluster.pg.ts';
+import { openCluster, type OpenedCluster } from '#core/membership/door.pg.ts';
 import { isConnectionError } from '#core/postgres/classify.ts';
 import type { Replication } from './tokens.ts';
 import { wantedLoops, keyOf, servedOf, type LoopOptions } from './loops.ts';

@@ -6,11 +6,9 @@ import { every, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
-import { verifyDue } from '#core/replication/verify/anti-entropy.pg.ts';
-import type { PurgeBlocker } from '#core/replication/verify/purge.pg.ts';
-import { anyDueSql } from '#core/replication/verify/verified.pg.ts';
+import { anyDueSql, verifyDue, type PurgeBlocker } from '#core/replication/door.pg.ts';
 import type { Replication } from './tokens.ts';
-import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { TopologyStore } from '#core/cluster/control/door.pg.ts';
 
 export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNode) => Promise<void> {
   const { nodes, settings, limiters, logger, metrics } = r;

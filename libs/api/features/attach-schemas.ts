@@ -1,6 +1,6 @@
 /** Attaching all tables of schemas. */
 import { z } from 'zod';
-import { schemaRequest, tableActions, type SchemaPlan } from '#core/schema/whole/request.ts';
+import { schemaRequest, tableActions, type SchemaPlan } from '#core/schema/door.ts';
 import { operations } from '../operation.ts';
 import { accepted, answer, shows } from '../schemas.ts';
 

@@ -1,7 +1,7 @@
 /** Two rows that different nodes accepted, and that have one unique value. */
 import { z } from 'zod';
-import type { ClashList, InspectedClash, ResolvedClash } from '#core/data/clashes/clashes.pg.ts';
-import type { Clash } from '#core/replication/apply/parking/clash.ts';
+import type { ClashList, InspectedClash, ResolvedClash } from '#core/data/door.pg.ts';
+import type { Clash } from '#core/replication/door.ts';
 import { operations } from '../operation.ts';
 import { answer, filters, shows, time } from '../schemas.ts';
 import { wire } from '../wire.ts';

@@ -1,10 +1,7 @@
 /** Conflict records. */
 import { z } from 'zod';
-import type { ConflictCount } from '#core/data/conflicts/conflict-store.pg.ts';
-import { kinds, states } from '#core/data/conflicts/query.ts';
-import type { ResolveResult } from '#core/data/conflicts/resolve-call.pg.ts';
-import type { RestoreResult } from '#core/data/conflicts/restorer.pg.ts';
-import type { ConflictView } from '#core/data/conflicts/view.ts';
+import type { ConflictCount, ResolveResult, RestoreResult } from '#core/data/door.pg.ts';
+import { kinds, states, type ConflictView } from '#core/data/door.ts';
 import { choice } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';
 import { operations } from '../operation.ts';

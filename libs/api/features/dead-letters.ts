@@ -1,8 +1,7 @@
 /** Changes that a node could not apply. */
 import { z } from 'zod';
-import type { InspectedDeadLetter, DeadLetterPage } from '#core/data/dead-letters/dead-letter-store.pg.ts';
-import type { ReplayResult } from '#core/data/dead-letters/replay.pg.ts';
-import type { DeadLetterView } from '#core/replication/apply/parking/dead-letter.ts';
+import type { DeadLetterPage, InspectedDeadLetter, ReplayResult } from '#core/data/door.pg.ts';
+import type { DeadLetterView } from '#core/replication/door.ts';
 import { operations } from '../operation.ts';
 import { answer, emptyBody, filters, nothing, page, pageQuery, shows, time } from '../schemas.ts';
 

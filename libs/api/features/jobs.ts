@@ -1,6 +1,6 @@
 /** Jobs: work that goes on after the answer. */
 import { z } from 'zod';
-import type { JobList } from '#core/data/jobs/board.pg.ts';
+import type { JobList } from '#core/data/door.pg.ts';
 import { operations } from '../operation.ts';
 import { accepted, answer, job, jobState, page, pageQuery, seesCluster, shows, uuid } from '../schemas.ts';
 

@@ -3,9 +3,14 @@
  * is valid. So operations are passed on as they were sent, and the core checks them.
  */
 import { z } from 'zod';
-import { operationsMax, transactionMsMax, type Begun } from '#core/data/transactions/coordinator.ts';
-import { operationNames, type TransactionVector } from '#core/data/transactions/operations.ts';
-import type { CommitAnswer } from '#core/data/transactions/outcome.ts';
+import {
+  operationNames,
+  operationsMax,
+  transactionMsMax,
+  type Begun,
+  type CommitAnswer,
+  type TransactionVector,
+} from '#core/data/door.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';

@@ -1,12 +1,18 @@
 /** Writes, reads and searches of vectors. These are the hot paths, so their methods parse the requests themselves. */
 import { z } from 'zod';
 import { listsMax } from '#core/collections/indexes.ts';
-import type { StoredVector } from '#core/data/reads/stored-vector.ts';
-import { searchesMax } from '#core/data/search/batch.ts';
-import { candidatesMax, efSearchMax, kMax } from '#core/data/search/request.ts';
-import type { Match, SearchResult } from '#core/data/search/result.ts';
-import { keyBytesMax } from '#core/data/writes/item.ts';
-import type { ItemResult } from '#core/data/writes/request.ts';
+import {
+  candidatesMax,
+  efSearchMax,
+  fieldsMax,
+  keyBytesMax,
+  kMax,
+  searchesMax,
+  type ItemResult,
+  type Match,
+  type SearchResult,
+  type StoredVector,
+} from '#core/data/door.ts';
 import { consistencySchema } from '#core/platform/config/choices.ts';
 import { choice } from '#core/platform/requests/fields.ts';
 import { checkedByCollection } from '../input.ts';
@@ -27,7 +33,6 @@ import {
   version,
 } from '../schemas.ts';
 import { wire } from '../wire.ts';
-import { fieldsMax } from '#core/data/search/fields.ts';
 
 export const key = z.string().min(1).max(keyBytesMax);
 /** An id in a body. An integer counts as its text. */

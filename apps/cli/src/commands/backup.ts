@@ -1,8 +1,6 @@
 /** `pgquorum backup` and its subcommands. */
 import { idsText } from '#core/backup/format/ids-text.ts';
-import type { BackupView } from '#core/backup/format/manifest.ts';
-import type { BackupResult } from '#core/backup/take/backup-job.ts';
-import type { BackupVerified } from '#core/backup/verify/verify-job.ts';
+import type { BackupResult, BackupVerified, BackupView } from '#core/backup/door.ts';
 import type { BackupScheduleRequest, BackupScheduleStatus } from '../../../../libs/client/index.ts';
 import { command } from '../command.ts';
 import { CommandError, usageError } from '../exit.ts';

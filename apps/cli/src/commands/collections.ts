@@ -1,7 +1,5 @@
 /** The commands that create, change and remove collections. */
-import type { AttachJob } from '#core/schema/attach/attach-progress.ts';
-import type { Refusal } from '#core/schema/attach/attach-refusals.ts';
-import type { DdlJob } from '#core/schema/ddl/ddl-job.ts';
+import type { AttachJob, DdlJob, Refusal } from '#core/schema/door.ts';
 import type {
   AttachPreview,
   AttachRequest,

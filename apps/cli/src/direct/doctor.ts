@@ -1,6 +1,5 @@
-import { preflight } from '#core/membership/preflight/preflight.pg.ts';
-import type { PreflightNeeds } from '#core/membership/preflight/facts.ts';
-import type { PreflightNode, PreflightReport } from '#core/membership/preflight/preflight.ts';
+import { preflight } from '#core/membership/door.pg.ts';
+import type { PreflightNeeds, PreflightNode, PreflightReport } from '#core/membership/door.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Cli } from '../cli.ts';
 import { nodesOf } from './cluster.ts';

@@ -1,10 +1,5 @@
 /** Leases, through the databases and without a gateway. So they need no key, and a lease ends with its process. */
-import {
-  checkHolder,
-  checkResource,
-  ttlMsRange,
-  type LeaseInfo,
-} from '#core/cluster/topology/lease-names.ts';
+import { checkHolder, checkResource, ttlMsRange, type LeaseInfo } from '#core/cluster/topology/door.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
 import type { Cli } from '../cli.ts';

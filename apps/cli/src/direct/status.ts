@@ -1,9 +1,9 @@
 /** Reads the health from the databases, as a gateway does. So it needs no gateway and no key, and changes nothing. */
-import { newestTopology } from '#core/cluster/control/store.pg.ts';
-import { nodeAddresses, nodeNamed } from '#core/cluster/topology/topology.ts';
+import { newestTopology } from '#core/cluster/control/door.pg.ts';
+import { nodeAddresses, nodeNamed } from '#core/cluster/topology/door.ts';
 import type { FoundNode } from '#core/model/node-numbers.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { StatusBoard } from '#core/health/status.pg.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { StatusBoard } from '#core/health/door.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Status } from '../status-text.ts';
 import { nodesOf } from './cluster.ts';

@@ -1,10 +1,14 @@
 /** `pgquorum init`: from a list of databases to the settings of a cluster. It changes no database. */
 import { existsSync } from 'node:fs';
 import { isDeepStrictEqual } from 'node:util';
-import { servesApplication, withApplication } from '#core/membership/preflight/application-setup.pg.ts';
-import { inspectNodes } from '#core/membership/preflight/preflight.pg.ts';
-import { preflightReport, type PreflightNode } from '#core/membership/preflight/preflight.ts';
-import { setupOf, type Setup } from '#core/membership/preflight/setup-script.ts';
+import {
+  inspectNodes,
+  servesApplication,
+  setupOf,
+  withApplication,
+  type Setup,
+} from '#core/membership/door.pg.ts';
+import { preflightReport, type PreflightNode } from '#core/membership/door.ts';
 import { settingsTable, type NodeAddress } from '#core/platform/config/settings.ts';
 import type { Cli } from '../cli.ts';
 import { exitCodes, usageError } from '../exit.ts';

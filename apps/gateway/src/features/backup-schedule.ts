@@ -1,9 +1,9 @@
 /** Serves the schedule of backups, which is a decision of the cluster. The replicator of the leader runs it. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
-import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { openTarget } from '#core/backup/door.pg.ts';
+import { newestTopology, TopologyStore } from '#core/cluster/control/door.pg.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
 import {
   backupRunsOf,
   backupScheduleOf,
@@ -11,8 +11,8 @@ import {
   nextRunAtMs,
   noBackupRuns,
   type BackupSchedule,
-} from '#core/cluster/topology/backup-schedule.ts';
-import type { Topology } from '#core/cluster/topology/topology.ts';
+  type Topology,
+} from '#core/cluster/topology/door.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { wallClockText } from '#core/platform/runtime.ts';
 import { settingsToken } from '../core.module.ts';

@@ -1,14 +1,10 @@
 /** Serves the operations on backups. Replicators do the work; a gateway only reads manifests. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { listBackups } from '#core/backup/format/backups.ts';
-import { backupView } from '#core/backup/format/manifest.ts';
+import { listBackups, openTarget } from '#core/backup/door.pg.ts';
+import { backupJob, backupView, restoreJob, verifyBackupJob } from '#core/backup/door.ts';
 import { parseTo } from '#core/backup/restore/moment.ts';
-import { restoreJob } from '#core/backup/restore/restore-job.ts';
-import { backupJob } from '#core/backup/take/backup-job.ts';
-import { openTarget } from '#core/backup/targets/open.ts';
-import { verifyBackupJob } from '#core/backup/verify/verify-job.ts';
-import { JobBoard } from '#core/data/jobs/board.pg.ts';
+import { JobBoard } from '#core/data/door.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { wallClockMs } from '#core/platform/runtime.ts';

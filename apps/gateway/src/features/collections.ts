@@ -2,32 +2,35 @@
 import { isDeepStrictEqual } from 'node:util';
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { newReplicas } from '#core/cluster/topology/replica-sets.ts';
+import { newReplicas, ShardPlacement } from '#core/cluster/topology/door.ts';
 import { shardsFrom } from '#core/model/placement/partitioning.ts';
-import { attachJob } from '#core/schema/attach/attach-progress.ts';
-import { parseAttach, parseDetach } from '#core/schema/attach/attach-request.ts';
-import { indexJob, type IndexArguments } from '#core/schema/ddl/index-job.pg.ts';
-import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { changeFactorJob } from '#core/shards/moves/jobs.ts';
-import { readWriters } from '#core/shards/writers/requests.pg.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { attachJob, ddlJob, parseAttach, parseDetach } from '#core/schema/door.ts';
+import { indexJob, type IndexArguments } from '#core/schema/door.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/door.ts';
+import { changeFactorJob } from '#core/shards/door.ts';
+import { readWriters } from '#core/shards/door.pg.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import {
+  defaultTimeoutMs,
+  Embedders,
   indexesToBuild,
   parseChange,
   parseDefinition,
+  parseRowFilter,
+  planReembed,
+  reembedJob,
   type DefinitionDefaults,
-} from '#core/data/collections/definition-request.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { statesOf, sizesOf } from '#core/data/collections/sizes.pg.ts';
-import { JobBoard } from '#core/data/jobs/board.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/options.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { RowScanner } from '#core/data/rows/scanner.pg.ts';
-import { parseRowFilter } from '#core/data/search/filter-sql.ts';
+} from '#core/data/door.ts';
+import {
+  CollectionDirectory,
+  JobBoard,
+  ReplicaRouter,
+  RowScanner,
+  sizesOf,
+  statesOf,
+} from '#core/data/door.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, isPgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName } from '#core/platform/requests/fields.ts';
@@ -36,9 +39,7 @@ import { deadlineIn } from '#core/postgres/deadline.ts';
 import { settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
-import { Embedders } from '#core/data/embedding/embedders.ts';
 import { parseEmbedder, type EmbedderRequest } from '#core/collections/embedder.ts';
-import { planReembed, reembedJob } from '#core/data/embedding/reembed.ts';
 
 const openWithinMs = 5000;
 /** A server may have to load the model first. */

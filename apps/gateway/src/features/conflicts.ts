@@ -1,27 +1,30 @@
 /** Serves the operations on conflict records. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { parseFence } from '#core/cluster/topology/lease-names.ts';
+import { parseFence } from '#core/cluster/topology/door.ts';
 import { checkTenant, plainId, prefixOf, storedId } from '#core/collections/tenants.ts';
-import { Aliases } from '#core/data/collections/aliases.pg.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { bulkDecisionJob } from '#core/data/conflicts/bulk-decision.pg.ts';
-import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
+import {
+  Aliases,
+  bulkDecisionJob,
+  CollectionDirectory,
+  ConflictRestorer,
+  ConflictStore,
+  JobBoard,
+  RecordTransactions,
+  ReplicaRouter,
+  ResolveCalls,
+} from '#core/data/door.pg.ts';
 import {
   conflictFilter,
   conflictQuery,
-  type BulkDecisionArguments,
+  defaultTimeoutMs,
+  plainConflict,
+  throwPlain,
+  Writer,
   type BulkDecision,
+  type BulkDecisionArguments,
   type ConflictFilter,
-} from '#core/data/conflicts/query.ts';
-import { RecordTransactions } from '#core/data/conflicts/record-transaction.pg.ts';
-import { ResolveCalls } from '#core/data/conflicts/resolve-call.pg.ts';
-import { ConflictRestorer } from '#core/data/conflicts/restorer.pg.ts';
-import { JobBoard } from '#core/data/jobs/board.pg.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { plainConflict, throwPlain } from '#core/data/tenants/plain.ts';
-import { defaultTimeoutMs } from '#core/data/writes/options.ts';
-import { Writer } from '#core/data/writes/writer.ts';
+} from '#core/data/door.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

@@ -1,12 +1,11 @@
 /** Serves the operations on dead letters. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { DeadLetterStore } from '#core/data/dead-letters/dead-letter-store.pg.ts';
-import { DeadLetterReplay } from '#core/data/dead-letters/replay.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/options.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { DeadLetterReplay, DeadLetterStore } from '#core/data/door.pg.ts';
+import { defaultTimeoutMs } from '#core/data/door.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { deadLetterQuery } from '#core/replication/apply/parking/dead-letter.ts';
+import { deadLetterQuery } from '#core/replication/door.ts';
 import { loggerToken, provide } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

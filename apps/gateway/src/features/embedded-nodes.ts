@@ -1,13 +1,11 @@
 /** Serves the operations on the embedded nodes. `pgquorum up` stops and starts them, when this gateway asks it to. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { provokeConflict } from '#core/data/conflicts/provoke.pg.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/options.ts';
-import { ControlBoard } from '#core/health/decisions/board.pg.ts';
-import { whyNeeded } from '#core/health/decisions/views.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { CollectionDirectory, provokeConflict, ReplicaRouter } from '#core/data/door.pg.ts';
+import { defaultTimeoutMs } from '#core/data/door.ts';
+import { ControlBoard } from '#core/health/door.pg.ts';
+import { whyNeeded } from '#core/health/door.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import type { AskSupervisor, EmbeddedNodeView } from '#embedded/channel.ts';

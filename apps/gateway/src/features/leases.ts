@@ -6,13 +6,12 @@ import {
   checkResource,
   leaseInfo,
   notHeldText,
+  ownPrefix,
   parseEpoch,
   resourcePattern,
   ttlMsRange,
-} from '#core/cluster/topology/lease-names.ts';
-import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { ownPrefix } from '#core/cluster/topology/lease-state.ts';
-import type { Lost } from '#core/cluster/leases/store.ts';
+} from '#core/cluster/topology/door.ts';
+import { RenewedLeases, type Lost } from '#core/cluster/leases/door.ts';
 import type { Rights } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
@@ -22,7 +21,7 @@ import { GatewayMetrics } from '../metrics.ts';
 import { waitMsOf, type Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 import { OpenStreams } from '../serving/open-streams.ts';
-import { checkIdempotencyKey } from '#core/data/writes/options.ts';
+import { checkIdempotencyKey } from '#core/data/door.ts';
 import { WritersController } from './writers.ts';
 
 const pollEveryMs = 200;

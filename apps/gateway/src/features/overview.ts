@@ -2,14 +2,10 @@
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { rangeMsDefault } from '#api/features/overview.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { nodeNamed } from '#core/cluster/topology/topology.ts';
-import { ControlBoard } from '#core/health/decisions/board.pg.ts';
-import { leaderView, reportOf, setViews } from '#core/health/decisions/views.ts';
-import { StatusBoard } from '#core/health/status.pg.ts';
-import { Flows, writesPerSecond } from '#core/health/traffic/rates.ts';
-import { readTraffic } from '#core/health/traffic/samples.pg.ts';
-import { samplePeriodMs } from '#core/health/traffic/samples.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { nodeNamed } from '#core/cluster/topology/door.ts';
+import { ControlBoard, readTraffic, StatusBoard } from '#core/health/door.pg.ts';
+import { Flows, leaderView, reportOf, samplePeriodMs, setViews, writesPerSecond } from '#core/health/door.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode } from '#core/platform/errors/error.ts';
 import { settingsToken } from '../core.module.ts';

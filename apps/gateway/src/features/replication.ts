@@ -1,35 +1,32 @@
 /** Serves the operations on replication: its state, its limits, its replicas, and checks. */
 import { Controller, Inject, Injectable, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { refuseLostName } from '#core/cluster/topology/node-commands.ts';
-import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import {
   addReplicaJob,
+  refuseLostName,
   removeReplicaJob,
   resizeJob,
   type AddArguments,
-  type AddedBy,
   type AddRequest,
   type AddSecret,
+  type AddedBy,
   type RemoveOptions,
   type ResizeRequest,
-} from '#core/cluster/topology/replica-request.ts';
+} from '#core/cluster/topology/door.ts';
+import { preflightJob, refuseAnswering } from '#core/membership/door.pg.ts';
 import { sealAddress } from '#core/cluster/control/seal-address.ts';
 import { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { JobBoard } from '#core/data/jobs/board.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/options.ts';
-import { preflightJob } from '#core/membership/preflight/preflight.pg.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { CollectionDirectory, JobBoard } from '#core/data/door.pg.ts';
+import { defaultTimeoutMs } from '#core/data/door.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import { syncJob } from '#core/replication/resync/sync-job.pg.ts';
-import { verifyJob } from '#core/replication/verify/verify-job.pg.ts';
+import { syncJob, verifyJob } from '#core/replication/door.pg.ts';
 import { isFinished, jobQuery, type JobView } from '#core/jobs/job.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { parseVerifyRequest, verifyArguments } from '#core/replication/verify/request.ts';
+import { parseVerifyRequest, verifyArguments } from '#core/replication/door.ts';
 import { provide, settingsToken } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

@@ -1,21 +1,14 @@
 /** Reports where the shards of a collection are and what they hold, moves them, and rebalances. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
-import type { Topology } from '#core/cluster/topology/topology.ts';
-import { hotShards, ReadRates, requestsOf } from '#core/shards/plan/load.ts';
-import { modeOf, stored } from '#core/shards/plan/state.ts';
-import { RebalanceSurvey } from '#core/shards/rebalance/survey.pg.ts';
-import { measureShards, type ShardMeasure } from '#core/shards/moves/measure.pg.ts';
-import { moveJob } from '#core/shards/moves/jobs.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { newestTopology, TopologyStore } from '#core/cluster/control/door.pg.ts';
+import { ShardPlacement, type Topology } from '#core/cluster/topology/door.ts';
+import { hotShards, modeOf, moveJob, ReadRates, requestsOf, stored } from '#core/shards/door.ts';
+import { measureShards, RebalanceSurvey, type ShardMeasure } from '#core/shards/door.pg.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { JobBoard } from '#core/data/jobs/board.pg.ts';
-import { storedIds } from '#core/data/writes/attached.ts';
-import { defaultTimeoutMs } from '#core/data/writes/options.ts';
-import { checkKey } from '#core/data/writes/item.ts';
+import { CollectionDirectory, JobBoard } from '#core/data/door.pg.ts';
+import { checkKey, defaultTimeoutMs, storedIds } from '#core/data/door.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';

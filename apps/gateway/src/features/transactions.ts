@@ -2,11 +2,16 @@
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { deletesByFilter } from '#api/features/transactions.ts';
-import { Aliases } from '#core/data/collections/aliases.pg.ts';
-import { checkOperations, type CommitCall } from '#core/data/transactions/coordinator.ts';
-import { headOf, inOperation, type OperationResult } from '#core/data/transactions/operations.ts';
-import { Relay } from '#core/data/transactions/relay.ts';
-import { plainOperation, throwPlain } from '#core/data/tenants/plain.ts';
+import { Aliases, Relay } from '#core/data/door.pg.ts';
+import {
+  checkOperations,
+  headOf,
+  inOperation,
+  plainOperation,
+  throwPlain,
+  type CommitCall,
+  type OperationResult,
+} from '#core/data/door.ts';
 import type { Capability, Rights } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';

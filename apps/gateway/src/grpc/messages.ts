@@ -3,9 +3,7 @@
  * are camelCase, 64-bit integers are texts, and absent fields are missing.
  */
 import { showEmbedding, showVersion, type FenceMessage } from '#api/own-messages.ts';
-import type { Sibling } from '#core/data/conflicts/siblings.ts';
-import type { StoredVector } from '#core/data/reads/stored-vector.ts';
-import type { Receipt } from '#core/data/writes/acknowledgement.ts';
+import type { Receipt, Sibling, StoredVector } from '#core/data/door.ts';
 import { type PgquorumError } from '#core/platform/errors/error.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
 import { problemOf } from '../http/problem.ts';

@@ -1,6 +1,6 @@
 /** Lists the transactions in doubt for an operator. It reads more about them than status does. */
-import { askUp } from '../cluster/transactions/survey.pg.ts';
-import type { Nodes } from '../cluster/nodes/nodes.pg.ts';
+import { askUp } from '../cluster/transactions/door.pg.ts';
+import type { Nodes } from '../cluster/nodes/door.pg.ts';
 import { whyInDoubt } from './problems/transaction-problems.ts';
 import type { StatusBoard } from './status.pg.ts';
 import { transactionsInDoubt, type InDoubtFacts } from './status/in-doubt.ts';

@@ -1,5 +1,5 @@
 /** Reads the versions of the cluster and its processes, and ends an upgrade if they allow it. */
-import type { Nodes } from '../cluster/nodes/nodes.pg.ts';
+import type { Nodes } from '../cluster/nodes/door.pg.ts';
 import { goneAfterS } from '../cluster/versions/processes.pg.ts';
 import { adoptOwnVersion } from '../cluster/versions/raise.pg.ts';
 import { joinVersions, upgradeOf, type Versions } from '../cluster/versions/versions.ts';

@@ -2,8 +2,8 @@
  * The topology that a gateway expects. Its shard map and its list of nodes may be a moment old. So each transaction
  * that depends on them names them, and a node that knows newer ones refuses it with `stale-map`. Pure.
  */
-import type { RoutedNodes } from '../cluster/nodes/routed-node.ts';
-import type { Fence } from '../cluster/topology/lease-names.ts';
+import type { RoutedNodes } from '../cluster/nodes/door.ts';
+import type { Fence } from '../cluster/topology/door.ts';
 import type { CollectionRow } from '../collections/catalog.pg.ts';
 import { generationOf } from '../collections/writers.ts';
 import type { ReplicaLists } from '../model/consistency.ts';

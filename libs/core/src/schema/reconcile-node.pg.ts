@@ -15,13 +15,24 @@ import { withConnection } from '../postgres/connect.pg.ts';
 import { withWatchdog } from '../postgres/watchdog.pg.ts';
 import type { Logger } from '../platform/observability/logger.ts';
 import { hasCondition } from '../postgres/sqlstate.ts';
-import { reconcileConnection, reconcilePlacement } from '../cluster/control/reconcile.pg.ts';
-import { newestTopology, TopologyStore } from '../cluster/control/store.pg.ts';
-import { readTopology, readMemberStatus } from '../cluster/control/tables.pg.ts';
-import { schemaChangesRevision } from '../cluster/topology/schema-changes.ts';
-import { type Topology, nodeNamed, type DecidedCollection } from '../cluster/topology/topology.ts';
-import { followedNumber, followedSetting, type FollowCommand } from '../cluster/topology/followed-schema.ts';
-import { readSchemaNumber } from '../replication/apply/schema/run.pg.ts';
+import {
+  newestTopology,
+  readMemberStatus,
+  readTopology,
+  reconcileConnection,
+  reconcilePlacement,
+  TopologyStore,
+} from '../cluster/control/door.pg.ts';
+import {
+  followedNumber,
+  followedSetting,
+  nodeNamed,
+  schemaChangesRevision,
+  type DecidedCollection,
+  type FollowCommand,
+  type Topology,
+} from '../cluster/topology/door.ts';
+import { readSchemaNumber } from '../replication/door.pg.ts';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { Sessions } from '../postgres/sessions.pg.ts';
 import { peerConnection } from '../collections/shard-map.pg.ts';

@@ -2,10 +2,9 @@
 import type { ComponentChildren } from 'preact';
 import type { Backup, Job } from '#client/index.ts';
 import { idsText } from '#core/backup/format/ids-text.ts';
-import type { RestoreResult } from '#core/backup/restore/restore-job.ts';
-import type { BackupVerified } from '#core/backup/verify/verify-job.ts';
-import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
-import type { Difference, Report, ReportedView } from '#core/replication/verify/report.ts';
+import type { BackupVerified, RestoreResult } from '#core/backup/door.ts';
+import type { PreflightReport } from '#core/membership/door.ts';
+import type { Difference, Report, ReportedView } from '#core/replication/door.ts';
 import { Command, Json } from '../../parts/code.tsx';
 import { Notice } from '../../parts/feedback.tsx';
 import { bytesText, countText, labelText, plural, timeText } from '../../parts/format.ts';

@@ -1,15 +1,16 @@
 /** Exports of collections. A gateway serves a limited number at once. When it stops, they end with an error. */
 import type { OnModuleDestroy } from '@nestjs/common';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import type { Exporter } from '#core/data/exports/exporter.pg.ts';
-import { parseExportOptions, type ExportOptions } from '#core/data/exports/line.ts';
-import type { PageRow } from '#core/data/rows/page.pg.ts';
-import { parseRowFilter } from '#core/data/search/filter-sql.ts';
-import { storedIds } from '#core/data/writes/attached.ts';
-import { defaultTimeoutMs } from '#core/data/writes/options.ts';
+import type { CollectionDirectory, Exporter, PageRow } from '#core/data/door.pg.ts';
+import {
+  defaultTimeoutMs,
+  parseExportOptions,
+  parseRowFilter,
+  plainRow,
+  storedIds,
+  type ExportOptions,
+} from '#core/data/door.ts';
 import { checkTokenOf, checkTokenTenant } from '#core/replica/token.ts';
-import { plainRow } from '#core/data/tenants/plain.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
 import { endOf, OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';
 

@@ -10,12 +10,9 @@ import {
   type ItemMessage,
 } from '#api/own-messages.ts';
 import { readJson, type SentJson } from '#api/wire.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { floatBytes } from '#core/data/exports/line.ts';
-import type { PageRow } from '#core/data/rows/page.pg.ts';
-import type { ParseLine } from '#core/data/imports/line.ts';
-import { embeddingOfText } from '#core/data/writes/embedding.ts';
-import { parseItem } from '#core/data/writes/item.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import { embeddingOfText, floatBytes, parseItem, type ParseLine } from '#core/data/door.ts';
+import type { PageRow } from '#core/data/door.pg.ts';
 import { modelOfRank } from '#core/replica/models.ts';
 import { versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';

@@ -3,17 +3,28 @@
  * with an error.
  */
 import type { OnModuleDestroy } from '@nestjs/common';
-import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { blockDigest, type Block, type BodyPart } from '#core/data/imports/blocks.ts';
-import { importBody, type ReadyBlock } from '#core/data/imports/import.ts';
-import type { ParseLine } from '#core/data/imports/line.ts';
-import type { BlockOutcome, ImportProgress } from '#core/data/imports/progress.ts';
-import { readyBlock, type BlockOptions } from '#core/data/imports/write-block.pg.ts';
-import type { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { checkIdempotencyKey, defaultTimeoutMs } from '#core/data/writes/options.ts';
-import type { WriteContext } from '#core/data/writes/request.ts';
-import { positionsOf } from '#core/data/writes/write-token.ts';
-import type { Writer } from '#core/data/writes/writer.ts';
+import {
+  readyBlock,
+  type BlockOptions,
+  type CollectionDirectory,
+  type ReplicaRouter,
+} from '#core/data/door.pg.ts';
+import {
+  blockDigest,
+  checkIdempotencyKey,
+  defaultTimeoutMs,
+  importBody,
+  positionsOf,
+  type Block,
+  type BlockOutcome,
+  type BodyPart,
+  type Embedders,
+  type ImportProgress,
+  type ParseLine,
+  type ReadyBlock,
+  type WriteContext,
+  type Writer,
+} from '#core/data/door.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { hasCode, PgquorumError } from '#core/platform/errors/error.ts';
 import { retry, until } from '#core/platform/loops.ts';
@@ -27,7 +38,6 @@ import type { GatewayMetrics } from '../../metrics.ts';
 import type { WriteCall } from '../../serving/caller.ts';
 import { endOf, OpenStreams } from '../../serving/open-streams.ts';
 import { writeContextOf } from '../vectors/write-context.ts';
-import type { Embedders } from '#core/data/embedding/embedders.ts';
 
 /** Each import holds some blocks in memory. */
 const importsMax = 16;

@@ -1,15 +1,12 @@
 import { Module } from '@nestjs/common';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { Exporter } from '#core/data/exports/exporter.pg.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { Writer } from '#core/data/writes/writer.ts';
+import { CollectionDirectory, Exporter, ReplicaRouter } from '#core/data/door.pg.ts';
+import { Embedders, Writer } from '#core/data/door.ts';
 import { provide, settingsToken } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { ExportOperations } from './exports.ts';
 import { LinesGrpcController } from './grpc.controller.ts';
 import { LinesHttpController } from './http.controller.ts';
 import { ImportOperations } from './imports.ts';
-import { Embedders } from '#core/data/embedding/embedders.ts';
 @Module({
   controllers: [LinesHttpController, LinesGrpcController],
   providers: [

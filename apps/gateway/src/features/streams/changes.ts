@@ -1,21 +1,24 @@
 /** Streams of the changes of a collection. A gateway serves a limited number at once, and ends them when it stops. */
 import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
-import { positionText, type StreamPosition } from '#core/changelog/streams/position.ts';
-import type { ChangeStep, ChangeStreams } from '#core/changelog/streams/streams.ts';
-import { TransactionPlaces, type PlacedChange } from '#core/changelog/encoding/transaction-places.ts';
-import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import {
+  positionText,
+  TransactionPlaces,
+  type ChangeStep,
+  type ChangeStreams,
+  type PlacedChange,
+  type StreamPosition,
+} from '#core/changelog/door.ts';
+import type { Nodes } from '#core/cluster/nodes/door.pg.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import { checkTenant, isOfTenant } from '#core/collections/tenants.ts';
 import { collectionEpochOf } from '#core/collections/epoch.ts';
-import { plainChange } from '#core/data/tenants/plain.ts';
-import type { Aliases } from '#core/data/collections/aliases.pg.ts';
-import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/options.ts';
+import { defaultTimeoutMs, plainChange } from '#core/data/door.ts';
+import type { Aliases, CollectionDirectory } from '#core/data/door.pg.ts';
 import { isDataChange, keyText, type DataChange } from '#core/model/changes/change.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { oneOf } from '#core/platform/requests/fields.ts';
 import { deadlineIn } from '#core/postgres/deadline.ts';
-import { PostgresLog } from '#core/replication/drain/log-replica.pg.ts';
+import { PostgresLog } from '#core/replication/door.pg.ts';
 import type { Caller } from '../../serving/caller.ts';
 import { OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';
 

@@ -2,9 +2,7 @@
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
-import type { ReadResult } from '#core/data/reads/stored-vector.ts';
-import type { SearchOutcome } from '#core/data/search/result.ts';
-import type { ItemResult } from '#core/data/writes/request.ts';
+import type { ItemResult, ReadResult, SearchOutcome } from '#core/data/door.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { bodyOf, patchCall, readCall, writeCall } from '../../http/call.ts';
 import { problemOf } from '../../http/problem.ts';

@@ -2,18 +2,13 @@
 import { Controller, Inject } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { given } from '#api/own-messages.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { listRows } from '#core/data/rows/list.ts';
-import { RowScanner, type Scan } from '#core/data/rows/scanner.pg.ts';
-import { parseRowFilter } from '#core/data/search/filter-sql.ts';
-import { defaultTimeoutMs, parseToken } from '#core/data/writes/options.ts';
+import { countFacets, ReplicaRouter, RowScanner, type Scan } from '#core/data/door.pg.ts';
+import { defaultTimeoutMs, listRows, parseFields, parseRowFilter, parseToken } from '#core/data/door.ts';
 import { checkTokenOf, checkTokenTenant } from '#core/replica/token.ts';
 import { limitDefault } from '#core/platform/requests/list-query.ts';
 import { deadlineOf, type Call } from '../../serving/caller.ts';
 import { Serves } from '../../serving/decorators.ts';
 import { VectorOperations } from './vectors.ts';
-import { countFacets } from '#core/data/rows/facets.ts';
-import { parseFields } from '#core/data/search/fields.ts';
 
 @Controller()
 export class RowsController {

@@ -1,24 +1,22 @@
 import { Module } from '@nestjs/common';
-import { ReadRates } from '#core/shards/plan/load.ts';
-import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { JobBoard } from '#core/data/jobs/board.pg.ts';
-import { LevelReader } from '#core/data/reads/level-reader.ts';
-import { Reader } from '#core/data/reads/reader.ts';
-import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { ChangeCalls } from '#core/data/rows/change-call.pg.ts';
-import { RowChanger } from '#core/data/rows/changer.pg.ts';
-import { RowScanner } from '#core/data/rows/scanner.pg.ts';
-import { Searcher } from '#core/data/search/searcher.pg.ts';
-import { QuorumReplicator } from '#core/data/writes/quorum-replicator.ts';
-import { Writer } from '#core/data/writes/writer.ts';
+import { ReadRates } from '#core/shards/door.ts';
+import { Nodes } from '#core/cluster/nodes/door.pg.ts';
+import {
+  ChangeCalls,
+  CollectionDirectory,
+  JobBoard,
+  ReplicaRouter,
+  RowChanger,
+  RowScanner,
+  Searcher,
+} from '#core/data/door.pg.ts';
+import { Embedders, LevelReader, QuorumReplicator, Reader, Writer } from '#core/data/door.ts';
 import { provide, settingsToken } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { VectorsGrpcController } from './grpc.controller.ts';
 import { VectorsHttpController } from './http.controller.ts';
 import { RowsController } from './rows.ts';
 import { VectorOperations } from './vectors.ts';
-import { Embedders } from '#core/data/embedding/embedders.ts';
 @Module({
   controllers: [VectorsHttpController, VectorsGrpcController, RowsController],
   providers: [

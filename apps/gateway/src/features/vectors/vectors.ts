@@ -2,29 +2,50 @@
  * The operations on vectors. Each checks the options and the body, and returns the results. Ids are plain ids above
  * this file, and stored ids below it (collections/tenants.ts).
  */
-import type { ReadRates } from '#core/shards/plan/load.ts';
+import type { ReadRates } from '#core/shards/door.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import { checkTenant } from '#core/collections/tenants.ts';
-import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import type { ChangeCalls, CollectionDirectory, Searcher } from '#core/data/door.pg.ts';
 import { parseIfMatch } from '#core/replica/if-match.ts';
-import type { Reader } from '#core/data/reads/reader.ts';
-import type { ReadResult, StoredVector } from '#core/data/reads/stored-vector.ts';
-import type { ChangeCalls } from '#core/data/rows/change-call.pg.ts';
-import { parseChange, type ChangeRequest } from '#core/data/rows/row-change.ts';
-import { attempt, parseSearches } from '#core/data/search/batch.ts';
-import { parseSearch, type SearchRequest } from '#core/data/search/request.ts';
-import type { SearchOutcome, SearchResult } from '#core/data/search/result.ts';
-import type { Searcher } from '#core/data/search/searcher.pg.ts';
-import { tenantFilter } from '#core/data/search/tenant-filter.ts';
-import { plainOutcome, plainResults, plainRow, throwPlain } from '#core/data/tenants/plain.ts';
-import { checkPatched, checkVerb, shapeOf, storedIds, type TableVerb } from '#core/data/writes/attached.ts';
-import { parseReadOptions, parseTimeout } from '#core/data/writes/options.ts';
-import { checkKey, parseIds, parseItems, type ParsedItem } from '#core/data/writes/item.ts';
+import {
+  attempt,
+  checkKey,
+  checkPatched,
+  checkVerb,
+  embedItems,
+  embedSearches,
+  parseIds,
+  parseItems,
+  parsePatch,
+  parseReadOptions,
+  parseRowChange,
+  parseSearch,
+  parseSearches,
+  parseTimeout,
+  plainOutcome,
+  plainResults,
+  plainRow,
+  shapeOf,
+  storedIds,
+  tenantFilter,
+  throwPlain,
+  type ChangeRequest,
+  type Embedders,
+  type ItemResult,
+  type ParsedItem,
+  type ReadResult,
+  type Reader,
+  type SearchOutcome,
+  type SearchRequest,
+  type SearchResult,
+  type StoredVector,
+  type TableVerb,
+  type WriteContext,
+  type WriteResults,
+  type Writer,
+} from '#core/data/door.ts';
 import type { KeyItem } from '#core/replica/writes.ts';
-import { parsePatch } from '#core/data/writes/patch-item.ts';
 import { checkTokenTenant, tokenText } from '#core/replica/token.ts';
-import type { ItemResult, WriteContext } from '#core/data/writes/request.ts';
-import type { Writer, WriteResults } from '#core/data/writes/writer.ts';
 import { weakest } from '#core/model/consistency.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Consistency } from '#core/platform/config/choices.ts';
@@ -36,8 +57,6 @@ import type { Deadline } from '#core/postgres/deadline.ts';
 import type { GatewayMetrics } from '../../metrics.ts';
 import { deadlineOf, type PatchCall, type ReadCall, type WriteCall } from '../../serving/caller.ts';
 import { writeContextOf, type ContextParts } from './write-context.ts';
-import type { Embedders } from '#core/data/embedding/embedders.ts';
-import { embedItems, embedSearches } from '#core/data/embedding/requests.ts';
 
 export interface WriteAnswer {
   readonly results: readonly ItemResult[];
@@ -141,7 +160,7 @@ export class VectorOperations {
   ): Promise<ChangeAnswer> {
     const context = await writeContextOf(this.#where, name, 'by filter', { ...call, body: '' });
     const { tenant } = call.caller;
-    const change = parseChange(context.collection, request, tenant);
+    const change = parseRowChange(context.collection, request, tenant);
     // Only a change that was checked is turned into text. Very deep nesting would overflow the stack.
     const keyed = context.keyed && { ...context.keyed, body: JSON.stringify(change) };
     const answer = await this.#changes.run({ ...context, keyed }, change).catch(throwPlain(tenant));

@@ -1,11 +1,14 @@
 /** Makes the context of a write from the options of the request, the collection and the settings. */
-import { parseFence } from '#core/cluster/topology/lease-names.ts';
+import { parseFence } from '#core/cluster/topology/door.ts';
 import { checkTenant } from '#core/collections/tenants.ts';
-import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { usualReplica } from '#core/data/routing/router.ts';
-import { checkVerb } from '#core/data/writes/attached.ts';
-import { checkIdempotencyKey, parseWriteOptions } from '#core/data/writes/options.ts';
-import type { WriteContext } from '#core/data/writes/request.ts';
+import type { CollectionDirectory } from '#core/data/door.pg.ts';
+import {
+  checkIdempotencyKey,
+  checkVerb,
+  parseWriteOptions,
+  usualReplica,
+  type WriteContext,
+} from '#core/data/door.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { ownerOf } from '#core/platform/requests/shares.ts';
 import { deadlineOf, type WriteCall } from '../../serving/caller.ts';

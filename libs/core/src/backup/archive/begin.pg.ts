@@ -6,9 +6,8 @@
  * the archive if the backup has a manifest, and otherwise drops the slot (keeper.pg.ts).
  */
 import type pg from 'pg';
-import { lsnFromText } from '../../changelog/lsn.ts';
-import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
-import { watchSlotCreation, type SlotWait } from '../../changelog/wal/create-slot.pg.ts';
+import { lsnFromText } from '../../changelog/door.ts';
+import { requireConfirmedOn, watchSlotCreation, type SlotWait } from '../../changelog/door.pg.ts';
 import type { Position } from '../../model/changes/change.ts';
 import { archiveSlot } from '../../model/names.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

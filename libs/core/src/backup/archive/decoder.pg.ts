@@ -1,8 +1,7 @@
 /** Turns the rows that a slot sends into entries of an archive. It reads no table, and holds no row. */
 import type pg from 'pg';
 import { versionKeyName } from '../../collections/key-sql.ts';
-import { Tuple, type Relation } from '../../changelog/wal/pgoutput.ts';
-import { readKeyText } from '../../changelog/wal/values.ts';
+import { readKeyText, Tuple, type Relation } from '../../changelog/door.ts';
 import type { TableImage } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { conflictsLabel, partEntry, receivedEntry, versionsLabel, type ArchiveEntry } from './files.ts';

@@ -6,7 +6,7 @@
  * take the loaded tables (schema/create/loaded.pg.ts). A node that is down copies the rows when it returns.
  */
 import type pg from 'pg';
-import { collectionNamed, nextNumber, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
+import { collectionNamed, nextNumber, presentNodes, type Topology } from '../../cluster/topology/door.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { definedInTable, ownTable, tableNameOf, type CollectionTable } from '../../collections/definition.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
@@ -21,15 +21,19 @@ import { quoteName } from '../../postgres/identifier.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
-import { migrationRoleIn } from '../../schema/changes/place.pg.ts';
-import { changing } from '../../schema/create/change.pg.ts';
-import { dropLoaded, markLoaded, readLoaded } from '../../schema/create/loaded.pg.ts';
-import { failedOn } from '../../schema/ddl/nodes.pg.ts';
-import { countVectors, reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
-import { wantedIndexes } from '../../schema/indexes/wanted.ts';
-import { inspectTable } from '../../schema/tables/inspect-table.pg.ts';
-import { keySequences } from '../../schema/tables/key-sequences.ts';
-import { runAll } from '../../schema/tables/own-tables.pg.ts';
+import {
+  changing,
+  countVectors,
+  dropLoaded,
+  failedOn,
+  inspectTable,
+  markLoaded,
+  migrationRoleIn,
+  readLoaded,
+  reconcileIndexes,
+  runAll,
+} from '../../schema/door.pg.ts';
+import { keySequences, wantedIndexes } from '../../schema/door.ts';
 import type { BackupCollection } from '../format/manifest.ts';
 import type { Stage } from './merge-stages.pg.ts';
 import type { PlannedCollection } from './restore-job.ts';

@@ -6,11 +6,10 @@
  * physical backup (membership/identity/), and then restarts its loops. That ends the run of the job, and the next run
  * finds the work done.
  */
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import type { PeerIdentity } from '../../cluster/control/adopt.pg.ts';
-import { nextNumber, nodeNamed } from '../../cluster/topology/topology.ts';
+import { TopologyStore, type PeerIdentity } from '../../cluster/control/door.pg.ts';
+import { nextNumber, nodeNamed } from '../../cluster/topology/door.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
-import { startRenumbering } from '../../membership/identity/renumber.pg.ts';
+import { startRenumbering } from '../../membership/door.pg.ts';
 import { until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';

@@ -1,9 +1,13 @@
 /** Chooses the backup and the restore points for a moment, and decides which collections are created or overwritten. */
-import { checkNoAlias } from '../../cluster/topology/aliases.ts';
-import { twoNodes } from '../../cluster/topology/lease-names.ts';
-import { newReplicas } from '../../cluster/topology/replica-sets.ts';
-import { type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
-import { collectionNamed, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
+import {
+  checkNoAlias,
+  collectionNamed,
+  newReplicas,
+  presentNodes,
+  twoNodes,
+  type PlacementSettings,
+  type Topology,
+} from '../../cluster/topology/door.ts';
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

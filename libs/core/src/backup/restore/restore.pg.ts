@@ -5,10 +5,15 @@
  * Invariant: nothing is changed before all files were read once and found whole. Each step is one transaction on each
  * node, so after a crash the next run repeats the step that was not committed, with the stored plan.
  */
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import { standsFor, type AliasChange } from '../../cluster/topology/aliases.ts';
-import type { PlacementSettings } from '../../cluster/topology/shard-placement.ts';
-import { collectionNamed, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
+import { TopologyStore } from '../../cluster/control/door.pg.ts';
+import {
+  collectionNamed,
+  presentNodes,
+  standsFor,
+  type AliasChange,
+  type PlacementSettings,
+  type Topology,
+} from '../../cluster/topology/door.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
@@ -20,10 +25,9 @@ import { isConnectionError } from '../../postgres/classify.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { classifySqlState, hasCondition, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { begin, dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
-import { CopyRefused } from '../../replication/apply/target/outcomes.ts';
-import { awaitBarriers, barriersOf } from '../../replication/drain/drain.ts';
-import { logsOf } from '../../replication/drain/log-replica.pg.ts';
-import { failedOn, withNodes, type OpenNode } from '../../schema/ddl/nodes.pg.ts';
+import { awaitBarriers, barriersOf, CopyRefused } from '../../replication/door.ts';
+import { logsOf } from '../../replication/door.pg.ts';
+import { failedOn, withNodes, type OpenNode } from '../../schema/door.pg.ts';
 import { readArchive, timeText } from '../archive/read.ts';
 import { readManifest } from '../format/backups.ts';
 import type { BackupCollection, Manifest } from '../format/manifest.ts';

@@ -1,8 +1,8 @@
 /** Moves the sequences of a table beyond the restored rows, so that the next insert finds its number unused. */
 import type pg from 'pg';
 import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
-import { inspectTable } from '../../schema/tables/inspect-table.pg.ts';
-import { isRanged, openEnd } from '../../schema/tables/sequence-ranges.ts';
+import { inspectTable } from '../../schema/door.pg.ts';
+import { isRanged, openEnd } from '../../schema/door.ts';
 
 /** A dump has the range of one node, and the rows have numbers from the ranges of all. Must run in a transaction. */
 export async function openRanges(client: pg.Client, table: TableName): Promise<void> {

@@ -6,7 +6,7 @@
  * hand, one of another cluster, one whose manifest it cannot read, or one that is held (targets/hold.ts).
  */
 import { wallClockMs } from '../../platform/runtime.ts';
-import type { BackupRetention } from '../../cluster/topology/backup-schedule.ts';
+import type { BackupRetention } from '../../cluster/topology/door.ts';
 import { backupFolders, listBackups } from '../format/backups.ts';
 import { manifestName, type Manifest } from '../format/manifest.ts';
 import { isHeld } from '../targets/hold.ts';

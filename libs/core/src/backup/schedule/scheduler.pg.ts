@@ -5,10 +5,9 @@
  * Each step is a decision of the cluster (topology/backup-schedule.ts) that names the revision on which it is based. So
  * the next leader continues where this one was, and a former holder of the lease cannot start a second backup.
  */
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { ownLeases } from '../../cluster/leases/own.pg.ts';
-import type { WriterLease } from '../../cluster/leases/store.ts';
+import { readTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
+import { ownLeases } from '../../cluster/leases/door.pg.ts';
+import type { WriterLease } from '../../cluster/leases/door.ts';
 import {
   backupRunsOf,
   backupRunsSetting,
@@ -16,13 +15,15 @@ import {
   backupScheduleOf,
   backupScheduleSql,
   beginsAt,
+  downNodes,
   noBackupRuns,
+  nodeNamed,
+  noTopology,
   regularAtMs,
   type BackupRun,
   type BackupRuns,
   type BackupSchedule,
-} from '../../cluster/topology/backup-schedule.ts';
-import { downNodes, nodeNamed, noTopology } from '../../cluster/topology/topology.ts';
+} from '../../cluster/topology/door.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { cancelJob, readJob, startJob } from '../../jobs/job-store.pg.ts';
 import type { JobError, JobRequest } from '../../jobs/job.ts';

@@ -3,8 +3,8 @@
  * id, and removes what it had written. The manifest is stored in the checkpoint before it is written to the target. So
  * a runner that has lost the job cannot write a manifest for files that the next runner removes.
  */
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import type { Topology } from '../../cluster/topology/topology.ts';
+import { readTopology } from '../../cluster/control/door.pg.ts';
+import type { Topology } from '../../cluster/topology/door.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { pause, wallClockMs, wallClockText } from '../../platform/runtime.ts';

@@ -6,7 +6,7 @@
  * snapshots may have split, and a restore takes the rest of them from the archive (restore/complete.ts).
  */
 import type pg from 'pg';
-import { preparedSql } from '../../cluster/transactions/prepared.pg.ts';
+import { preparedSql } from '../../cluster/transactions/door.pg.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { until } from '../../platform/loops.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';

@@ -5,7 +5,7 @@
  */
 import type pg from 'pg';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { beginResyncWithin } from '../../changelog/resync-state.pg.ts';
+import { beginResyncWithin } from '../../changelog/door.pg.ts';
 
 export interface PeerIdentity {
   readonly name: string;

@@ -18,7 +18,7 @@ import {
   type Lag,
   type LogReplica,
   type Unapplied,
-} from '../../replication/drain/drain.ts';
+} from '../../replication/door.ts';
 
 export interface Cutover<T, Fenced> extends Partial<Unapplied> {
   /** A function is called before each drain. */

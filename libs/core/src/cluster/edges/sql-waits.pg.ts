@@ -10,7 +10,7 @@
  * asks again four times a second, so nothing here is repeated, and nothing has to survive a restart.
  */
 import type pg from 'pg';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { confirmedSql, mayHaveSkippedSql, publicationsIdSql } from '../../changelog/door.pg.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { clearTimer, monotonicMs, setTimer } from '../../platform/runtime.ts';
 import { isDatabaseError } from '../../postgres/classify.ts';
@@ -21,12 +21,11 @@ import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { edgesIndexSql } from '../../replication/apply/reached.ts';
-import { beatSql, expediteSql } from '../../replication/drain/log-replica.pg.ts';
+import { beatSql, expediteSql } from '../../replication/door.pg.ts';
 import { ControlConnections } from '../control/connections.pg.ts';
 import { readTopology } from '../control/tables.pg.ts';
 import { replicaSetsOf } from '../topology/edges.ts';
 import { Tickets, waitLevels, type Round, type WaitLevel } from './tickets.ts';
-import { mayHaveSkippedSql, publicationsIdSql } from '../../changelog/wal/publication.pg.ts';
 
 export interface SqlWaitsOptions {
   readonly node: ClusterNode;

@@ -6,8 +6,8 @@
  * newest versions of both rows, and only while the nodes that wrote these answer: an earlier decision is found there.
  */
 import type pg from 'pg';
-import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
-import { ownLeases } from '../../cluster/leases/own.pg.ts';
+import { requireConfirmedOn } from '../../changelog/door.pg.ts';
+import { ownLeases } from '../../cluster/leases/door.pg.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { inVersions } from '../../collections/key-sql.ts';
 import { hasKey, rowTextsSql, type RowTexts } from '../../collections/row-statements.ts';
@@ -34,16 +34,18 @@ import {
   clashesOf,
   clashesSql,
   clashIdSql,
+  classifyFailure,
+  drain,
   type Clash,
   type NotedClash,
-} from '../../replication/apply/parking/clash.ts';
-import { classifyFailure } from '../../replication/apply/parking/failure.ts';
-import { ApplySession } from '../../replication/apply/target/session.pg.ts';
-import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
-import { NodeSource } from '../../replication/copy/node-source.pg.ts';
-import { drain } from '../../replication/drain/drain.ts';
-import { logsOf } from '../../replication/drain/log-replica.pg.ts';
-import { findBlockingRow } from '../../replication/unparking/blocking-row.pg.ts';
+} from '../../replication/door.ts';
+import {
+  ApplySession,
+  applyTransaction,
+  findBlockingRow,
+  logsOf,
+  NodeSource,
+} from '../../replication/door.pg.ts';
 import { LosingRow, needsReplicaRole, notResolvable, type Loss, type LossCounts } from './losing-row.pg.ts';
 
 export interface ClashList {

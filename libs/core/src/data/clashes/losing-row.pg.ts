@@ -29,7 +29,7 @@ import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { conflictColumns, conflictId, type ConflictJson } from '../../model/changes/conflict-record.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
+import type { ApplySession } from '../../replication/door.pg.ts';
 
 export interface Loss {
   readonly collection: string;

@@ -3,7 +3,7 @@
  * dead letters by now. So a clash ends on every node when one of its rows is deleted or gets another value, by whatever
  * means. It also resolves the clashes of collections that ask for that.
  */
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { Nodes } from '../../cluster/nodes/door.pg.ts';
 import { inVersions } from '../../collections/key-sql.ts';
 import { hasKey } from '../../collections/row-statements.ts';
 import { versionTable } from '../../collections/trigger.ts';
@@ -15,18 +15,18 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { applyTogether } from '../../replication/apply/parking/apply-in-parts.pg.ts';
-import { clashColumns, needsDecisionSql, type NotedClash } from '../../replication/apply/parking/clash.ts';
-import { classifyFailure } from '../../replication/apply/parking/failure.ts';
 import {
+  ApplySession,
+  applyTogether,
+  applyTransaction,
   decodeParked,
+  findBlockingRow,
+  noteClash,
   removeParked,
   type ParkedChange,
   type ParkedRow,
-} from '../../replication/apply/parking/parking.pg.ts';
-import { ApplySession } from '../../replication/apply/target/session.pg.ts';
-import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
-import { findBlockingRow, noteClash } from '../../replication/unparking/blocking-row.pg.ts';
+} from '../../replication/door.pg.ts';
+import { clashColumns, classifyFailure, needsDecisionSql, type NotedClash } from '../../replication/door.ts';
 import { DeadLetterStore } from '../dead-letters/dead-letter-store.pg.ts';
 import { DeadLetterReplay } from '../dead-letters/replay.pg.ts';
 import type { Clashes, ResolvedClash } from './clashes.pg.ts';

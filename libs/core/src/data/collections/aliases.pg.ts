@@ -2,18 +2,18 @@
  * The aliases as a gateway knows them. Its probes bring them along, so to resolve a name costs no round trip, and works
  * without a majority. A gateway learns of a change by another one with its next probe of a node that has it.
  */
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { onFirst } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { aliasesOf, standsFor, type AliasChange } from '../../cluster/topology/aliases.ts';
+import { readTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
+import { onFirst, type Nodes } from '../../cluster/nodes/door.pg.ts';
 import {
+  aliasesOf,
   collectionNamed,
   newestOf,
   noTopology,
+  standsFor,
+  type AliasChange,
   type NodeTopology,
   type Topology,
-} from '../../cluster/topology/topology.ts';
+} from '../../cluster/topology/door.ts';
 import type { Rights } from '../../platform/access/rights.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { checkCollectionName, invalid } from '../../platform/requests/fields.ts';

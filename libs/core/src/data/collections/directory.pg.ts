@@ -5,11 +5,20 @@
  */
 import {
   attachCollection,
+  changeCollection,
+  checkDdl,
+  createCollection,
+  detachCollection,
+  dropCollection,
   previewAttach,
   type AttachOutcome,
   type AttachPreview,
-} from '../../schema/attach/attach.pg.ts';
-import type { AttachRequest, DetachRequest } from '../../schema/attach/attach-request.ts';
+  type ChangeOptions,
+  type CollectionRequest,
+  type CreateOptions,
+  type DefinitionCheck,
+} from '../../schema/door.pg.ts';
+import type { AttachRequest, DetachRequest } from '../../schema/door.ts';
 import { type CollectionDefinition, embeddingColumn } from '../../collections/definition.ts';
 import {
   listCollections,
@@ -17,8 +26,6 @@ import {
   readCollection,
   type CollectionRow,
 } from '../../collections/catalog.pg.ts';
-import { detachCollection } from '../../schema/attach/detach.pg.ts';
-import { checkDdl } from '../../schema/ddl/check.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, deadlineIn, isOver, within, type Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
@@ -27,19 +34,8 @@ import { newest } from '../../model/shards/entry.ts';
 import { checkCollectionName } from '../../platform/requests/fields.ts';
 import { until } from '../../platform/loops.ts';
 import { jittered, monotonicMs, sleep } from '../../platform/runtime.ts';
-import { firstAnswer } from '../../cluster/nodes/first-answer.ts';
-import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
-import type { Committed } from '../../cluster/nodes/revisions.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import {
-  createCollection,
-  changeCollection,
-  dropCollection,
-  type ChangeOptions,
-  type CreateOptions,
-  type CollectionRequest,
-  type DefinitionCheck,
-} from '../../schema/create/change.pg.ts';
+import { firstAnswer, type Committed } from '../../cluster/nodes/door.ts';
+import { onFirst, type Node, type Nodes } from '../../cluster/nodes/door.pg.ts';
 
 const cachedMs = 1000;
 const lateAfterMs = 100;

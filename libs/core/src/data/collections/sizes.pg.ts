@@ -3,8 +3,7 @@
  * collections there are. Small collections are counted. The rows of large ones come from the statistics of Postgres.
  */
 import type pg from 'pg';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { onFirst } from '../../cluster/nodes/node.pg.ts';
+import { onFirst, type Nodes } from '../../cluster/nodes/door.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import {
   generationBytesSql,

@@ -1,7 +1,6 @@
 /** Lists and counts conflict records. A record exists on all nodes that hold its shard. */
 import type pg from 'pg';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
 import { listCollections, readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { hasJsonKeySql, inVersions } from '../../collections/key-sql.ts';

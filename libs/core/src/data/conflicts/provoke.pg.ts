@@ -3,7 +3,7 @@
  * neither has seen the write of the other. Replication is not paused: if this process dies, the nodes roll back.
  */
 import type pg from 'pg';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node } from '../../cluster/nodes/door.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';

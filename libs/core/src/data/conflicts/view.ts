@@ -1,7 +1,13 @@
 /** A conflict record in the form of the API. Pure. */
 import type { Clock } from '../../model/clocks/clock.ts';
-import { clockView, versionText, versionView } from '../../model/versioning/version-view.ts';
-import type { NameOfNode, VersionColumns, VersionView } from '../../model/versioning/version-view.ts';
+import {
+  clockView,
+  versionText,
+  versionView,
+  type NameOfNode,
+  type VersionColumns,
+  type VersionView,
+} from '../../model/versioning/version-view.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 
 export interface ConflictView {

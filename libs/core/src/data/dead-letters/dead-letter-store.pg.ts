@@ -3,13 +3,12 @@
  * those that did not answer.
  */
 import type pg from 'pg';
-import { changeCodec } from '../../changelog/encoding/codec.ts';
+import { changeCodec } from '../../changelog/door.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { isNodeFailure } from '../../postgres/classify.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
 import { makeCursor } from '../../platform/requests/list-query.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import {
   compareDeadLetters,
   deadLetterColumns,
@@ -21,7 +20,7 @@ import {
   type DeadLetterQuery,
   type DeadLetterView,
   type StoredDeadLetter,
-} from '../../replication/apply/parking/dead-letter.ts';
+} from '../../replication/door.ts';
 
 const cursorOf = ({ at, node, number }: DeadLetterPosition): string => makeCursor(at, node, number);
 

@@ -6,18 +6,20 @@
  * replays, or a replay and a discard, only one succeeds. If the change fails again, the letter stays, with the new
  * reason.
  */
-import { applyTogether, type Obstacle } from '../../replication/apply/parking/apply-in-parts.pg.ts';
-import { nothingWritten, type ApplyCounts } from '../../replication/apply/target/outcomes.ts';
-import { oneTransactionLimit } from '../../replication/apply/parking/parking.pg.ts';
-import { ApplySession } from '../../replication/apply/target/session.pg.ts';
-import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
-import { StateFetcher } from '../../replication/unparking/state-fetcher.pg.ts';
+import {
+  ApplySession,
+  applyTogether,
+  applyTransaction,
+  oneTransactionLimit,
+  StateFetcher,
+  type Obstacle,
+} from '../../replication/door.pg.ts';
+import { nothingWritten, replayedSql, triedSql, type ApplyCounts } from '../../replication/door.ts';
 import { isDataChange, keyText, type Change, type DataChange } from '../../model/changes/change.ts';
-import { changeCodec } from '../../changelog/encoding/codec.ts';
+import { changeCodec } from '../../changelog/door.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import { replayedSql, triedSql } from '../../replication/apply/parking/dead-letter.ts';
+import type { Node } from '../../cluster/nodes/door.pg.ts';
 import { onRequiredNode, type DeadLetterStore } from './dead-letter-store.pg.ts';
 
 const lockTimeoutMs = 500;

@@ -7,8 +7,8 @@
  * may have the same name for its column, and must not take that move for its own.
  */
 import type pg from 'pg';
-import { newestTopology } from '../../cluster/control/store.pg.ts';
-import { collectionNamed } from '../../cluster/topology/topology.ts';
+import { newestTopology } from '../../cluster/control/door.pg.ts';
+import { collectionNamed } from '../../cluster/topology/door.ts';
 import {
   embeddingColumn,
   tableNameOf,
@@ -23,12 +23,16 @@ import { sleep } from '../../platform/runtime.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { changeCollection } from '../../schema/create/change.pg.ts';
-import { ddlWork } from '../../schema/ddl/ddl-job.pg.ts';
-import { indexWork } from '../../schema/ddl/index-job.pg.ts';
-import { waitForOthers, withCurrentNodes, type OpenNode } from '../../schema/ddl/nodes.pg.ts';
-import { hasNextGraph } from '../../schema/indexes/generations.pg.ts';
-import { checkEmbedder } from '../../schema/tables/embedder.pg.ts';
+import {
+  changeCollection,
+  checkEmbedder,
+  ddlWork,
+  hasNextGraph,
+  indexWork,
+  waitForOthers,
+  withCurrentNodes,
+  type OpenNode,
+} from '../../schema/door.pg.ts';
 import { switchedTo } from '../collections/definition-request.ts';
 import type { ReembedJob } from './reembed.ts';
 import { idSql } from '../../collections/row-address.ts';

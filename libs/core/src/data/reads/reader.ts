@@ -3,8 +3,7 @@
  * gateway writes, unless it has failed since. If a replica in the gateway's zone does not know the key, other zones are
  * not asked. For other levels see level-reader.ts.
  */
-import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import { firstAnswer, type Attempt, type OnSecondRead, type RoutedNode } from '../../cluster/nodes/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';

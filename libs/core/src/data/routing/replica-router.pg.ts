@@ -1,7 +1,6 @@
 /** The router of a real process. Its callers may also send their own SQL to the nodes that it chooses. */
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
+import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import type { ShardPlacement } from '../../cluster/topology/door.ts';
 import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
 import { PostgresReplicas } from '../../replica/postgres/replica.pg.ts';
 import type { CollectionDirectory } from '../collections/directory.pg.ts';

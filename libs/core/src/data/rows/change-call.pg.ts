@@ -7,8 +7,8 @@
  * not touch rows that have begun to match since. Each request counts as a retry, because a repeat that finds no plan
  * would change other rows.
  */
-import { insertRecords, readRecords } from '../../changelog/request-records.pg.ts';
-import { onFirst } from '../../cluster/nodes/node.pg.ts';
+import { insertRecords, readRecords } from '../../changelog/door.pg.ts';
+import { onFirst } from '../../cluster/nodes/door.pg.ts';
 import { jobView, type JobView } from '../../jobs/job.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';

@@ -5,10 +5,10 @@
  * The keys of a batch are stored in the checkpoint before they are written, and the id of the job with the first key is
  * its idempotency key. So after a crash the same batch is repeated, and no row is changed or counted twice.
  */
-import { PostgresLeaseNetwork } from '../../cluster/leases/network.pg.ts';
-import { RenewedLeases } from '../../cluster/leases/renewals.ts';
-import { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
+import { PostgresLeaseNetwork } from '../../cluster/leases/door.pg.ts';
+import { RenewedLeases } from '../../cluster/leases/door.ts';
+import { Nodes } from '../../cluster/nodes/door.pg.ts';
+import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/door.ts';
 import { defineJob, type JobHandle, type JobNode, type JobRequest, type JobWork } from '../../jobs/job.ts';
 import { BatchSize } from '../../platform/batch-size.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

@@ -21,7 +21,7 @@ export interface ChangeRequest {
   readonly metadata?: unknown;
 }
 
-export function parseChange(
+export function parseRowChange(
   collection: CollectionRow,
   { filter: given, all, metadata }: ChangeRequest,
   tenant: string | null,

@@ -7,7 +7,7 @@
  * Nothing is held open between two pages: the last key is enough to continue, on any gateway.
  */
 import type pg from 'pg';
-import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import { onFirst, type Node } from '../../cluster/nodes/door.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isMet } from '../../model/consistency.ts';
 import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';

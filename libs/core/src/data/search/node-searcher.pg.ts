@@ -5,10 +5,8 @@
 import type pg from 'pg';
 import { mapInSlices } from '../../platform/event-loop/time-slices.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
-import { Hedging } from '../../cluster/nodes/hedging.ts';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { firstAnswer, Hedging, type Attempt, type OnSecondRead } from '../../cluster/nodes/door.ts';
+import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';

@@ -1,8 +1,13 @@
 /** Turns results into what a tenant gets: the same, with plain ids (collections/tenants.ts). Pure. */
 import { plainId } from '../../collections/tenants.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import type { ConflictRecord, DataChange, KeyTexts, RowDelta } from '../../model/changes/change.ts';
-import { keyText } from '../../model/changes/change.ts';
+import {
+  keyText,
+  type ConflictRecord,
+  type DataChange,
+  type KeyTexts,
+  type RowDelta,
+} from '../../model/changes/change.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isObject } from '../../platform/requests/fields.ts';
 import type { ConflictView } from '../conflicts/view.ts';

@@ -7,8 +7,8 @@
  * node. A gateway does not pass over a node just because it cannot use it for a moment: other gateways may still do so.
  */
 import { monotonicMs } from '../../platform/runtime.ts';
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
-import { livenessNamed, nodeNamed } from '../../cluster/topology/topology.ts';
+import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import { livenessNamed, nodeNamed } from '../../cluster/topology/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Router } from '../routing/router.ts';

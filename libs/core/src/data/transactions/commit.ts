@@ -5,17 +5,16 @@
  * Invariant: a prepared part is rolled back only if the log has aborted the transaction, or if no commit was proposed.
  * Only this code proposes commits. The replicators finish whatever it leaves undone (cluster/transactions).
  */
-import { decideTransaction } from '../../cluster/transactions/decide.ts';
-import type { Ending } from '../../cluster/transactions/port.ts';
-import { encodeState } from '../../cluster/transactions/write-set.ts';
-import { isNotHeldText, type Fence } from '../../cluster/topology/lease-names.ts';
-import { leaseVoters } from '../../cluster/topology/topology.ts';
+import { decideTransaction, encodeState, type Ending } from '../../cluster/transactions/door.ts';
 import {
   bytesOfParts,
+  isNotHeldText,
+  leaseVoters,
   writeSetBytesMax,
+  type Fence,
   type NeededLease,
   type TransactionPart,
-} from '../../cluster/topology/transaction-state.ts';
+} from '../../cluster/topology/door.ts';
 import { generationOf, shardLease } from '../../collections/writers.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

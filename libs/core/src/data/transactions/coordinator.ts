@@ -6,8 +6,8 @@
  * the nodes, so any process can answer a repeated commit (outcome.ts).
  */
 import { createHash } from 'node:crypto';
-import { markersKeptMs } from '../../cluster/transactions/port.ts';
-import { parseFence } from '../../cluster/topology/lease-names.ts';
+import { markersKeptMs } from '../../cluster/transactions/door.ts';
+import { parseFence } from '../../cluster/topology/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { strongest, weakest } from '../../model/consistency.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';

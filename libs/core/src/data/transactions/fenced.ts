@@ -4,8 +4,8 @@
  * Invariant: such a commit is acknowledged only if no later holder can replace its rows without having seen them. That
  * is so if a majority confirms the leases after a majority has the rows. After a takeover the replicas must show it.
  */
-import type { LeasesRead } from '../../cluster/leases/reader.ts';
-import { withEach } from '../../cluster/nodes/routed-node.ts';
+import type { LeasesRead } from '../../cluster/leases/door.ts';
+import { withEach } from '../../cluster/nodes/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease, transactionLease } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';

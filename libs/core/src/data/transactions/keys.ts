@@ -8,8 +8,8 @@
  * `attempt`. A later try on other nodes commits only after one of those has said that the attempt never will: the
  * record `abort`. Tries that share a node wait for each other there (pgquorum.lock_request).
  */
-import { withFirst, type RoutedNode } from '../../cluster/nodes/routed-node.ts';
-import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
+import { withFirst, type RoutedNode } from '../../cluster/nodes/door.ts';
+import type { TransactionKey } from '../../cluster/topology/door.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import { hasRetryCode } from '../../platform/errors/error.ts';

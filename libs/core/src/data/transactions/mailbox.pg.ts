@@ -7,8 +7,7 @@
  * would not do, because any role can take it. Any role can also listen and notify, so notifications have no content.
  */
 import type pg from 'pg';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
 import { closeClient, connect, connectionProblem } from '../../postgres/connect.pg.ts';
 import { keepAliveSql } from '../../postgres/lock-session.pg.ts';
 import { poolerBetween } from '../../postgres/pooler.pg.ts';

@@ -6,7 +6,7 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { checkFields, invalid, isObject, oneOf } from '../../platform/requests/fields.ts';
 import type { StoredVector } from '../reads/stored-vector.ts';
-import { parseChange } from '../rows/row-change.ts';
+import { parseRowChange } from '../rows/row-change.ts';
 import type { Filter } from '../search/filter.ts';
 import { parseRowFilter } from '../search/filter-sql.ts';
 import { splitTenant } from '../search/tenant-filter.ts';
@@ -134,7 +134,7 @@ export async function parseOperation(
           kind: 'delete-where',
           collection,
           items: [],
-          filter: parseChange(collection, { filter, all }, tenant).filter,
+          filter: parseRowChange(collection, { filter, all }, tenant).filter,
         };
       if (filter !== undefined || all !== undefined)
         throw invalid('ids: cannot be sent together with filter or all');

@@ -3,8 +3,7 @@
  * consistency level. Each node that has written has a marker with all that a repeated commit needs. keys.ts
  * finds a transaction by its idempotency key.
  */
-import type { Fence } from '../../cluster/topology/lease-names.ts';
-import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
+import type { Fence, TransactionKey } from '../../cluster/topology/door.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { weakest } from '../../model/consistency.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';

@@ -5,11 +5,9 @@
  * replica.pg.ts implements it with Postgres, and memory.testing.ts in memory. Both pass the same contract
  * (test/replica/transaction-contract.ts).
  */
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
-import type { Fence } from '../../cluster/topology/lease-names.ts';
-import type { Lease } from '../../cluster/topology/lease-state.ts';
-import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
-import type { DecisionReplicas, Ending } from '../../cluster/transactions/port.ts';
+import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { Fence, Lease, TransactionKey } from '../../cluster/topology/door.ts';
+import type { DecisionReplicas, Ending } from '../../cluster/transactions/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { RequestRecord, WriteChange } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';

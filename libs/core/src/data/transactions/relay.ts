@@ -7,8 +7,7 @@
  * runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. That keeps the
  * transaction from ever committing, so it is the last resort.
  */
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { readJsonBytes, ValueBudget } from '../../platform/event-loop/bounded-json.ts';

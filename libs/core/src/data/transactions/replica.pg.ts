@@ -1,15 +1,11 @@
 /** The port for transactions (port.ts) with Postgres. */
 import type pg from 'pg';
-import { insertRecords } from '../../changelog/request-records.pg.ts';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
-import { leaseJsonSql } from '../../cluster/control/lease-tables.pg.ts';
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import { settingSql } from '../../cluster/topology/backup-schedule.ts';
-import type { Topology } from '../../cluster/topology/topology.ts';
-import { markersKeptMs } from '../../cluster/transactions/port.ts';
-import { preparedSql } from '../../cluster/transactions/prepared.pg.ts';
-import { postgresDecisions } from '../../cluster/transactions/replica.pg.ts';
+import { confirmedSql, insertRecords } from '../../changelog/door.pg.ts';
+import { leaseJsonSql, TopologyStore } from '../../cluster/control/door.pg.ts';
+import type { Node } from '../../cluster/nodes/door.pg.ts';
+import { settingSql, type Topology } from '../../cluster/topology/door.ts';
+import { markersKeptMs } from '../../cluster/transactions/door.ts';
+import { postgresDecisions, preparedSql } from '../../cluster/transactions/door.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import {
@@ -24,7 +20,7 @@ import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { ReplicaStates } from '../../replica/postgres/replica-states.pg.ts';
 import { recordsOn } from '../../replica/postgres/requests.pg.ts';
 import { run } from '../../replica/postgres/transaction.pg.ts';
-import { leaseGroups } from '../../shards/writers/desired.ts';
+import { leaseGroups } from '../../shards/door.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { RowScanner } from '../rows/scanner.pg.ts';
 import { findIds, PostgresTransaction } from './node-transaction.pg.ts';

@@ -6,8 +6,8 @@
  * the node that holds its lease, and commits only while that node does.
  */
 import { createHash } from 'node:crypto';
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
-import type { LeaseReader } from '../../cluster/leases/reader.ts';
+import type { RoutedNode } from '../../cluster/nodes/door.ts';
+import type { LeaseReader } from '../../cluster/leases/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardOf, shardsFrom } from '../../model/placement/partitioning.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';

@@ -2,7 +2,7 @@
  * Waits until the change log has brought writes to enough replicas, however long that takes within the deadline. The
  * caller must know that the identity of the nodes that committed them was confirmed.
  */
-import { roundTripTo, type RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import { roundTripTo, type RoutedNode } from '../../cluster/nodes/door.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
 import { until } from '../../platform/loops.ts';
 import { clearTimer, setTimer } from '../../platform/runtime.ts';

@@ -8,7 +8,7 @@
  * against the next writer (lost-writes.ts). Then it was never done, and is done now. The same holds for a patch that
  * has lost while only a failed node had it.
  */
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { hasCode, isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { requestError } from '../../postgres/request-error.ts';

@@ -2,7 +2,7 @@
  * Keeps the tries of one request beyond ONE from undoing the writes that came after its acknowledgement. A partition
  * can hide one try from another. Then the request is written twice, and either write may have the later time.
  */
-import type { RoutedNodes } from '../../cluster/nodes/routed-node.ts';
+import type { RoutedNodes } from '../../cluster/nodes/door.ts';
 import type { ReplicaLists } from '../../model/consistency.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { replicaLists } from '../../replica/expected-topology.ts';

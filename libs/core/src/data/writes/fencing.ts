@@ -7,10 +7,8 @@
  *
  * The same holds for the writer of a shard in a leased collection, whose lease the gateway names itself.
  */
-import { notHeldText, type Fence } from '../../cluster/topology/lease-names.ts';
-import type { LeaseTimers } from '../../cluster/leases/port.ts';
-import type { LeaseReader, LeasesRead } from '../../cluster/leases/reader.ts';
-import type { Lease } from '../../cluster/topology/lease-state.ts';
+import { notHeldText, type Fence, type Lease } from '../../cluster/topology/door.ts';
+import type { LeaseReader, LeasesRead, LeaseTimers } from '../../cluster/leases/door.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 

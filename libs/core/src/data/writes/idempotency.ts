@@ -10,7 +10,7 @@
  * That id includes the hash of the body. Two bodies under one key are refused where a node sees both. Otherwise they
  * are two writes.
  */
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { isMet, type ReplicaLists } from '../../model/consistency.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

@@ -8,7 +8,7 @@
  * pgquorum.lost_write does. The note also covers writes that have no record, because the old writer had overwritten
  * them.
  */
-import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/routed-node.ts';
+import type { RoutedNode, RoutedNodes } from '../../cluster/nodes/door.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
 import { shardLease } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';

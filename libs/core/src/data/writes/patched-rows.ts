@@ -5,7 +5,7 @@
  * for example because the primary is back, its last patches on the first node may be on no majority yet. A patch on the
  * new node would then be in conflict with them, and one side would lose. So it waits until they are answered.
  */
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { until } from '../../platform/loops.ts';
 import { remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { isFitToWrite } from './write-order.ts';

@@ -8,7 +8,7 @@
  * In a leased collection, patches beyond ONE are linearizable. So an earlier try counts only if it has not lost against
  * the next writer (lost-writes.ts), and a refusal for If-Match is confirmed like a write.
  */
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { generationOf } from '../../collections/writers.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import {

@@ -7,7 +7,7 @@
  * And what it has seen of the key covers the write and is on its disk. Nothing here undoes a write: it is valid from
  * its first commit. If too few replicas answer in time, the change log still brings it to the others.
  */
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease } from '../../collections/writers.ts';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
@@ -26,8 +26,7 @@ import { staleMapTries, expectHolders, replicaLists } from '../../replica/expect
 import type { LogLatency } from '../../replica/log-latency.ts';
 import type { Winner, Arrived } from '../../replica/port.ts';
 import { keyOf, type Unchanged } from '../../replica/writes.ts';
-import { classifyFailure } from '../../replication/apply/parking/failure.ts';
-import { RowsNeeded } from '../../replication/apply/target/outcomes.ts';
+import { classifyFailure, RowsNeeded } from '../../replication/door.ts';
 import { enough, type Router } from '../routing/router.ts';
 import {
   acknowledgedBy,

@@ -2,7 +2,7 @@
  * Makes the token for a write. A small batch is named by the versions of its keys. A large one is named by the WAL
  * positions of the nodes that committed it.
  */
-import type { RoutedNode } from '../../cluster/nodes/routed-node.ts';
+import type { RoutedNode } from '../../cluster/nodes/door.ts';
 import { deadlineIn, remainingMs, type Deadline } from '../../postgres/deadline.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import type { Replicas } from '../../replica/port.ts';

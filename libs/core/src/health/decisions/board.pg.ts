@@ -6,13 +6,17 @@
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { ControlConnections } from '../../cluster/control/connections.pg.ts';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { nodeNamed, noTopology, witnessesOf, type TopologyNode } from '../../cluster/topology/topology.ts';
+import type { Nodes } from '../../cluster/nodes/door.pg.ts';
+import { ControlConnections, readTopology } from '../../cluster/control/door.pg.ts';
+import {
+  nodeNamed,
+  noTopology,
+  witnessesOf,
+  type MemberStatus,
+  type TopologyNode,
+} from '../../cluster/topology/door.ts';
 import { readReport } from '../status/report.pg.ts';
 import type { ControlState, MemberReport } from './views.ts';
-import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 
 const keptMs = 250;
 

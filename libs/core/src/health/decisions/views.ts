@@ -2,20 +2,22 @@
  * The public views of the control plane: the leader, the topology, its history, and whether the cluster is
  * stable. Views name their fields one by one, so that no address ever gets into them. Pure.
  */
-import { edgeBetween, peersOf } from '../../cluster/topology/edges.ts';
+import {
+  edgeBetween,
+  latestStatus,
+  livenessOf,
+  peersOf,
+  presentNodes,
+  wantedVoters,
+  type Decision,
+  type Liveness,
+  type MemberStatus,
+  type Topology,
+  type TopologyNode,
+} from '../../cluster/topology/door.ts';
 import type { EdgeKind } from '../../model/names.ts';
 import type { ReplicaView } from '../status/replica-status.ts';
 import type { Report } from '../status/report.ts';
-import {
-  livenessOf,
-  presentNodes,
-  type Decision,
-  type Liveness,
-  type Topology,
-  type TopologyNode,
-} from '../../cluster/topology/topology.ts';
-import { wantedVoters } from '../../cluster/topology/voters.ts';
-import { latestStatus, type MemberStatus } from '../../cluster/topology/member-status.ts';
 
 /** The part of the report of a node or a witness that these views need. */
 export type MemberReport = Pick<Report, 'jobs'> &

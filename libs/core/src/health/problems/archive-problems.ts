@@ -1,6 +1,13 @@
 /** Finds out how far the archive of changes reaches, and whether it continues. Pure. */
-import { limitsOf, obstacleText, writesText, type Limit } from '../../backup/archive/received.ts';
-import { backupArchives, type BackupArchive, type NodeArchive } from '../../backup/archive/state.ts';
+import {
+  backupArchives,
+  limitsOf,
+  obstacleText,
+  writesText,
+  type BackupArchive,
+  type Limit,
+  type NodeArchive,
+} from '../../backup/door.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import { newestMember, type Evidence } from './evidence.ts';

@@ -2,9 +2,14 @@
  * The problems of the Raft group that decides about nodes, collections and shards. They stop no writes but those
  * under leases. Elections and starts are normal, so most states count only after they have lasted. Pure.
  */
-import type { MemberStatus } from '../../cluster/topology/member-status.ts';
-import { steadyNeededMs } from '../../cluster/topology/liveness.ts';
-import { livenessNamed, livenessOf, presentNodes, witnessesOf } from '../../cluster/topology/topology.ts';
+import {
+  livenessNamed,
+  livenessOf,
+  presentNodes,
+  steadyNeededMs,
+  witnessesOf,
+  type MemberStatus,
+} from '../../cluster/topology/door.ts';
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
 import { isSilent, reportedTopology } from '../status/status.ts';
 import { catchingUp, ifLost, otherwise } from './causes.ts';

@@ -1,5 +1,5 @@
 /** The problems of the schema node, and of the nodes that a migration has closed. Pure. */
-import { presentNodes } from '../../cluster/topology/topology.ts';
+import { presentNodes } from '../../cluster/topology/door.ts';
 import { actions, advise } from '../../platform/errors/actions.ts';
 import { reportedTopology } from '../status/status.ts';
 import { otherwise } from './causes.ts';

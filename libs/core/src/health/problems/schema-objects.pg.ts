@@ -3,10 +3,10 @@
  * compare them. Postgres locks a table to print its defaults and indexes. So this gives up at once if one is locked.
  */
 import type pg from 'pg';
-import { schemaChangesSetting } from '../../cluster/topology/schema-changes.ts';
+import { schemaChangesSetting } from '../../cluster/topology/door.ts';
 import { columnsFrom, declaredFacts } from '../../postgres/columns.pg.ts';
 import { comparableSql } from '../../postgres/expressions.ts';
-import { schemaNumberSql } from '../../replication/apply/schema/run.pg.ts';
+import { schemaNumberSql } from '../../replication/door.pg.ts';
 import type { NodeSchema } from './schema-problems.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 

@@ -4,30 +4,35 @@
  * names those that it needs, and gets them in one statement.
  */
 import type pg from 'pg';
-import { archiveFactsSql } from '../../backup/archive/state.ts';
-import { memberStatusSql } from '../../cluster/control/tables.pg.ts';
-import { nodeStateSql } from '../../cluster/nodes/probe.pg.ts';
-import { isKnownSql, questionSql, RepeatedQuestion } from '../../cluster/nodes/repeated-question.pg.ts';
+import { archiveFactsSql } from '../../backup/door.ts';
+import { memberStatusSql } from '../../cluster/control/door.pg.ts';
+import { isKnownSql, nodeStateSql, questionSql, RepeatedQuestion } from '../../cluster/nodes/door.pg.ts';
 import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
-import { backupRunsSql, backupScheduleSql, settingSql } from '../../cluster/topology/backup-schedule.ts';
-import { schemaChangesSetting } from '../../cluster/topology/schema-changes.ts';
-import { lastFailureSql } from '../../cluster/transactions/events.pg.ts';
+import {
+  addReplicaJob,
+  backupRunsSql,
+  backupScheduleSql,
+  removeReplicaJob,
+  resizeJob,
+  schemaChangesSetting,
+  settingSql,
+} from '../../cluster/topology/door.ts';
+import { lastFailureSql } from '../../cluster/transactions/door.pg.ts';
 import { brokenIndexesSql, embeddingStateColumns, indexStateColumns } from '../../collections/index-state.ts';
 import { changedTablesSql } from '../../collections/changed-table.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
 import { columnsFrom } from '../../postgres/columns.pg.ts';
 import { absentStandbysSql, msSql } from '../../postgres/expressions.ts';
-import { unconfirmed } from '../../membership/identity/identity.ts';
+import { unconfirmed } from '../../membership/door.ts';
 import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { foreignKeyColumns, foreignKeysFrom } from '../../collections/foreign-keys.ts';
-import { clashColumns, needsDecisionSql } from '../../replication/apply/parking/clash.ts';
+import { clashColumns, needsDecisionSql } from '../../replication/door.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import { addReplicaJob, removeReplicaJob, resizeJob } from '../../cluster/topology/replica-request.ts';
-import { indexedRowsMin } from '../../schema/indexes/tail-plan.ts';
+import { indexedRowsMin } from '../../schema/door.ts';
 import { localTablesSql } from '../../schema/whole/local-tables.ts';
-import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.ts';
+import { changeFactorJob, moveJob, rebalanceJob, takeShardsJob } from '../../shards/door.ts';
 import { lostWritesWindowMs, type NodeFacts, type Report } from './report.ts';
 import { versionsSql } from '../../cluster/versions/processes.pg.ts';
 

@@ -3,15 +3,13 @@
  * the clock of the database. Positions are in bytes. Pure.
  */
 import type { ForeignKey } from '../../collections/foreign-keys.ts';
-import type { NotedClash } from '../../replication/apply/parking/clash.ts';
-import type { ArchiveFacts } from '../../backup/archive/state.ts';
-import type { MemberStatus } from '../../cluster/topology/member-status.ts';
-import type { NodeState } from '../../cluster/nodes/probe.pg.ts';
+import type { NotedClash } from '../../replication/door.ts';
+import type { ArchiveFacts } from '../../backup/door.ts';
+import type { BackupRuns, BackupSchedule, MemberStatus, SchemaChanges } from '../../cluster/topology/door.ts';
+import type { NodeState } from '../../cluster/nodes/door.pg.ts';
 import type { BrokenIndex, EmbeddingState, IndexState } from '../../collections/index-state.ts';
 import type { ChangedTable } from '../../collections/changed-table.ts';
 import type { ChildTable } from '../../collections/unversioned-writes.ts';
-import type { BackupRuns, BackupSchedule } from '../../cluster/topology/backup-schedule.ts';
-import type { SchemaChanges } from '../../cluster/topology/schema-changes.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
 import type { Consistency } from '../../platform/config/choices.ts';
 import type { ShardEntry } from '../../model/shards/entry.ts';

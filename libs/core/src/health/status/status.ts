@@ -1,8 +1,13 @@
 /** Computes the states of nodes and edges, and whether replication works, from what the databases report. Pure. */
-import { edgeBetween } from '../../cluster/topology/edges.ts';
-import { newestOf, noTopology, type Liveness, type NodeTopology } from '../../cluster/topology/topology.ts';
+import {
+  edgeBetween,
+  newestOf,
+  noTopology,
+  type Liveness,
+  type NodeTopology,
+} from '../../cluster/topology/door.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
-import { unconfirmed } from '../../membership/identity/identity.ts';
+import { unconfirmed } from '../../membership/door.ts';
 import type { NodeFacts } from './report.ts';
 
 export interface NodeReport {

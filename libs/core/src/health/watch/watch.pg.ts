@@ -6,8 +6,8 @@
  * reported one. The same readings make the samples of throughput and lag.
  */
 import type pg from 'pg';
-import { guardiansOf } from '../../cluster/topology/edges.ts';
-import { emitTransactionEvents } from '../../cluster/transactions/events.pg.ts';
+import { guardiansOf } from '../../cluster/topology/door.ts';
+import { emitTransactionEvents } from '../../cluster/transactions/door.pg.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { isOutOfService } from '../../postgres/classify.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';

@@ -12,9 +12,15 @@
  */
 import { createHash } from 'node:crypto';
 import type pg from 'pg';
-import { copyRecords } from '../../changelog/request-records.pg.ts';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { guardiansOf } from '../../cluster/topology/edges.ts';
+import { confirmedSql, copyRecords } from '../../changelog/door.pg.ts';
+import {
+  adoptNumber,
+  newestTopology,
+  readTopology,
+  TopologyStore,
+  type PeerIdentity,
+} from '../../cluster/control/door.pg.ts';
+import { guardiansOf, newestOf, nextNumber, noTopology } from '../../cluster/topology/door.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether, type Schedule } from '../../platform/loops.ts';
@@ -24,12 +30,8 @@ import { isOutOfService, isUnreachable } from '../../postgres/classify.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { StatusSession } from '../../postgres/status-session.ts';
-import { dropPurged } from '../../replication/purging/drop-purged.pg.ts';
-import { TopologyStore, newestTopology } from '../../cluster/control/store.pg.ts';
-import { newestOf, nextNumber, noTopology } from '../../cluster/topology/topology.ts';
-import { reconcileNode } from '../../schema/reconcile-node.pg.ts';
-import { adoptNumber, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { dropPurged } from '../../replication/door.pg.ts';
+import { reconcileNode } from '../../schema/door.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { judge, type LocalIdentity, type Memory, unconfirmed, type Verdict } from './identity.ts';
 import { continueAfterPromotion, forgetAwaited, mirroredSql } from './promoted.pg.ts';

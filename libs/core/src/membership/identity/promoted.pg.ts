@@ -11,8 +11,8 @@
  * The slots are not checked here. A reader that finds its slot missing, or too far ahead, begins a resync as always.
  */
 import type pg from 'pg';
-import { lsnFromText } from '../../changelog/lsn.ts';
-import { adoptNumber, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
+import { lsnFromText } from '../../changelog/door.ts';
+import { adoptNumber, type PeerIdentity } from '../../cluster/control/door.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { standbysSql } from '../../postgres/expressions.ts';

@@ -16,7 +16,7 @@
  * Each step may be repeated. `former` is set until all steps are done.
  */
 import type pg from 'pg';
-import { beginResyncWithin } from '../../changelog/resync-state.pg.ts';
+import { beginResyncWithin, confirmedSql } from '../../changelog/door.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
@@ -24,9 +24,8 @@ import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
-import { waitForRunningTransactions, withWaitSql } from '../../replication/resync/recreate-slot.pg.ts';
-import { recordNumbers, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { waitForRunningTransactions, withWaitSql } from '../../replication/door.pg.ts';
+import { recordNumbers, type PeerIdentity } from '../../cluster/control/door.pg.ts';
 import { identifierSql, timelineSql } from './upgraded.pg.ts';
 
 export interface RenumberingOptions {

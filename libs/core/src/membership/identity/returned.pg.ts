@@ -15,10 +15,9 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { isConnectionError } from '../../postgres/classify.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { decideOn } from '../../cluster/control/store.pg.ts';
+import { decideOn } from '../../cluster/control/door.pg.ts';
 import { closeNode } from './close.pg.ts';
-import { isLost, isRemovedNumber, type NodeTopology } from '../../cluster/topology/topology.ts';
-import { openAddress } from '../../cluster/topology/sealed-address.ts';
+import { isLost, isRemovedNumber, openAddress, type NodeTopology } from '../../cluster/topology/door.ts';
 
 const connection = { application: 'pgquorum membership', patience: 'brief', answerWithinMs: 10_000 } as const;
 const problem =

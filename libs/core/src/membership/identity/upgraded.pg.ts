@@ -10,12 +10,12 @@
  * counters prove it. A reader that is not moved finds its slot missing, and begins a resync. May be repeated.
  */
 import type pg from 'pg';
-import type { NewSlot } from '../../changelog/wal/create-slot.pg.ts';
+import type { NewSlot } from '../../changelog/door.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { isOutOfService } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { recreateSlot } from '../../replication/resync/recreate-slot.pg.ts';
+import { recreateSlot } from '../../replication/door.pg.ts';
 
 /** The value of pgquorum.node.pg_upgrade. */
 export interface Preparation {

@@ -17,12 +17,10 @@ import { readJob } from '../../jobs/job-store.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { PreflightNeeds } from '../preflight/facts.ts';
 import { initCluster } from '../startup/initialize.pg.ts';
-import { nodeNamed } from '../../cluster/topology/topology.ts';
-import { newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
+import { nodeNamed, openAddress, type AddReplicaJob } from '../../cluster/topology/door.ts';
+import { newestTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
 import { checkJoinable } from './joinable.pg.ts';
 import { schemaChangesResumed, withoutSchemaChanges } from './schema-pause.pg.ts';
-import type { AddReplicaJob } from '../../cluster/topology/replica-request.ts';
-import { openAddress } from '../../cluster/topology/sealed-address.ts';
 
 const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
 const pollEveryMs = 500;

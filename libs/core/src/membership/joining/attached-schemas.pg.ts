@@ -1,14 +1,19 @@
 /** Gives a database that is to join the objects of the attached schemas, as an active node has them. */
 import type pg from 'pg';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
+import { readTopology } from '../../cluster/control/door.pg.ts';
+import { schemaChangesOf } from '../../cluster/topology/door.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { createMissing, findLack, readDatabases } from '../../schema/whole/objects.pg.ts';
-import { sessionsOn } from '../../schema/whole/plan.pg.ts';
-import { planSequences, separateSequences } from '../../schema/whole/sequences.pg.ts';
+import {
+  createMissing,
+  findLack,
+  planSequences,
+  readDatabases,
+  separateSequences,
+  sessionsOn,
+} from '../../schema/door.pg.ts';
 
 export interface SchemasOptions {
   readonly joiner: NodeAddress;

@@ -11,16 +11,23 @@
  * node is still copying its data.
  */
 import type pg from 'pg';
-import { copyRecords } from '../../changelog/request-records.pg.ts';
-import { nodeNamed, shardMaps } from '../../cluster/topology/topology.ts';
+import { copyRecords } from '../../changelog/door.pg.ts';
+import { nodeNamed, shardMaps } from '../../cluster/topology/door.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { deferredIndexes } from '../../schema/indexes/deferred.pg.ts';
-import { countVectors, reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
+import {
+  additionsOf,
+  countVectors,
+  createAddition,
+  deferredIndexes,
+  readIndexProgress,
+  reconcileIndexes,
+  vectorIndexesOf,
+  type Addition,
+} from '../../schema/door.pg.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
-import { readIndexProgress } from '../../schema/indexes/generations.pg.ts';
-import { wantedIndexes } from '../../schema/indexes/wanted.ts';
+import { wantedIndexes } from '../../schema/door.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -32,17 +39,10 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { takeShardsJob } from '../../shards/moves/jobs.ts';
+import { takeShardsJob } from '../../shards/door.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { readTopology, storeTopology } from '../../cluster/control/tables.pg.ts';
-import { newestTopology } from '../../cluster/control/store.pg.ts';
-import { hasApplied } from '../../replication/resync/hand-over.pg.ts';
-import {
-  additionsOf,
-  createAddition,
-  vectorIndexesOf,
-  type Addition,
-} from '../../schema/tables/own-tables.pg.ts';
+import { newestTopology, readTopology, storeTopology } from '../../cluster/control/door.pg.ts';
+import { hasApplied } from '../../replication/door.pg.ts';
 
 export interface FinishJoinOptions {
   readonly node: ClusterNode;

@@ -7,13 +7,18 @@ import type pg from 'pg';
 import { dryRun } from '../../postgres/transaction.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { tableNameOf } from '../../collections/definition.ts';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
-import { whyNoSchemaChanges } from '../../schema/changes/place.pg.ts';
-import { inspectTable, missingHere } from '../../schema/tables/inspect-table.pg.ts';
-import { keySequences, type KeySequences } from '../../schema/tables/key-sequences.ts';
-import { createLikeStatements, notCreatable } from '../../schema/tables/table-ddl.ts';
-import { type ExistingTable, type NodeTable, tableDifferences } from '../../schema/tables/existing-table.ts';
+import { readTopology } from '../../cluster/control/door.pg.ts';
+import { schemaChangesOf } from '../../cluster/topology/door.ts';
+import { inspectTable, missingHere, tryTables, whyNoSchemaChanges } from '../../schema/door.pg.ts';
+import {
+  createLikeStatements,
+  keySequences,
+  notCreatable,
+  tableDifferences,
+  type ExistingTable,
+  type KeySequences,
+  type NodeTable,
+} from '../../schema/door.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
@@ -21,7 +26,6 @@ import { awaitAll } from '../../postgres/await-all.ts';
 import type { PreflightNeeds } from '../preflight/facts.ts';
 import { preflight } from '../preflight/preflight.pg.ts';
 import { countNodesEver, createAttachedSchemas, type SchemasOptions } from './attached-schemas.pg.ts';
-import { tryTables } from '../../schema/tables/own-tables.pg.ts';
 
 export interface JoinableOptions extends SchemasOptions {
   readonly needs: PreflightNeeds;

@@ -4,17 +4,14 @@
  * before that while the lock of this file is held.
  */
 import type pg from 'pg';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { newestTopology } from '../../cluster/control/store.pg.ts';
-import { followedNumber } from '../../cluster/topology/followed-schema.ts';
-import { schemaChangesOf } from '../../cluster/topology/schema-changes.ts';
-import { nodeNamed } from '../../cluster/topology/topology.ts';
+import { newestTopology, readTopology } from '../../cluster/control/door.pg.ts';
+import { followedNumber, nodeNamed, schemaChangesOf } from '../../cluster/topology/door.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { locks } from '../../postgres/locks.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
+import { readSchemaNumber } from '../../replication/door.pg.ts';
 
 export interface SchemaPauseOptions {
   readonly joiner: string;

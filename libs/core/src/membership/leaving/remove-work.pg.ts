@@ -34,7 +34,7 @@
  * of a lost node stays until that node was told of its removal.
  */
 import type pg from 'pg';
-import { cutover, lastingFence } from '../../cluster/edges/cutover.ts';
+import { cutover, lastingFence } from '../../cluster/edges/door.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
@@ -46,46 +46,51 @@ import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { logsOf } from '../../replication/drain/log-replica.pg.ts';
-import { emptyNode } from '../../shards/moves/empty.pg.ts';
-import { Mover, type MoverSettings } from '../../shards/moves/mover.pg.ts';
+import {
+  collectionNames,
+  compareAll,
+  logsOf,
+  waitForNoParkedChanges,
+  type HandOverOptions,
+} from '../../replication/door.pg.ts';
+import { emptyNode, Mover, type MoverSettings } from '../../shards/door.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { TopologyStore, newestTopology, decideOn } from '../../cluster/control/store.pg.ts';
-import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
+import {
+  copyAnew,
+  decideOn,
+  forgetNode,
+  newestTopology,
+  readTopology,
+  reconcilePlacement,
+  storeTopology,
+  TopologyStore,
+} from '../../cluster/control/door.pg.ts';
+import { proposeOwnState } from '../../schema/door.pg.ts';
 import { decideOrRegroup } from '../startup/initialize.pg.ts';
 import {
+  checkRemovedBy,
   isRemoved,
   newestOf,
   nodeNamed,
   nodesEverNamed,
   noTopology,
+  openAddress,
+  placedNodes,
   presentNodes,
-  shardMaps,
-  type Topology,
-  type TopologyNode,
-} from '../../cluster/topology/topology.ts';
-import { reconcilePlacement } from '../../cluster/control/reconcile.pg.ts';
-import { storeTopology, readTopology } from '../../cluster/control/tables.pg.ts';
-import { checkRemovedBy, placedNodes, type PlaceCommand } from '../../cluster/topology/node-commands.ts';
-import { closeNode, openNode } from '../identity/close.pg.ts';
-import {
-  collectionNames,
-  compareAll,
-  waitForNoParkedChanges,
-  type HandOverOptions,
-} from '../../replication/resync/hand-over.pg.ts';
-import { leaveTables } from './left.pg.ts';
-import { refuseAnswering } from './removable.pg.ts';
-import {
-  removeReplicaJob,
   removalSteps,
+  removeReplicaJob,
+  shardMaps,
+  type PlaceCommand,
   type RemovalStep,
   type RemoveArguments,
   type RemoveReplicaJob,
-} from '../../cluster/topology/replica-request.ts';
-import { copyAnew, forgetNode } from '../../cluster/control/retire.pg.ts';
-import { settleTransactions } from '../../cluster/transactions/settle.pg.ts';
-import { openAddress } from '../../cluster/topology/sealed-address.ts';
+  type Topology,
+  type TopologyNode,
+} from '../../cluster/topology/door.ts';
+import { closeNode, openNode } from '../identity/close.pg.ts';
+import { leaveTables } from './left.pg.ts';
+import { refuseAnswering } from './removable.pg.ts';
+import { settleTransactions } from '../../cluster/transactions/door.pg.ts';
 
 export interface RemoveWorkOptions extends MoverSettings {
   /**

@@ -10,11 +10,10 @@
  * Its replicator opens it again (membership/identity/upgraded.pg.ts). Each step may be repeated.
  */
 import type pg from 'pg';
-import { reconcilePublication } from '../../changelog/wal/publication.pg.ts';
-import { dropSlots } from '../../cluster/control/retire.pg.ts';
-import { newestTopology } from '../../cluster/control/store.pg.ts';
-import { cutover } from '../../cluster/edges/cutover.ts';
-import { nodeAddresses } from '../../cluster/topology/topology.ts';
+import { reconcilePublication } from '../../changelog/door.pg.ts';
+import { dropSlots, newestTopology } from '../../cluster/control/door.pg.ts';
+import { cutover } from '../../cluster/edges/door.ts';
+import { nodeAddresses } from '../../cluster/topology/door.ts';
 import { slotPrefix } from '../../model/names.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -23,8 +22,7 @@ import { timeoutSignal } from '../../platform/runtime.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { logsOf } from '../../replication/drain/log-replica.pg.ts';
-import { waitForRunningTransactions } from '../../replication/resync/recreate-slot.pg.ts';
+import { logsOf, waitForRunningTransactions } from '../../replication/door.pg.ts';
 import { readIdentity } from '../startup/survey.pg.ts';
 import { unconfirmed } from '../identity/identity.ts';
 import { serverSql, writesSql, type Drained, type Preparation } from '../identity/upgraded.pg.ts';

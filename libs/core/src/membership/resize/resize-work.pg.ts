@@ -5,11 +5,18 @@
  * Each step is the work of another kind of job. A cancelled job rolls back the step that runs. Nodes that have joined
  * stay, and so do shards that have moved.
  */
-import { newestTopology } from '../../cluster/control/store.pg.ts';
-import type { AddReplicaJob, RemoveReplicaJob, ResizeJob } from '../../cluster/topology/replica-request.ts';
-import { isRemoved, nodeNamed, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
+import { newestTopology } from '../../cluster/control/door.pg.ts';
+import {
+  isRemoved,
+  nodeNamed,
+  presentNodes,
+  type AddReplicaJob,
+  type RemoveReplicaJob,
+  type ResizeJob,
+  type Topology,
+} from '../../cluster/topology/door.ts';
 import { endsJob, jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
-import type { TakeShardsJob } from '../../shards/moves/jobs.ts';
+import type { TakeShardsJob } from '../../shards/door.ts';
 import { placeNodes } from '../leaving/remove-work.pg.ts';
 
 export interface ResizeWorks {

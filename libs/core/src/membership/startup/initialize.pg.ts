@@ -9,9 +9,31 @@
  * and created again.
  */
 import type pg from 'pg';
-import { readPublicationsId } from '../../changelog/wal/publication.pg.ts';
-import { reconcileSources } from '../../cluster/control/sources.pg.ts';
-import { withEdges } from '../../cluster/topology/edges.ts';
+import { createSlot, readPublicationsId, type SlotWait } from '../../changelog/door.pg.ts';
+import {
+  adoptMembers,
+  adoptNumber,
+  beginLog,
+  beginTopology,
+  reconcileSources,
+  TopologyStore,
+} from '../../cluster/control/door.pg.ts';
+import {
+  newestOf,
+  newNode,
+  nodeAddresses,
+  nodeNamed,
+  noTopology,
+  presentNodes,
+  wantedVoters,
+  withEdges,
+  withVersion,
+  withVoters,
+  type AddedBy,
+  type Command,
+  type Topology,
+  type WithoutShards,
+} from '../../cluster/topology/door.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { lockBriefly } from '../../collections/catalog.pg.ts';
@@ -26,28 +48,10 @@ import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { newNode } from '../../cluster/topology/node-commands.ts';
-import {
-  newestOf,
-  nodeAddresses,
-  nodeNamed,
-  noTopology,
-  presentNodes,
-  type Topology,
-  type WithoutShards,
-} from '../../cluster/topology/topology.ts';
-import { wantedVoters, withVoters } from '../../cluster/topology/voters.ts';
-import { beginTopology, beginLog } from '../../cluster/control/tables.pg.ts';
-import type { Command } from '../../cluster/topology/decide.ts';
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
-import { adoptMembers } from '../../cluster/control/reconcile.pg.ts';
-import { adoptNumber } from '../../cluster/control/adopt.pg.ts';
+import { proposeOwnState } from '../../schema/door.pg.ts';
 import { noteOwn } from '../identity/identity.pg.ts';
-import { createSlot, type SlotWait } from '../../changelog/wal/create-slot.pg.ts';
 import { edgeSlot, logSlot, publicationNames } from '../../model/names.ts';
 import { joinNode } from './join.pg.ts';
-import type { AddedBy } from '../../cluster/topology/replica-request.ts';
 import { sealAddress } from '../../cluster/control/seal-address.ts';
 import { assignNumbers, type FoundNode } from '../../model/node-numbers.ts';
 import {
@@ -63,7 +67,6 @@ import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { cannotWrite, requireWritable } from '../../postgres/unwritable.pg.ts';
 import { flushSql } from '../../postgres/flush.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { withVersion } from '../../cluster/topology/cluster-version.ts';
 import { programVersions } from '../../platform/config/versions.ts';
 import { until } from '../../platform/loops.ts';
 

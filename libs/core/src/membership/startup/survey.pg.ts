@@ -15,16 +15,16 @@ import { migrate, missingMigrations } from '../../postgres/migrate.pg.ts';
 import { reconcileDumpRights } from '../../collections/dump-rights.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
 import {
-  type Topology,
   isRemovedNumber,
-  noTopology,
   nodeAddresses,
   nodeNamed,
-} from '../../cluster/topology/topology.ts';
-import { hasTopologyTables, readTopology } from '../../cluster/control/tables.pg.ts';
-import { takesCollections } from '../../schema/create/reconcile-collection.pg.ts';
+  noTopology,
+  requireUsable,
+  type Topology,
+} from '../../cluster/topology/door.ts';
+import { hasTopologyTables, readTopology } from '../../cluster/control/door.pg.ts';
+import { takesCollections } from '../../schema/door.pg.ts';
 import { checkServer } from '../preflight/check-server.pg.ts';
-import { requireUsable } from '../../cluster/topology/cluster-version.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 
 export interface SurveyOptions {

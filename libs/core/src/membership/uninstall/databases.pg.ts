@@ -5,12 +5,17 @@ import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { describeOther, withConnection } from '../../postgres/connect.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { hasUninstallFlag } from '../../postgres/uninstalled.pg.ts';
-import { hasTopologyTables, readMemberStatus, readTopology } from '../../cluster/control/tables.pg.ts';
-import { openAddress } from '../../cluster/topology/sealed-address.ts';
-import { newestOf, noTopology, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
-import { refusing, type DrainReason, type Refusal } from '../../schema/attach/drain.pg.ts';
+import { hasTopologyTables, readMemberStatus, readTopology } from '../../cluster/control/door.pg.ts';
+import {
+  newestOf,
+  noTopology,
+  openAddress,
+  presentNodes,
+  requireUsable,
+  type Topology,
+} from '../../cluster/topology/door.ts';
+import { refusing, type DrainReason, type Refusal } from '../../schema/door.pg.ts';
 import { readIdentity } from '../startup/survey.pg.ts';
-import { requireUsable } from '../../cluster/topology/cluster-version.ts';
 
 type Reason =
   DrainReason | 'unreachable' | 'busy' | 'partial' | 'dependents' | 'table_changed' | 'interrupted';

@@ -15,17 +15,24 @@ import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import { decideOrRegroup } from '../startup/initialize.pg.ts';
 import { leaveTables } from '../leaving/left.pg.ts';
 import { sealAddress } from '../../cluster/control/seal-address.ts';
-import { openAddress } from '../../cluster/topology/sealed-address.ts';
-import { decideOn, newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
-import { beginTopology, hasTopologyTables, readMemberStatus } from '../../cluster/control/tables.pg.ts';
 import {
+  latestStatus,
   nodeNamed,
+  openAddress,
   presentNodes,
+  wantedVoters,
+  type MemberStatus,
   type Topology,
   type TopologyNode,
-} from '../../cluster/topology/topology.ts';
-import { wantedVoters } from '../../cluster/topology/voters.ts';
-import { latestStatus, type MemberStatus } from '../../cluster/topology/member-status.ts';
+} from '../../cluster/topology/door.ts';
+import {
+  beginTopology,
+  decideOn,
+  hasTopologyTables,
+  newestTopology,
+  readMemberStatus,
+  TopologyStore,
+} from '../../cluster/control/door.pg.ts';
 
 export interface WitnessOptions {
   readonly cluster: string;

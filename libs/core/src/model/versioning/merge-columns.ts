@@ -10,8 +10,16 @@ import { covers, join, type Clock } from '../clocks/clock.ts';
 import { sameDot, type Dot } from '../clocks/dot.ts';
 import type { Version } from './version.ts';
 import { addDecimals, isZero, negated } from '../columns/decimal.ts';
-import { changeOf, columnsOf, parseCellName, parseStamp, stampIn, withColumns } from '../columns/state.ts';
-import type { ColumnState, Stamp } from '../columns/state.ts';
+import {
+  changeOf,
+  columnsOf,
+  parseCellName,
+  parseStamp,
+  stampIn,
+  withColumns,
+  type ColumnState,
+  type Stamp,
+} from '../columns/state.ts';
 
 export interface MergeRules {
   readonly counters: readonly string[];

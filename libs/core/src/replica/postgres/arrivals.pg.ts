@@ -8,9 +8,8 @@
  * replicas as the gateway, and that transaction is on disk: replication commits without waiting for the disk.
  */
 import type pg from 'pg';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { roundTripTo } from '../../cluster/nodes/routed-node.ts';
+import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import { roundTripTo } from '../../cluster/nodes/door.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { inVersions } from '../../collections/key-sql.ts';
 import { hasIdSql } from '../../collections/row-address.ts';

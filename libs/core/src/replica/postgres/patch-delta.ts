@@ -4,7 +4,7 @@
  * The result has the form of a change in the log, and the replica follows the same rule (model/changes/delta.ts). If it
  * lacks the values, it writes nothing, and the gateway sends the whole state.
  */
-import type { PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
+import type { PublishedCollection } from '../../changelog/door.pg.ts';
 import type { TableImage, WriteChange } from '../../model/changes/change.ts';
 import { sameDot } from '../../model/clocks/dot.ts';
 import type { Unchanged } from '../writes.ts';

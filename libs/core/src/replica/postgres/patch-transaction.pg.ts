@@ -8,7 +8,7 @@
  * transaction.pg.ts.
  */
 import type pg from 'pg';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { confirmedSql } from '../../changelog/door.pg.ts';
 import {
   castSql,
   embeddingColumn,

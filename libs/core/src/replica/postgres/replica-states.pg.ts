@@ -6,12 +6,15 @@
  * been confirmed. The reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
  */
 import type pg from 'pg';
-import { isReadOutdated, OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
-import { readStates } from '../../changelog/wal/reread.pg.ts';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { roundTripTo } from '../../cluster/nodes/routed-node.ts';
+import {
+  confirmedSql,
+  isReadOutdated,
+  OriginCatalog,
+  readStates,
+  type PublishedCollection,
+} from '../../changelog/door.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import { roundTripTo } from '../../cluster/nodes/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import type { WriteChange } from '../../model/changes/change.ts';

@@ -1,9 +1,8 @@
 /** The port (../port.ts) with Postgres. The statements are in the files beside this one. */
 import type pg from 'pg';
-import { insertRecords, readRecords } from '../../changelog/request-records.pg.ts';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
-import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import type { TableUse } from '../../cluster/nodes/routed-node.ts';
+import { insertRecords, readRecords } from '../../changelog/door.pg.ts';
+import type { Node, Nodes } from '../../cluster/nodes/door.pg.ts';
+import type { TableUse } from '../../cluster/nodes/door.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import { sentAs, type CollectionTable } from '../../collections/definition.ts';

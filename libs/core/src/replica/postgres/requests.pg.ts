@@ -1,8 +1,7 @@
 /** Looks up what a node remembers of idempotency keys. Lookups that wait together share a transaction. */
 import type pg from 'pg';
-import { recordColumnsSql } from '../../changelog/request-records.pg.ts';
-import { hasAcknowledgedSql } from '../../changelog/wal/confirmed.pg.ts';
-import type { Node } from '../../cluster/nodes/node.pg.ts';
+import { hasAcknowledgedSql, recordColumnsSql } from '../../changelog/door.pg.ts';
+import type { Node } from '../../cluster/nodes/door.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { statement } from '../../collections/write-statements.ts';
 import type { RequestRecord } from '../../model/changes/change.ts';

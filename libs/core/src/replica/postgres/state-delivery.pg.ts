@@ -7,11 +7,14 @@
  */
 import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
-import { applyInParts, type Obstacle } from '../../replication/apply/parking/apply-in-parts.pg.ts';
-import { classifyFailure } from '../../replication/apply/parking/failure.ts';
-import type { ApplyCounts } from '../../replication/apply/target/outcomes.ts';
-import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
-import { applyTransaction, type ApplyRequest } from '../../replication/apply/transaction/transaction.pg.ts';
+import {
+  applyInParts,
+  applyTransaction,
+  type ApplyRequest,
+  type ApplySession,
+  type Obstacle,
+} from '../../replication/door.pg.ts';
+import { classifyFailure, type ApplyCounts } from '../../replication/door.ts';
 import { changeBytes, type DataChange } from '../../model/changes/change.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

@@ -7,7 +7,7 @@
  * have been committed.
  */
 import type pg from 'pg';
-import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { confirmedSql } from '../../changelog/door.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import type { CollectionTable, VectorType } from '../../collections/definition.ts';
 import {

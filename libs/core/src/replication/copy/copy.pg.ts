@@ -21,7 +21,7 @@ import { countRowByRow } from '../../platform/observability/row-by-row.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { bytesReadBy } from '../../postgres/session.pg.ts';
-import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
+import { requireConfirmedOn } from '../../changelog/door.pg.ts';
 import { fill } from './fill.pg.ts';
 import { NodeSink, type NodeSinkOptions } from './node-sink.pg.ts';
 import { NodeSource, type BatchLimit, type NodeSourceOptions } from './node-source.pg.ts';

@@ -11,8 +11,7 @@ import {
   keyedBy,
 } from '../../collections/key-sql.ts';
 import { keyPartTextsSql, keyTextSql } from '../../collections/trigger.ts';
-import type { PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
-import { stateSizeSql } from '../../changelog/wal/state-size.pg.ts';
+import { stateSizeSql, type PublishedCollection } from '../../changelog/door.pg.ts';
 import type { KeyTexts, StatePlace } from '../../model/changes/change.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 

@@ -9,9 +9,13 @@
 import type pg from 'pg';
 import { applyBackpressure } from '../../platform/bandwidth/backpressure.ts';
 import type { Limiter } from '../../platform/bandwidth/limiter.ts';
-import { OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
-import { copyOutStates, isRowless } from '../../changelog/wal/reread.pg.ts';
-import { partsBySize } from '../../changelog/wal/state-size.pg.ts';
+import {
+  copyOutStates,
+  isRowless,
+  OriginCatalog,
+  partsBySize,
+  type PublishedCollection,
+} from '../../changelog/door.pg.ts';
 import { flushLocallyIfBehindSql } from '../../postgres/flush.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { bytesReadBy } from '../../postgres/session.pg.ts';

@@ -19,15 +19,15 @@
  *   are limited.
  */
 import type pg from 'pg';
-import { copyRecords } from '../../changelog/request-records.pg.ts';
 import {
+  copyRecords,
   finishResync,
   readSourceState,
   saveCursor,
   saveTotal,
   type Resync,
   type SourceId,
-} from '../../changelog/resync-state.pg.ts';
+} from '../../changelog/door.pg.ts';
 import { listCollections, readCollection } from '../../collections/catalog.pg.ts';
 import { inVersions, keyColumnsSql, sameKeySql } from '../../collections/key-sql.ts';
 import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';

@@ -9,12 +9,15 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
-import type { SlotWait } from '../../changelog/wal/create-slot.pg.ts';
+import {
+  requireConfirmedOn,
+  type PinnedPosition,
+  type SlotWait,
+  type SourceState,
+} from '../../changelog/door.pg.ts';
 import { edgeSlot } from '../../model/names.ts';
 import { decidedEdgeSql } from '../apply/reached.ts';
 import { recreateSlot, waitForRunningTransactions } from './recreate-slot.pg.ts';
-import type { PinnedPosition, SourceState } from '../../changelog/resync-state.pg.ts';
 import { dropSlotsOf } from './unused-slots.pg.ts';
 
 interface Place {

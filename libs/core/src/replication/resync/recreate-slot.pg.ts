@@ -8,23 +8,21 @@
  */
 import type pg from 'pg';
 import {
+  createSlot,
   publicationOptions,
   publishMissing,
   readPublicationsId,
-} from '../../changelog/wal/publication.pg.ts';
+  reportEveryMs,
+  transactionTextSql,
+  type NewSlot,
+  type SlotWait,
+} from '../../changelog/door.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import {
-  createSlot,
-  reportEveryMs,
-  transactionTextSql,
-  type NewSlot,
-  type SlotWait,
-} from '../../changelog/wal/create-slot.pg.ts';
 import { ownPublishedTables, publicationNames } from '../../model/names.ts';
 
 export interface RecreatedSlot extends NewSlot {

@@ -2,28 +2,28 @@
  * An edge that resyncs automatically. If its position is lost, it pins a new one and continues from there, while the
  * copier (copier.pg.ts) copies what was missed. Both merge, so their order does not matter.
  */
-import { copyRecords } from '../../changelog/request-records.pg.ts';
+import {
+  beginResync,
+  copyRecords,
+  readSourceState,
+  savePinnedPosition,
+  setProblem,
+  storePosition,
+  type PinnedPosition,
+  type SourceId,
+  type SourceState,
+} from '../../changelog/door.pg.ts';
 import { listCollections, lockBriefly, lockCollections } from '../../collections/catalog.pg.ts';
 import { appliedShards, filledShards } from '../../collections/shard-map.pg.ts';
 import type { EdgeKind } from '../../model/names.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import type { EdgeSession } from '../apply/lanes/edge-session.pg.ts';
 import { runEdge, type EdgeOptions } from '../apply/lanes/edge.pg.ts';
-import { setProblem } from '../../changelog/progress.pg.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import { recordMissed } from '../apply/parking/parking.pg.ts';
 import type { PinOptions } from './pin-position.pg.ts';
-import {
-  beginResync,
-  readSourceState,
-  savePinnedPosition,
-  storePosition,
-  type PinnedPosition,
-  type SourceId,
-  type SourceState,
-} from '../../changelog/resync-state.pg.ts';
 import { prepareEdge, type EdgeEnds, type EdgeSource, type HeldShards } from './prepare-edge.ts';
 
 export interface ResyncedEdgeOptions extends EdgeOptions {

@@ -4,13 +4,18 @@
  */
 import { hasCode } from '../../platform/errors/error.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { setProblem } from '../../changelog/progress.pg.ts';
-import { runFeed, type FeedOptions } from '../../changelog/kafka/feed.pg.ts';
+import {
+  emitResyncEvent,
+  readSourceState,
+  runFeed,
+  setProblem,
+  type FeedOptions,
+  type SourceState,
+} from '../../changelog/door.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { logSlot } from '../../model/names.ts';
 import { recreateSlot } from './recreate-slot.pg.ts';
-import { readSourceState, emitResyncEvent, type SourceState } from '../../changelog/resync-state.pg.ts';
 
 /** Runs the feed like runFeed, and creates a new slot if its position is lost. */
 export async function runResyncedFeed(

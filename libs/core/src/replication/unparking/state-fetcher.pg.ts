@@ -7,9 +7,14 @@
  * changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
  */
 import type pg from 'pg';
-import { OriginCatalog } from '../../changelog/wal/catalog.pg.ts';
-import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
-import { isRowless, isVisible, readFitting, withRequest } from '../../changelog/wal/reread.pg.ts';
+import {
+  isRowless,
+  isVisible,
+  OriginCatalog,
+  readFitting,
+  requireConfirmedOn,
+  withRequest,
+} from '../../changelog/door.pg.ts';
 import { collectionEpochOf } from '../../collections/epoch.ts';
 import { changeBytes, keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';

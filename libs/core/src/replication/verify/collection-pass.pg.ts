@@ -6,8 +6,7 @@
  * 4. Repairs them, if asked to. Nothing else writes rows.
  */
 import type { Limiters } from '../../platform/bandwidth/limiter.ts';
-import type { KeyTexts } from '../../model/changes/change.ts';
-import { keyText } from '../../model/changes/change.ts';
+import { keyText, type KeyTexts } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { isUnreachable } from '../../postgres/classify.ts';

@@ -2,7 +2,7 @@
  * Finds the reasons why a table cannot be attached, each with a way out, and what its owner should know. All reasons
  * are found at once. Pure.
  */
-import { isKeyType } from '../../changelog/wal/values.ts';
+import { isKeyType } from '../../changelog/door.ts';
 import { namesLargeObjects } from '../../collections/key-types.ts';
 import type { AttachRequest } from './attach-request.ts';
 import { type ExistingTable, type NodeTable, tableDifferences } from '../tables/existing-table.ts';

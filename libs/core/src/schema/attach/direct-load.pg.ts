@@ -7,7 +7,7 @@
  * that one keep the batch, and the later versions replace it.
  */
 import type pg from 'pg';
-import { OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
+import { OriginCatalog, type PublishedCollection } from '../../changelog/door.pg.ts';
 import { inVersions, keyColumnsSql } from '../../collections/key-sql.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { shardsFrom } from '../../model/placement/partitioning.ts';
@@ -17,9 +17,8 @@ import { monotonicMs } from '../../platform/runtime.ts';
 import { isKind } from '../../postgres/classify.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
-import { ApplySession } from '../../replication/apply/target/session.pg.ts';
-import type { TargetTable } from '../../replication/apply/target/target-table.ts';
-import { keyValuesSql, loadableTable, loadStates } from '../../replication/copy/load.pg.ts';
+import { ApplySession, keyValuesSql, loadableTable, loadStates } from '../../replication/door.pg.ts';
+import type { TargetTable } from '../../replication/door.ts';
 
 interface Target {
   readonly name: string;

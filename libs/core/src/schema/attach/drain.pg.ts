@@ -3,7 +3,7 @@
  * with what is in the way. The sessions are in no transaction, because a barrier needs a heartbeat that commits.
  */
 import type pg from 'pg';
-import { cutover, lastingFence } from '../../cluster/edges/cutover.ts';
+import { cutover, lastingFence } from '../../cluster/edges/door.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { actions } from '../../platform/errors/actions.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -15,11 +15,9 @@ import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { drain, type Lag } from '../../replication/drain/drain.ts';
-import { logsOf, reachedOn } from '../../replication/drain/log-replica.pg.ts';
-import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
-import { emptyReport, kindsText } from '../../replication/verify/report.ts';
-import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
+import { drain, emptyReport, kindsText, type Lag } from '../../replication/door.ts';
+import { CollectionPass, logsOf, reachedOn } from '../../replication/door.pg.ts';
+import { settleIfInDoubt } from '../../cluster/transactions/door.pg.ts';
 
 export type DrainReason = 'behind' | 'parked' | 'dead_letters' | 'rows' | 'writes';
 

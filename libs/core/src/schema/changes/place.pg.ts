@@ -4,14 +4,15 @@
  */
 import { createHash } from 'node:crypto';
 import type pg from 'pg';
-import { followedNumber } from '../../cluster/topology/followed-schema.ts';
 import {
+  followedNumber,
+  nodeNamed,
   schemaChangesOf,
   schemaChangesRevision,
   schemasAfter,
   type MadeSchemas,
-} from '../../cluster/topology/schema-changes.ts';
-import { nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
+  type Topology,
+} from '../../cluster/topology/door.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { mayBeReplica, sessionRole } from '../../postgres/rights.pg.ts';
 import { transaction, transactionWith } from '../../postgres/transaction.pg.ts';

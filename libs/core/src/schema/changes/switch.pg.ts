@@ -6,16 +6,18 @@
  * new node has caught up with it.
  */
 import type pg from 'pg';
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
+import { TopologyStore } from '../../cluster/control/door.pg.ts';
 import { edgesOn } from '../../cluster/edges/cluster.pg.ts';
-import { edgesFor, openEdges } from '../../cluster/edges/edges.ts';
+import { edgesFor, openEdges } from '../../cluster/edges/door.ts';
 import {
+  nodeAddresses,
+  nodeNamed,
   schemaChangesOf,
   schemaChangesRevision,
   schemaChangesSetting,
   type SchemaChanges,
-} from '../../cluster/topology/schema-changes.ts';
-import { nodeAddresses, nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
+  type Topology,
+} from '../../cluster/topology/door.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { retry, until } from '../../platform/loops.ts';
@@ -24,8 +26,7 @@ import { isLockConflict } from '../../postgres/classify.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { readSchemaNumber } from '../../replication/apply/schema/run.pg.ts';
-import { shareSigningKeys } from '../../replication/apply/schema/signature.pg.ts';
+import { readSchemaNumber, shareSigningKeys } from '../../replication/door.pg.ts';
 import { hasScript, lacksScript, placeSchemaChanges, whyNoSchemaChanges } from './place.pg.ts';
 
 export interface SchemaChangesView {

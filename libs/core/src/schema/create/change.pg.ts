@@ -9,7 +9,7 @@
  */
 import type pg from 'pg';
 import { edgesOn } from '../../cluster/edges/cluster.pg.ts';
-import { edgesFor, openEdges } from '../../cluster/edges/edges.ts';
+import { edgesFor, openEdges } from '../../cluster/edges/door.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isConnectionError, isKind, isLockConflict } from '../../postgres/classify.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
@@ -29,24 +29,21 @@ import { closeClient } from '../../postgres/connect.pg.ts';
 import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { retry } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
+import { readMemberStatus, storeTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
 import {
+  changedCollection,
+  collectionNamed,
   noTopology,
   presentNodes,
-  type DecidedCollection,
-  collectionNamed,
-  type LiveCollection,
-  type Topology,
-} from '../../cluster/topology/topology.ts';
-import {
   type CollectionChange,
-  changedCollection,
   type CollectionCommand,
-} from '../../cluster/topology/collection-commands.ts';
-import type { Command } from '../../cluster/topology/decide.ts';
-import type { MemberStatus } from '../../cluster/topology/member-status.ts';
-import type { Committed } from '../../cluster/nodes/revisions.ts';
-import { readMemberStatus, storeTopology } from '../../cluster/control/tables.pg.ts';
+  type Command,
+  type DecidedCollection,
+  type LiveCollection,
+  type MemberStatus,
+  type Topology,
+} from '../../cluster/topology/door.ts';
+import type { Committed } from '../../cluster/nodes/door.ts';
 import {
   beginDetach,
   takesCollections,

@@ -22,26 +22,29 @@ import { withFailpointAfterFirst } from '../../platform/faults/failpoint.ts';
 import { retry, until } from '../../platform/loops.ts';
 import { jittered, monotonicMs } from '../../platform/runtime.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
-import { drain, drainsOfMerges } from '../../replication/drain/drain.ts';
-import { logsOf } from '../../replication/drain/log-replica.pg.ts';
+import { drain, drainsOfMerges } from '../../replication/door.ts';
+import { logsOf } from '../../replication/door.pg.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import { newestOf, collectionNamed, type DecidedCollection } from '../../cluster/topology/topology.ts';
-import { changedCollection } from '../../cluster/topology/collection-commands.ts';
+import { readTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
+import {
+  changedCollection,
+  collectionNamed,
+  newestOf,
+  type DecidedCollection,
+} from '../../cluster/topology/door.ts';
 import {
   hasItsTableSql,
   markReconciledSql,
   reconcileCollection,
   tableChanged,
 } from '../create/reconcile-collection.pg.ts';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
-import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
+import { settleIfInDoubt } from '../../cluster/transactions/door.pg.ts';
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
 export const lockTimeoutMs = 1000;

@@ -7,12 +7,12 @@
  * The transactions of gateways are stopped first, which does not delay plain writes. If the shard gets other replicas,
  * these have applied all such transactions before the change is proposed. So locks and conditions stay strict.
  */
-import { cutover } from '../../cluster/edges/cutover.ts';
+import { cutover } from '../../cluster/edges/door.ts';
 import { type ShardEntry, holdersOf } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { entryOf } from '../../cluster/topology/collection-commands.ts';
+import { entryOf } from '../../cluster/topology/door.ts';
 import type { ShardCluster, ShardReplica } from './port.ts';
 
 export interface ChangeEntryOptions {

@@ -6,9 +6,9 @@
  * It deletes a row only when all replicas have it (replication/purging/cleaner.pg.ts). A node that has rows again,
  * because it was restored from a backup, becomes a holder again.
  */
-import { collectionNamed, shardMaps, type Topology } from '../../cluster/topology/topology.ts';
+import { collectionNamed, shardMaps, type Topology } from '../../cluster/topology/door.ts';
 import { everyHolder, holdersOf, shardText, type ShardEntry } from '../../model/shards/entry.ts';
-import { drain } from '../../replication/drain/drain.ts';
+import { drain } from '../../replication/door.ts';
 import type { ShardCluster, ShardReplica } from './port.ts';
 
 const drainMs = 5000;

@@ -1,10 +1,8 @@
 /** The ports of port.ts with Postgres. */
-import { newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
+import { newestTopology, TopologyStore } from '../../cluster/control/door.pg.ts';
 import { PostgresCluster, PostgresEdges } from '../../cluster/edges/cluster.pg.ts';
-import { entryOf } from '../../cluster/topology/collection-commands.ts';
-import { shardMaps } from '../../cluster/topology/topology.ts';
-import { whileClosed, type Seal } from '../../cluster/transactions/gate.pg.ts';
-import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
+import { entryOf, shardMaps } from '../../cluster/topology/door.ts';
+import { settleIfInDoubt, whileClosed, type Seal } from '../../cluster/transactions/door.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { lockEntry } from '../../collections/shard-map.pg.ts';
 import { keyText } from '../../model/changes/change.ts';
@@ -16,13 +14,10 @@ import type { Session } from '../../postgres/sessions.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import { NodeCopy } from '../../replication/copy/copy.pg.ts';
-import { shardsToClean } from '../../replication/purging/cleaner.pg.ts';
-import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
-import { emptyReport } from '../../replication/verify/report.ts';
+import { CollectionPass, NodeCopy, recordMissed, shardsToClean } from '../../replication/door.pg.ts';
+import { emptyReport } from '../../replication/door.ts';
 import type { ShardCluster, ShardCopier, ShardPlace, ShardReplica, ShardState } from './port.ts';
 import type { Logger } from 'pino';
-import { recordMissed } from '../../replication/apply/parking/parking.pg.ts';
 import type { KeptConnections } from '../../postgres/kept-connections.pg.ts';
 
 /** How long to wait for writers. Short, because new writers wait behind this. */

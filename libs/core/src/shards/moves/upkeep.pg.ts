@@ -9,9 +9,9 @@
  *   entry gets a new epoch, which rules that out and opens the shard.
  */
 import type pg from 'pg';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import type { Topology } from '../../cluster/topology/topology.ts';
-import { sealedShards } from '../../cluster/transactions/gate.pg.ts';
+import { readTopology } from '../../cluster/control/door.pg.ts';
+import type { Topology } from '../../cluster/topology/door.ts';
+import { sealedShards } from '../../cluster/transactions/door.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { peerConnection, shardConnection } from '../../collections/shard-map.pg.ts';
 import { shardText, type ShardEntry } from '../../model/shards/entry.ts';
@@ -24,7 +24,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { cleanShard, shardsToClean, type CleanResult } from '../../replication/purging/cleaner.pg.ts';
+import { cleanShard, shardsToClean, type CleanResult } from '../../replication/door.pg.ts';
 import { changeEntry } from './change.ts';
 import { copyLeftovers } from './copy-shard.ts';
 import { isFormerHolder, reconcileHolder } from './holders.ts';

@@ -3,17 +3,18 @@
  * the moves that have begun. So any process can continue after an interruption. The mover (moves/mover.pg.ts) calls it
  * before each round, until nothing is left. Pure.
  */
-import { SetPlacement, shardTakers } from '../../cluster/topology/replica-sets.ts';
-import { type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import {
   collectionNamed,
   downNodes,
+  entryOf,
   nodeNamed,
   presentNodes,
+  SetPlacement,
   shardMaps,
+  shardTakers,
+  type PlacementSettings,
   type Topology,
-} from '../../cluster/topology/topology.ts';
-import { entryOf } from '../../cluster/topology/collection-commands.ts';
+} from '../../cluster/topology/door.ts';
 import { replaced, shardText, type ShardEntry, type ShardMap } from '../../model/shards/entry.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

@@ -1,7 +1,12 @@
 /** The state of rebalancing in the topology, and the occasions for an automatic rebalance. Pure. */
 import type { RebalanceMode } from '../../platform/config/settings.ts';
-import { livenessOf, downNodes, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
-import type { Command } from '../../cluster/topology/decide.ts';
+import {
+  downNodes,
+  livenessOf,
+  presentNodes,
+  type Command,
+  type Topology,
+} from '../../cluster/topology/door.ts';
 
 export interface RebalanceSettings {
   readonly rebalance: RebalanceMode;

@@ -6,8 +6,8 @@
  *   is back. So a job that an operator cancels does not start again. The topology has the last situation, so the next
  *   leader continues from there.
  */
-import { closeEdges } from '../../cluster/edges/edges.ts';
-import { surplusEdges } from '../../cluster/topology/edges.ts';
+import { closeEdges } from '../../cluster/edges/door.ts';
+import { noTopology, surplusEdges } from '../../cluster/topology/door.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
@@ -16,9 +16,7 @@ import { isJobWaiting } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { decideOn } from '../../cluster/control/store.pg.ts';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { noTopology } from '../../cluster/topology/topology.ts';
+import { decideOn, readTopology } from '../../cluster/control/door.pg.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { monotonicMs, wallClockMs } from '../../platform/runtime.ts';
 import type { ShardJobSettings } from '../moves/jobs.pg.ts';

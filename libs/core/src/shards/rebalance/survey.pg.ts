@@ -9,12 +9,17 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { wallClockMs } from '../../platform/runtime.ts';
 import { isUnreachable } from '../../postgres/classify.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { removeReplicaJob, resizeJob } from '../../cluster/topology/replica-request.ts';
+import {
+  nodeNamed,
+  removeReplicaJob,
+  resizeJob,
+  type LiveCollection,
+  type Topology,
+} from '../../cluster/topology/door.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
-import { newestTopology } from '../../cluster/control/store.pg.ts';
-import { nodeNamed, type LiveCollection, type Topology } from '../../cluster/topology/topology.ts';
+import { newestTopology } from '../../cluster/control/door.pg.ts';
 import { measureShards, type ShardMeasure } from '../moves/measure.pg.ts';
 import { rebalanceJob, takeShardsJob } from '../moves/jobs.ts';
 import type { Measure, PlanNode, RebalancePlan } from '../plan/plan.ts';

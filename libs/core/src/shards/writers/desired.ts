@@ -17,11 +17,11 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import {
   presentNodes,
   type DecidedCollection,
+  type Lease,
   type LiveCollection,
+  type ShardPlacement,
   type Topology,
-} from '../../cluster/topology/topology.ts';
-import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
-import type { Lease } from '../../cluster/topology/lease-state.ts';
+} from '../../cluster/topology/door.ts';
 
 export type LeasedCollection = DecidedCollection & { readonly live: LiveCollection };
 

@@ -13,7 +13,7 @@
  * compares its keys with a majority (data/writes/catch-up.ts).
  */
 import type pg from 'pg';
-import { cutover, lastingFence } from '../../cluster/edges/cutover.ts';
+import { cutover, lastingFence } from '../../cluster/edges/door.ts';
 import { versionEpoch } from '../../collections/epoch.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import { hasCode, PgquorumError } from '../../platform/errors/error.ts';
@@ -24,14 +24,11 @@ import { locks } from '../../postgres/locks.ts';
 import { spreadTimeoutMs } from '../../postgres/timeouts.ts';
 import { awaitAll } from '../../postgres/await-all.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { logsOf } from '../../replication/drain/log-replica.pg.ts';
-import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
-import { emptyReport } from '../../replication/verify/report.ts';
-import type { Topology } from '../../cluster/topology/topology.ts';
-import type { Lease } from '../../cluster/topology/lease-state.ts';
-import type { WriterLease } from '../../cluster/leases/store.ts';
-import { whileClosed } from '../../cluster/transactions/gate.pg.ts';
-import { redoLacking } from '../../cluster/transactions/redo.pg.ts';
+import { CollectionPass, logsOf } from '../../replication/door.pg.ts';
+import { emptyReport } from '../../replication/door.ts';
+import type { Lease, Topology } from '../../cluster/topology/door.ts';
+import type { WriterLease } from '../../cluster/leases/door.ts';
+import { redoLacking, whileClosed } from '../../cluster/transactions/door.pg.ts';
 import { replicasOf, type LeaseGroup } from './desired.ts';
 
 export interface HeldShard {

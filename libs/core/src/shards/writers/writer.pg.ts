@@ -16,7 +16,14 @@ import {
   sharedTransactions,
   transactionsPrefix,
 } from '../../collections/writers.ts';
-import { settingSql } from '../../cluster/topology/backup-schedule.ts';
+import {
+  livenessOf,
+  nodeNamed,
+  noTopology,
+  settingSql,
+  type Lease,
+  type ShardPlacement,
+} from '../../cluster/topology/door.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { monotonicMs, pause } from '../../platform/runtime.ts';
@@ -24,13 +31,9 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { livenessOf, nodeNamed, noTopology } from '../../cluster/topology/topology.ts';
-import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
-import { ownLeases } from '../../cluster/leases/own.pg.ts';
-import type { Lease } from '../../cluster/topology/lease-state.ts';
-import type { LeaseStore, WriterLease } from '../../cluster/leases/store.ts';
-import { leaseJsonSql } from '../../cluster/control/lease-tables.pg.ts';
+import { leaseJsonSql, readTopology } from '../../cluster/control/door.pg.ts';
+import { ownLeases } from '../../cluster/leases/door.pg.ts';
+import type { LeaseStore, WriterLease } from '../../cluster/leases/door.ts';
 import { handOver, openShards, type WriterContext, type HeldShard } from './handover.pg.ts';
 import { holderOrder, leaseGroups, successorOf, wantOf, type LeaseGroup } from './desired.ts';
 import {

@@ -10,9 +10,8 @@
  * An idle edge has no session of its own. It sends its regular statements on the session that holds its lock, which the
  * edges of a process into one target share.
  */
-import type { ChangeLogReader } from '../../../changelog/port.ts';
-import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
-import { resyncForGap } from '../../../changelog/resync-state.pg.ts';
+import type { ChangeLogReader } from '../../../changelog/door.ts';
+import { readStart, resyncForGap, setProblem, type EdgeStart } from '../../../changelog/door.pg.ts';
 import { isDataChange, type LogBatch } from '../../../model/changes/change.ts';
 import { originPrefix } from '../../../model/names.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';

@@ -4,7 +4,7 @@
  *
  * Batches keep their order. The records that arrive during one statement share the next.
  */
-import { insertRecords } from '../../../changelog/request-records.pg.ts';
+import { insertRecords } from '../../../changelog/door.pg.ts';
 import type { LogBatch } from '../../../model/changes/change.ts';
 import type { Querying } from '../../../postgres/driver/statements.pg.ts';
 

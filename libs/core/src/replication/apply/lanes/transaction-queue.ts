@@ -3,7 +3,7 @@
  * position of a stream was reached. A transaction enters only when all its batches have arrived. One that goes row by
  * row enters as it arrives, with each change as a transaction of its own. Pure.
  */
-import type { Commit } from '../../../changelog/encoding/message.ts';
+import type { Commit } from '../../../changelog/door.ts';
 import {
   changeBytes,
   isDataChange,

@@ -9,7 +9,7 @@
  * The statements compare rows instead of single columns. That leaves the planner one index, even if it planned them
  * while the table was empty.
  */
-import type { Commit } from '../../../changelog/encoding/message.ts';
+import type { Commit } from '../../../changelog/door.ts';
 import { keyText } from '../../../model/changes/change.ts';
 import { int8Array, textArray } from '../../../postgres/binary-array.ts';
 import type { ApplySession } from '../target/session.pg.ts';

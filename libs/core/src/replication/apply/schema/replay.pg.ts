@@ -8,7 +8,7 @@
  * If a statement fails, everything is rolled back and the edge stops with the reason. It is started again, so it goes
  * on when the obstacle is gone.
  */
-import type { EdgeStart } from '../../../changelog/progress.pg.ts';
+import type { EdgeStart } from '../../../changelog/door.pg.ts';
 import { versionTable } from '../../../collections/trigger.ts';
 import type { DataChange, LogBatch } from '../../../model/changes/change.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';

@@ -2,7 +2,7 @@
  * The fast path of the apply transaction. The usual batch needs no merge: each change replaces exactly the version that
  * this node has. So rows, versions, progress and commit are sent in one pipeline, without reading first, and the server
  * refuses the commit if a condition does not hold (fast-path-statements.ts). Then nothing is written, and the slow path
- * of transaction.pg.ts takes the batch. The locks and their order are the same on both ways.
+ * of transaction.pg.ts takes the batch. The locks and their order are the same on both paths.
  */
 import { collectionEpochOf } from '../../../collections/epoch.ts';
 import {

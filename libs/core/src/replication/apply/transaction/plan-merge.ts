@@ -6,7 +6,7 @@
  * A merged write must not close the conflicts that it has found. So the records of such a table take no part in the
  * merge of versions. They are published, and a write of a user that has seen the loser closes them.
  */
-import { numericBytes, numericText } from '../../../changelog/encoding/json-value.ts';
+import { numericBytes, numericText } from '../../../changelog/door.ts';
 import type { ColumnImage, RowDelta, TableImage, WriteChange } from '../../../model/changes/change.ts';
 import { covers, type Clock } from '../../../model/clocks/clock.ts';
 import { dotText, sameDot, type Dot, type HlcValue } from '../../../model/clocks/dot.ts';

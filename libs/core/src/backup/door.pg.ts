@@ -1,0 +1,15 @@
+/** What backup/ offers to the other rooms and to the applications. These parts talk to servers. */
+export { runArchives } from './archive/keeper.pg.ts';
+
+export { listBackups } from './format/backups.ts';
+
+export { restoreWork } from './restore/restore.pg.ts';
+
+export { runBackupSchedule } from './schedule/scheduler.pg.ts';
+
+export { backupWork } from './take/backup-work.pg.ts';
+
+export { openTarget } from './targets/open.ts';
+
+export type { ThrowAwayNode } from './verify/trial.pg.ts';
+export { verifyBackupWork } from './verify/verify-work.pg.ts';

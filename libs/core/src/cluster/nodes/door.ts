@@ -1,0 +1,15 @@
+/** What cluster/nodes/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+export { breakerStates, type BreakerState } from './breaker.ts';
+export { firstAnswer, type Attempt, type OnSecondRead, type SecondRead } from './first-answer.ts';
+export { Hedging } from './hedging.ts';
+export type { Committed } from './revisions.ts';
+export {
+  answersOf,
+  pauseForLock,
+  roundTripTo,
+  withEach,
+  withFirst,
+  type RoutedNode,
+  type RoutedNodes,
+  type TableUse,
+} from './routed-node.ts';

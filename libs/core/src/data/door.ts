@@ -1,0 +1,98 @@
+/** What data/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+export { CallRates } from './access/call-rates.ts';
+
+export {
+  changeRequest,
+  definitionRequest,
+  indexesToBuild,
+  parseChange,
+  parseDefinition,
+  type DefinitionDefaults,
+} from './collections/definition-request.ts';
+
+export {
+  conflictFilter,
+  conflictQuery,
+  kinds,
+  states,
+  type BulkDecision,
+  type BulkDecisionArguments,
+  type ConflictFilter,
+} from './conflicts/query.ts';
+export { ResolverModules } from './conflicts/resolver-modules.ts';
+export type { Sibling } from './conflicts/siblings.ts';
+export type { ConflictView } from './conflicts/view.ts';
+
+export { Embedders } from './embedding/embedders.ts';
+export { planReembed, reembedJob, type ReembedJob } from './embedding/reembed.ts';
+export { embedItems, embedSearches } from './embedding/requests.ts';
+
+export { exportLine, floatBytes, lastLine, parseExportOptions, type ExportOptions } from './exports/line.ts';
+
+export { blockDigest, type Block, type BodyPart } from './imports/blocks.ts';
+export { importBody, type ReadyBlock } from './imports/import.ts';
+export { parseLine, type ParseLine } from './imports/line.ts';
+export type { BlockOutcome, ImportProgress } from './imports/progress.ts';
+
+export { LevelReader } from './reads/level-reader.ts';
+export { Reader } from './reads/reader.ts';
+export type { ReadResult, StoredVector } from './reads/stored-vector.ts';
+
+export { usualReplica } from './routing/router.ts';
+
+export { listRows, type ListedVector } from './rows/list.ts';
+export { parseRowChange, type ChangeRequest } from './rows/row-change.ts';
+
+export { attempt, parseSearches, searchesMax } from './search/batch.ts';
+export { fieldsMax, parseFields } from './search/fields.ts';
+export { parseRowFilter } from './search/filter-sql.ts';
+export { candidatesMax, efSearchMax, kMax, parseSearch, type SearchRequest } from './search/request.ts';
+export type { Match, SearchOutcome, SearchResult } from './search/result.ts';
+export { tenantFilter } from './search/tenant-filter.ts';
+
+export {
+  plainChange,
+  plainConflict,
+  plainOperation,
+  plainOutcome,
+  plainResults,
+  plainRow,
+  throwPlain,
+} from './tenants/plain.ts';
+
+export {
+  checkOperations,
+  Coordinator,
+  operationsMax,
+  transactionMsMax,
+  type Begun,
+  type CommitCall,
+  type TransactionEnd,
+} from './transactions/coordinator.ts';
+export {
+  headOf,
+  inOperation,
+  operationNames,
+  type OperationResult,
+  type TransactionVector,
+} from './transactions/operations.ts';
+export type { CommitAnswer } from './transactions/outcome.ts';
+
+export type { Receipt } from './writes/acknowledgement.ts';
+export { checkPatched, checkVerb, shapeOf, storedIds, type TableVerb } from './writes/attached.ts';
+export { embeddingOfText, type EmbeddingView } from './writes/embedding.ts';
+export { Fencing } from './writes/fencing.ts';
+export { checkKey, keyBytesMax, parseIds, parseItem, parseItems, type ParsedItem } from './writes/item.ts';
+export {
+  checkIdempotencyKey,
+  defaultTimeoutMs,
+  parseReadOptions,
+  parseTimeout,
+  parseToken,
+  parseWriteOptions,
+} from './writes/options.ts';
+export { parsePatch } from './writes/patch-item.ts';
+export { QuorumReplicator } from './writes/quorum-replicator.ts';
+export type { ItemResult, WriteContext } from './writes/request.ts';
+export { positionsOf } from './writes/write-token.ts';
+export { Writer, type WriteResults } from './writes/writer.ts';

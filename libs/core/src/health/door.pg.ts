@@ -1,0 +1,10 @@
+/** What health/ offers to the other rooms and to the applications. These parts talk to servers. */
+export { listInDoubt } from './in-doubt.pg.ts';
+export { StatusBoard, type ClusterStatus, type NodeView } from './status.pg.ts';
+export { raiseVersion, readVersions, type VersionsView } from './versions.pg.ts';
+
+export { ControlBoard, type ControlReading } from './decisions/board.pg.ts';
+
+export { readTraffic, type Traffic } from './traffic/samples.pg.ts';
+
+export { watchReplication } from './watch/watch.pg.ts';

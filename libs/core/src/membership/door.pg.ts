@@ -1,0 +1,27 @@
+/** What membership/ offers to the other rooms and to the applications. These parts talk to servers. */
+export { watchIdentity } from './identity/identity.pg.ts';
+export { startRenumbering } from './identity/renumber.pg.ts';
+export { watchReturned } from './identity/returned.pg.ts';
+
+export { addReplicaWork } from './joining/add-work.pg.ts';
+export { runFinishJoin } from './joining/finish-join.pg.ts';
+
+export { refuseAnswering } from './leaving/removable.pg.ts';
+export { removeReplicaWork, type RemoveWorkOptions } from './leaving/remove-work.pg.ts';
+
+export { cancelPgUpgrade, prepareForPgUpgrade } from './pg-upgrade/prepare.pg.ts';
+
+export { servesApplication, withApplication } from './preflight/application-setup.pg.ts';
+export { readServer } from './preflight/check-server.pg.ts';
+export { inspectNodes, preflight, preflightJob, preflightWork } from './preflight/preflight.pg.ts';
+export { setupOf, type Setup } from './preflight/setup-script.ts';
+
+export { resizeWork } from './resize/resize-work.pg.ts';
+
+export { initCluster, type InitOptions } from './startup/initialize.pg.ts';
+export { admitWaiting, openCluster, type OpenedCluster } from './startup/open-cluster.pg.ts';
+export { catchUpSchema } from './startup/survey.pg.ts';
+
+export { cancelUninstall, uninstall, type UninstallReport } from './uninstall/uninstall.pg.ts';
+
+export { addWitness, openWitness, removeWitness, type WitnessOptions } from './witness/witness.pg.ts';

@@ -1,0 +1,64 @@
+/** What schema/ offers to the other rooms and to the applications. These parts talk to servers. */
+export { proposeOwnState, reconcileNode, runNodeReconciler } from './reconcile-node.pg.ts';
+
+export { attachWork } from './attach/attach-job.pg.ts';
+export {
+  attachCollection,
+  lockOutWriters,
+  previewAttach,
+  type AttachOutcome,
+  type AttachPreview,
+} from './attach/attach.pg.ts';
+export { detachCollection } from './attach/detach.pg.ts';
+export { Drain, refusing, type DrainReason, type Refusal } from './attach/drain.pg.ts';
+
+export { migrationRoleIn, whyNoSchemaChanges } from './changes/place.pg.ts';
+export { whileQuiesced, type QuiesceOptions } from './changes/quiesce.pg.ts';
+export {
+  readSchemaChanges,
+  refused,
+  replicateSchema,
+  stopSchemaChanges,
+  type SchemaChangesView,
+} from './changes/switch.pg.ts';
+
+export {
+  changeCollection,
+  changing,
+  createCollection,
+  dropCollection,
+  type ChangeOptions,
+  type CollectionRequest,
+  type CreateOptions,
+  type DefinitionCheck,
+} from './create/change.pg.ts';
+export { dropLoaded, markLoaded, readLoaded } from './create/loaded.pg.ts';
+export { readReconciled, reconcileCollection, takesCollections } from './create/reconcile-collection.pg.ts';
+
+export { checkDdl } from './ddl/check.pg.ts';
+export { ddlWork } from './ddl/ddl-job.pg.ts';
+export { indexJob, indexWork, type IndexArguments } from './ddl/index-job.pg.ts';
+export { failedOn, waitForOthers, withCurrentNodes, withNodes, type OpenNode } from './ddl/nodes.pg.ts';
+
+export { deferredIndexes } from './indexes/deferred.pg.ts';
+export { hasNextGraph, readIndexProgress } from './indexes/generations.pg.ts';
+export { runIndexer } from './indexes/indexer.pg.ts';
+export { countVectors, reconcileIndexes, type ReconcileOptions } from './indexes/reconcile.pg.ts';
+
+export { correctSequences } from './tables/correct-sequences.pg.ts';
+export { checkEmbedder } from './tables/embedder.pg.ts';
+export { inspectTable, missingHere } from './tables/inspect-table.pg.ts';
+export { countOpen, keepLosers } from './tables/losers-table.pg.ts';
+export {
+  additionsOf,
+  createAddition,
+  runAll,
+  tryTables,
+  vectorIndexesOf,
+  type Addition,
+} from './tables/own-tables.pg.ts';
+
+export { attachSchemaWork } from './whole/job.pg.ts';
+export { createMissing, findLack, readDatabases } from './whole/objects.pg.ts';
+export { previewSchemas, sessionsOn } from './whole/plan.pg.ts';
+export { planSequences, separateSequences } from './whole/sequences.pg.ts';

@@ -1,0 +1,38 @@
+/** What schema/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+export { attachJob, type AttachJob } from './attach/attach-progress.ts';
+export { addKeySql, recordsMigrations, type Refusal } from './attach/attach-refusals.ts';
+export {
+  attachRequest,
+  checkAttachedRules,
+  detachRequest,
+  detachWaitMsDefault,
+  parseAttach,
+  parseDetach,
+  type AttachRequest,
+  type DetachRequest,
+} from './attach/attach-request.ts';
+export type { RowReport } from './attach/row-report.ts';
+
+export { ddlJob, type DdlJob } from './ddl/ddl-job.ts';
+
+export { indexedRowsMin } from './indexes/tail-plan.ts';
+export { wantedIndexes } from './indexes/wanted.ts';
+
+export {
+  tableDifferences,
+  type ExistingColumn,
+  type ExistingTable,
+  type NodeTable,
+} from './tables/existing-table.ts';
+export { keySequences, type KeySequences } from './tables/key-sequences.ts';
+export { isRanged, openEnd } from './tables/sequence-ranges.ts';
+export { createLikeStatements, notCreatable } from './tables/table-ddl.ts';
+
+export {
+  attachSchemaJob,
+  schemaRequest,
+  tableActions,
+  type AttachSchemaJob,
+  type CollectionDefaults,
+  type SchemaPlan,
+} from './whole/request.ts';

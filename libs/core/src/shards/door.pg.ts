@@ -1,0 +1,18 @@
+/** What shards/ offers to the other rooms and to the applications. These parts talk to servers. */
+export { emptyNode } from './moves/empty.pg.ts';
+export {
+  changeFactorWork,
+  moveWork,
+  rebalanceWork,
+  takeShardsWork,
+  type ShardJobSettings,
+} from './moves/jobs.pg.ts';
+export { measureShards, type ShardMeasure } from './moves/measure.pg.ts';
+export { Mover, type MoverSettings } from './moves/mover.pg.ts';
+export { runShardUpkeep } from './moves/upkeep.pg.ts';
+
+export { runAutomaticRebalance } from './rebalance/automatic.pg.ts';
+export { RebalanceSurvey } from './rebalance/survey.pg.ts';
+
+export { readWriters, transferWriter, type WriterView } from './writers/requests.pg.ts';
+export { runWriter } from './writers/writer.pg.ts';

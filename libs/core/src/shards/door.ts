@@ -1,0 +1,8 @@
+/** What shards/ offers to the other rooms and to the applications. Nothing here talks to a server. */
+export { changeFactorJob, moveJob, rebalanceJob, takeShardsJob, type TakeShardsJob } from './moves/jobs.ts';
+
+export { hotShards, ReadRates, requestsOf } from './plan/load.ts';
+export { measures, type Measure, type RebalancePlan } from './plan/plan.ts';
+export { modeOf, stored } from './plan/state.ts';
+
+export { leaseGroups } from './writers/desired.ts';
