@@ -1,4 +1,8 @@
-/** Summarizes the results of several rounds, and prints them with their goals. Pure, except for printing. */
+/** Summarizes the results of several rounds, prints them with their goals, and records them if that is asked for. */
+import { mkdirSync, writeFileSync } from 'node:fs';
+import { availableParallelism } from 'node:os';
+import { basename, join } from 'node:path';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 
 export function quantile(values: readonly number[], part: number): number {
   const sorted = [...values].sort((a, b) => a - b);
@@ -29,14 +33,18 @@ let missed = false;
 
 let label = '';
 
+let lastTitle = '';
+
+const shown: (Figure & { readonly title: string })[] = [];
+
 /** Adds a setting to all titles, so that no figure is printed without it. */
 export function labelTitles(setting: string): void {
   label = ` (${setting})`;
 }
 
 export function title(about: string): void {
-  const text = about + label;
-  process.stdout.write(`\n${text}\n${'-'.repeat(text.length)}\n`);
+  lastTitle = about + label;
+  process.stdout.write(`\n${lastTitle}\n${'-'.repeat(lastTitle.length)}\n`);
 }
 
 export function say(text: string): void {
@@ -46,6 +54,7 @@ export function say(text: string): void {
 export function show(figure: Figure): void {
   const ratio = figure.ratio === undefined ? '' : `${figure.ratio.toFixed(2)} of ${figure.against}`;
   const goal = figure.goal === undefined ? '' : `${figure.goal.met ? 'met' : 'MISSED'}: ${figure.goal.text}`;
+  shown.push({ title: lastTitle, ...figure });
   missed ||= figure.goal?.met === false;
   say(`${figure.name.padEnd(44)}${figure.value.padStart(26)}  ${ratio.padEnd(26)}${goal}`.trimEnd());
 }
@@ -56,6 +65,19 @@ export function show(figure: Figure): void {
  */
 export function finish(): void {
   if (missed && process.env['BENCH_STRICT'] === '1') process.exitCode = 1;
+  if (process.env['BENCH_RECORD'] === '1' && process.env['BENCH_INDEX'] !== 'none') record();
+}
+
+/** Keeps the figures at default settings in bench/results, from which the chart of the README is drawn. */
+function record(): void {
+  const folder = join(projectRoot, 'bench/results');
+  const day = new Date().toISOString().slice(0, 10);
+  const result = { day, cores: availableParallelism(), rounds, figures: shown };
+  mkdirSync(folder, { recursive: true });
+  writeFileSync(
+    join(folder, `${basename(process.argv[1]!, '.bench.js')}.json`),
+    `${JSON.stringify(result, null, 2)}\n`,
+  );
 }
 
 /** The number of rounds of each measurement. BENCH_ROUNDS sets it. */
