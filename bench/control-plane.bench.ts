@@ -3,7 +3,7 @@
  *
  * - `idle`: its processor time while nothing is decided, in the processes and in their sessions on the servers.
  * - `kills`: the time from SIGKILL of the leader's process until another node leads.
- * - `decisions`: how long a process waits for a decision, and how soon the nodes carry one out by themselves.
+ * - `decisions`: how long a process waits for a decision, and how soon the nodes reconcile one by themselves.
  *
  *     npx node dist/bench/control-plane.bench.js [idle] [kills] [decisions]
  */

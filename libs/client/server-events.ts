@@ -3,7 +3,7 @@
  * that it returned.
  */
 import { PgquorumError } from './error.ts';
-import { isTransient, pause, pauseMs, type Transport, anyOf } from './transport.ts';
+import { isTransient, linesOf, pause, pauseMs, type Transport, anyOf } from './transport.ts';
 
 export interface StreamOptions {
   /** Ends the stream when it aborts. */
@@ -63,21 +63,18 @@ async function* eventsOf(
   body: ReadableStream<Uint8Array<ArrayBuffer>>,
   end: AbortController,
 ): AsyncGenerator<ServerEvent, void> {
-  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let timer: ReturnType<typeof setTimeout> | undefined;
-  let text = '';
+  const restartTimer = (): void => {
+    clearTimeout(timer);
+    timer = setTimeout(() => end.abort(), silenceMaxMs);
+  };
+  const block: string[] = [];
   try {
-    for (;;) {
-      clearTimeout(timer);
-      timer = setTimeout(() => end.abort(), silenceMaxMs);
-      const { done, value } = await reader.read();
-      if (done) return;
-      const parts = (text + value).split(/\r?\n\r?\n/);
-      text = parts.pop()!;
-      for (const part of parts) {
-        const event = parseEvent(part);
-        if (event !== null) yield event;
-      }
+    for await (const sent of linesOf(body, restartTimer)) {
+      const line = sent.endsWith('\r') ? sent.slice(0, -1) : sent;
+      if (line !== '') block.push(line);
+      const event = line === '' ? parseEvent(block.splice(0).join('\n')) : null;
+      if (event !== null) yield event;
     }
   } finally {
     clearTimeout(timer);

@@ -261,10 +261,14 @@ export function anyOf(...given: readonly (AbortSignal | undefined)[]): AbortSign
 }
 
 /** Returns complete lines only. Text after the last newline was cut off by a broken connection. */
-export async function* linesOf(body: ReadableStream<Uint8Array<ArrayBuffer>>): AsyncGenerator<string, void> {
+export async function* linesOf(
+  body: ReadableStream<Uint8Array<ArrayBuffer>>,
+  beforeRead?: () => void,
+): AsyncGenerator<string, void> {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';
   for (;;) {
+    beforeRead?.();
     const { done, value } = await reader.read();
     if (done) return;
     const lines = (rest + value).split('\n');

@@ -27,7 +27,7 @@ beforeAll(async () => {
 });
 afterAll(() => cluster[Symbol.asyncDispose]());
 
-/** Decides a change, and carries it out nowhere. */
+/** Decides a change, and reconciles no node. */
 async function decideOnly(name: string, change: (epoch: number) => CollectionChange): Promise<void> {
   await using store = new TopologyStore(nodes);
   const topology = await store.read();

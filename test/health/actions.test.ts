@@ -28,9 +28,9 @@ function parsed(line: string) {
   const words = execFileSync('sh', ['-c', `pgquorum() { printf '%s\\n' "$@"; }; ${line}`], {
     encoding: 'utf8',
   });
-  const wish = parse(catalog, words.trimEnd().split('\n'));
-  if (wish.kind !== 'call') throw new Error(`${line} only prints its help`);
-  return wish;
+  const parsed = parse(catalog, words.trimEnd().split('\n'));
+  if (parsed.kind !== 'call') throw new Error(`${line} only prints its help`);
+  return parsed;
 }
 
 test.each(all)('the command line accepts $command', ({ command, input = {} }) => {

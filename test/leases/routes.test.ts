@@ -398,7 +398,7 @@ describe('a leased collection', () => {
       await client.query('begin; lock table pgquorum.shard_writer in share mode');
       const late = await transfer({ to: 'n3', shards: [1], timeoutMs: 0 });
       expect(late).toMatchObject(
-        refused(504, 'timeout', { detail: expect.stringContaining('the wish stays') }),
+        refused(504, 'timeout', { detail: expect.stringContaining('it stays the desired writer') }),
       );
       await client.query('commit');
     });

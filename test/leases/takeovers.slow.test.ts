@@ -128,7 +128,7 @@ describe('on three nodes', () => {
       const to = cluster.servers[round % cluster.servers.length]!;
       const beganMs = nowMs();
       await writers.handTo('handed', to.name);
-      times.add('a hand-over, from the wish until all shards are open', nowMs() - beganMs);
+      times.add('a hand-over, from the request until all shards are open', nowMs() - beganMs);
       expect(await load.checkOpen(to)).toHaveLength(shards);
       times.add('a hand-over, the slowest request', await load.goesOn());
     }

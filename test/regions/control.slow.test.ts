@@ -262,8 +262,8 @@ test('the first lease of a process takes four round trips more, of which two ope
   const acquire = async (turn: number): Promise<void> => {
     const leases = new RenewedLeases(new PostgresLeaseNetwork(cluster.name, nodes));
     stack.defer(() => leases.close());
-    const wish = { holder: 'one', ttlMs: 60_000, waitMs: 0, request: `request ${turn}` };
-    expect(await leases.acquire(`first-${turn}`, wish)).toMatchObject({ kind: 'granted' });
+    const options = { holder: 'one', ttlMs: 60_000, waitMs: 0, request: `request ${turn}` };
+    expect(await leases.acquire(`first-${turn}`, options)).toMatchObject({ kind: 'granted' });
   };
   // The links alone take 6, because the farthest node does not take part yet.
   expect(await roundTrips(cluster, acquire, { atMost: 6.9 })).toBeLessThanOrEqual(6.9);

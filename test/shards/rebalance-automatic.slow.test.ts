@@ -50,7 +50,7 @@ async function fill(cluster: Cluster, replicationFactor = 2): Promise<void> {
   );
 }
 
-test('after a join, `suggest` tells a plan and moves nothing, and `on` carries it out', async () => {
+test('after a join, `suggest` reports a plan and moves nothing, and `on` executes it', async () => {
   await using cluster = await startCluster({ spare: 1 });
   // The new node joins the one set, in which its weight counts.
   await fill(cluster, 3);

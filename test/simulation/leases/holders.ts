@@ -128,8 +128,8 @@ export class RenewingHolder extends Holder {
       const gateway = world.pick(world.gateways);
       return gateway.call(process, withinMs, () => work(gateway.leases));
     };
-    const wish = { holder: process.name, ttlMs, waitMs, request: `${(this.#requests += 1)}` };
-    const acquire = () => call(waitMs + answeredWithinMs, (leases) => leases.acquire(resource, wish));
+    const options = { holder: process.name, ttlMs, waitMs, request: `${(this.#requests += 1)}` };
+    const acquire = () => call(waitMs + answeredWithinMs, (leases) => leases.acquire(resource, options));
     let outcome = await acquire();
     // The answer may get lost on its way.
     if (outcome === undefined || world.random.chance(10)) outcome = await acquire();

@@ -110,9 +110,8 @@ export function splitNumber(column: string): { stem: string; number: number } {
 export const hasSameText = (a: TextSource, b: TextSource): boolean =>
   a.field === b.field && a.column === b.column;
 
-/** Whether both give a row the same embedding. The endpoint may differ: a model can move to another server. */
+/** What decides the embedding of a row. The endpoint does not: a model can move to another server. */
+export const vectorFields = ['field', 'column', 'model', 'passagePrefix', 'dimensions'] as const;
+
 export const givesSameVectors = (a: Embedder, b: Embedder): boolean =>
-  hasSameText(a, b) &&
-  a.model === b.model &&
-  a.passagePrefix === b.passagePrefix &&
-  a.dimensions === b.dimensions;
+  vectorFields.every((name) => a[name] === b[name]);

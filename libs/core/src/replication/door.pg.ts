@@ -5,7 +5,6 @@ export {
   oneTransactionLimit,
   park,
   recordMissed,
-  removeParked,
   type ParkedChange,
   type ParkedRow,
 } from './apply/parking/parking.pg.ts';
@@ -54,6 +53,7 @@ export { syncJob, syncWork, type SyncJob } from './resync/sync-job.pg.ts';
 export { dropClosedSlots } from './resync/unused-slots.pg.ts';
 
 export { findBlockingRow, noteClash } from './unparking/blocking-row.pg.ts';
+export { ParkedApplier } from './unparking/parked-applier.pg.ts';
 export { drainParked } from './unparking/parked-drain.pg.ts';
 export { StateFetcher } from './unparking/state-fetcher.pg.ts';
 

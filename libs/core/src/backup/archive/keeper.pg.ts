@@ -190,7 +190,7 @@ class KeptArchive {
   #fingerprints: Fingerprints | null = null;
   #frontier: Frontier | null = null;
   #writing: Task | null = null;
-  #settling: Task | null = null;
+  #checking: Task | null = null;
   #failure: string | null = null;
   #ended: string | null = null;
   #isAbandoned = false;
@@ -208,7 +208,7 @@ class KeptArchive {
     if (!isHeld && (position === null || !isScheduled || isTakenOver || this.#isAbandoned))
       return this.#forget();
     if (position === null) return;
-    if (!isHeld && wholeMs === null) this.#settling ??= this.#task((signal) => this.#settle(signal));
+    if (!isHeld && wholeMs === null) this.#checking ??= this.#task((signal) => this.#checkBackup(signal));
     if (ended !== null) return this.#writing?.stop();
     const reason = this.#whyEnded();
     if (reason !== null) {
@@ -228,7 +228,7 @@ class KeptArchive {
   }
 
   async stop(): Promise<void> {
-    await Promise.all([this.#writing?.stop(), this.#settling?.stop()]);
+    await Promise.all([this.#writing?.stop(), this.#checking?.stop()]);
   }
 
   #whyEnded(): string | null {
@@ -286,7 +286,7 @@ class KeptArchive {
   }
 
   /** The backup has ended in some way. Only its manifest says whether it is whole. */
-  async #settle(signal: AbortSignal): Promise<void> {
+  async #checkBackup(signal: AbortSignal): Promise<void> {
     const { backup, place } = this.#archive;
     const target = await openTarget(this.#options.settings, place);
     const manifest = await findManifest(target, backup);

@@ -116,7 +116,7 @@ const compress = promisify(gzip);
 /** The files are listed once in so many intervals, to find a gap. */
 const intervalsPerCheck = 4;
 /** Replication runs in the same process, and must get its turn. */
-const messagesPerTurn = 200;
+const messagesPerSlice = 200;
 const lastFileWithinMs = 2000;
 
 const lost = (why: string): PgquorumError => new PgquorumError('position_lost', why);
@@ -204,7 +204,7 @@ export class ArchiveWriter {
       if (this.#open.bytes >= fileBytes) await this.#writeOpen();
       else if (this.#committed.bytes >= fileBytes || monotonicMs() - this.#writtenAtMs >= intervalMs)
         await this.#flush();
-      if (count % messagesPerTurn === 0) await yieldToOthers();
+      if (count % messagesPerSlice === 0) await yieldToOthers();
     }
   }
 

@@ -18,11 +18,10 @@ import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import {
   ApplySession,
   applyTogether,
-  applyTransaction,
+  ParkedApplier,
   decodeParked,
   findBlockingRow,
   noteClash,
-  removeParked,
   type ParkedChange,
   type ParkedRow,
 } from '../../replication/door.pg.ts';
@@ -158,20 +157,14 @@ class Round {
 
   /** The loop `parked` would apply them too, but it may pause for a minute. It takes over if this fails. */
   async #applyParked(parked: readonly ParkedChange[]): Promise<void> {
-    const session = this.#session;
-    const changes = parked.map(({ change }) => change).toReversed();
-    const also = () =>
-      removeParked(
-        session,
-        parked.map(({ id }) => id),
-      );
-    await applyTogether(changes, {
-      node: this.#options.node.address,
-      logger: this.#options.logger,
-      retries: 1,
-      session: () => session,
-      apply: () => applyTransaction(session, { changes, progress: null, lockTimeoutMs: 300, also }),
-    });
+    const [session, { node, nodes, logger }] = [this.#session, this.#options];
+    const applier = new ParkedApplier({ target: node, nodes: nodes.all, logger });
+    const oldestFirst = parked.toReversed();
+    const apply = () => applier.apply(session, oldestFirst, { lockTimeoutMs: 300 });
+    await applyTogether(
+      oldestFirst.map(({ change }) => change),
+      { node: node.address, logger, retries: 1, session: () => session, apply },
+    ).finally(() => applier.close());
   }
 
   async #replay(number: string): Promise<'replayed' | 'locked' | 'refused'> {

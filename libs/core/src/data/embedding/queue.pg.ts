@@ -11,6 +11,7 @@ import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { becomeReplica } from '../../postgres/rights.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { textOfBytes } from '../writes/embedding.ts';
+import { vectorFields } from '../../collections/embedder.ts';
 
 /** Shorter than the search for deadlocks, so a user's transaction is never the one that fails. */
 const lockWithinMs = 200;
@@ -151,12 +152,14 @@ export interface Embedded extends Pick<WaitingRow, 'key' | 'digest'> {
 /** SQL: whether the node `n` may write embeddings. */
 export const mayDeriveSql = `${confirmedSql} and n.former is null`;
 
+const isSameSql = (name: string): string =>
+  `e.embedder -> '${name}' is not distinct from $6::jsonb -> '${name}'`;
+
 /** SQL: whether the column `$5` of the collection `$1` still has the embedder `$6`. */
 const hasEmbedderSql = `exists (select from pgquorum.collection c, lateral (select c.definition ->
     case when c.definition #>> '{nextEmbedder,into}' = $5 then 'nextEmbedder' else 'embedder' end as embedder) e
   where c.name = $1 and $5 = any (pgquorum.embedded_columns(c.definition))
-    and e.embedder - '{endpoint,queryPrefix,isFilled,into,dimension}'::text[]
-      = $6::jsonb - '{endpoint,queryPrefix,isFilled,into,dimension}'::text[])`;
+    and ${vectorFields.map(isSameSql).join(' and ')})`;
 
 /**
  * Writes the embeddings of those rows that still have their text, if the column still has their model. It leaves out a

@@ -276,7 +276,7 @@ function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
             `check that the other replicators can reach node ${name}, and read the log of its replicator`,
           )
         : otherwise(
-            `node ${name} knows the decisions, but is still busy with one, or fails to carry it out`,
+            `node ${name} knows the decisions, but is still busy with one, or fails to reconcile it`,
             'wait if a large table is being altered; otherwise read the log of its replicator',
           );
     return [

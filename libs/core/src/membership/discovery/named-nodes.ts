@@ -110,7 +110,10 @@ function initialNodes(
   const { length } = databases;
   // A database that does not answer may be a node of a cluster that exists.
   if (unusable.length > 0)
-    throw failed('no node of a cluster was found, and to found one, all databases must be usable', unusable);
+    throw failed(
+      'no node of a cluster was found, and to initialize one, all databases must be usable',
+      unusable,
+    );
   if (wanted === undefined)
     throw failed(
       `none of the ${length} databases that DNS names is a node: to initialize a cluster, ` +

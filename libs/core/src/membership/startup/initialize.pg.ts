@@ -181,7 +181,7 @@ export async function setUp(options: InitOptions, surveyed: Survey): Promise<Clu
         places.map(async ({ identity, client, address }) => identity ?? updateSchema(client, address)),
       ),
     );
-    return topology.index === 0 ? foundFirst(options, places) : admit(options, places, topology);
+    return topology.index === 0 ? initFirstNodes(options, places) : admit(options, places, topology);
   });
 }
 
@@ -197,7 +197,7 @@ const describe = ({ address }: Place, all: readonly Place[]) => ({
 });
 
 /** The topology is written last. So wherever there is one, all initial nodes have their slots. */
-async function foundFirst(options: InitOptions, places: readonly Place[]): Promise<ClusterNode[]> {
+async function initFirstNodes(options: InitOptions, places: readonly Place[]): Promise<ClusterNode[]> {
   const numbers = assignNumbers(places.map(({ identity }) => identity));
   const initialNodes = places.map((place, at) => newNode(describe(place, places), numbers[at]!));
   const named: Topology = {

@@ -3,17 +3,23 @@
  * not have, whole states from other nodes take their place. A change stays parked until then.
  */
 import type { DataChange, WriteChange } from '../../model/changes/change.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { countRowByRow } from '../../platform/observability/row-by-row.ts';
 import { monotonicMs } from '../../platform/runtime.ts';
 import { removeParked, type ParkedChange } from '../apply/parking/parking.pg.ts';
 import { RowsNeeded } from '../apply/target/outcomes.ts';
 import type { ApplySession } from '../apply/target/session.pg.ts';
 import { applyTransaction, type ApplyRequest } from '../apply/transaction/transaction.pg.ts';
-import type { ParkedDrainOptions } from './drift-recovery.pg.ts';
-import { StateFetcher } from './state-fetcher.pg.ts';
+import { StateFetcher, type Peer } from './state-fetcher.pg.ts';
+
+interface ParkedApplierOptions {
+  readonly target: Pick<Peer, 'name'>;
+  readonly nodes: readonly Peer[];
+  readonly logger: Logger;
+}
 
 export class ParkedApplier {
-  readonly #options: ParkedDrainOptions;
+  readonly #options: ParkedApplierOptions;
   readonly #fetcher: StateFetcher;
   /**
    * The answer for each change that was asked for; null if it had no state. Each round reads the parked changes again,
@@ -23,7 +29,7 @@ export class ParkedApplier {
   /** Maps the id of a parked change to the first and the last time at which no node had its row. */
   readonly #absent = new Map<string, { readonly firstMs: number; readonly lastMs: number }>();
 
-  constructor(options: ParkedDrainOptions) {
+  constructor(options: ParkedApplierOptions) {
     this.#options = options;
     this.#fetcher = new StateFetcher(options);
   }

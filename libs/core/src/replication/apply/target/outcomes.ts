@@ -22,7 +22,7 @@ export const nothingWritten: ApplyCounts = { written: 0, skipped: 0, conflicts: 
 
 /** A local write was committed between reading and writing. The transaction was rolled back. */
 export class ConcurrentLocalWrite extends Error {
-  override readonly name = 'LocalWriteSlippedIn';
+  override readonly name = 'ConcurrentLocalWrite';
 }
 
 /**
@@ -46,7 +46,7 @@ export class ShardRolesChanged extends Error {
  * of those rows may still be on their way and must be applied first.
  */
 export class RowsStillReferenced extends Error {
-  override readonly name = 'RowsStillRefer';
+  override readonly name = 'RowsStillReferenced';
 }
 
 /**
